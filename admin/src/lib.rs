@@ -4,10 +4,16 @@
 //!
 //! - `clock`: the wall clock.
 //! - `store`: the SQLite or PostgreSQL database with sites, devices, readings, alerts and accounts.
+//! - `alerts`: the work list of alerts, and the sites' rules.
 //! - `billing`: tallies, usage reports and monthly bills.
+//! - `equipment`: which devices are managed, their equipment IDs, and the import of both.
+//! - `supplies`: forecasts, orders and replaced cartridges.
 //! - `link`: TLS, enrolment and the gRPC streams of clusters.
 //! - `privacy`: forgetting of the fields that a site masks.
 //! - `jobs`: requests to sites, and the reports of sites.
+//! - `fleet`: the first page, the device list's filters and a device's history.
+//! - `export`: usage as CSV and xlsx files.
+//! - `delivery`: mail and webhooks.
 //! - `console`: pages and HTTP API for users.
 //! - `sim`: a test API that feeds the store without a network.
 //!
@@ -15,15 +21,21 @@
 //!
 //! Invariant: a site has one stream, that of the highest epoch ever accepted.
 
+pub mod alerts;
 pub mod billing;
 pub mod cli;
 mod clock;
 pub mod console;
+mod delivery;
+pub mod equipment;
+mod fleet;
+mod export;
 pub mod jobs;
 pub mod link;
 pub mod privacy;
 pub mod sim;
 pub mod store;
+pub mod supplies;
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -57,8 +69,6 @@ const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
 /// How often to check whether more readings have become old enough to thin out.
 const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
-/// Time after startup in which sites can deliver their backlog, before a month is finalised without it.
-const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
 /// A connection has one link or one call of enrolment, and room for the next.
 const STREAMS_PER_CONNECTION: u32 = 2;
 /// How long streams may take to end after a signal.
@@ -158,7 +168,11 @@ impl Server {
         tasks.spawn(async move { ("console", pages.await) });
         tasks.spawn(jobs::signal::listen(store.clone(), Arc::clone(&links), stop.clone()));
         tasks.spawn(poll_database(store.clone(), links, stop.clone()));
+        tasks.spawn(billing::bills::run_finalizing(store.clone(), stop.clone()));
         tasks.spawn(run_maintenance(store.clone(), stop.clone()));
+        tasks.spawn(alerts::run(store.clone(), stop.clone()));
+        tasks.spawn(supplies::run_refresh(store.clone(), stop.clone()));
+        tasks.spawn(delivery::sender::run(store.clone(), jobs::ServerJobKey::of(&authority), stop.clone()));
         tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));
         Ok(Server { listen, console, pin: authority.pin(), tasks, store, stop, _lock: lock })
     }
@@ -316,20 +330,13 @@ async fn poll_database(
     ("watch", Ok(()))
 }
 
-/// Stores the bills of months that become final, and thins out old readings to save disk space. It can be
+/// Thins out old readings to save disk space. It can be
 /// cancelled at any point: each step is a transaction.
 async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
-    let started = tokio::time::Instant::now();
     let thinning = async {
         loop {
-            let all_told = started.elapsed() >= CATCH_UP_PERIOD;
-            let ended = if all_told { store.finalize_month(clock::now()).await } else { Ok(false) };
-            let more = match ended {
-                Ok(false) => store.compact(clock::now()).await,
-                ended => ended,
-            };
-            let more = more.unwrap_or_else(|error| {
-                tracing::warn!(%error, "a month or old readings cannot be put away: trying again in a minute");
+            let more = store.compact(clock::now()).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "old readings cannot be thinned out: trying again in a minute");
                 false
             });
             tokio::time::sleep(if more { THIN_OUT_PAUSE } else { THIN_OUT_INTERVAL }).await;

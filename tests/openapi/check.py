@@ -7,9 +7,11 @@ every operation successfully at least once. Last, schemathesis sends generated r
 jobs with any address, so run this only against throwaway servers in a network namespace without a route out.
 """
 
+import base64
 import copy
 import json
 import os
+import socket
 import sys
 import tempfile
 import time
@@ -152,6 +154,8 @@ def run_jobs(admin, node):
     first, second, third = admin.call("GET /devices")[:3]
     assert [device["id"] for device in admin.call("GET /devices", query={"q": first["serial"]})] == [first["id"]]
     assert admin.call("GET /sites/{site}/devices/{device}", device=first["id"])["serial"] == first["serial"]
+    assert len(admin.call("GET /sites/{site}/devices/{device}/history", device=first["id"])["days"]) == 30
+    assert admin.call("GET /home")["new"]["count"] >= 3
     admin.call("GET /sites/{site}/devices/{device}", 404, device="unknown")
 
     run("service-mode", argument="on")
@@ -179,6 +183,69 @@ def run_jobs(admin, node):
     admin.names["id"] = run("bundle")["id"]
     wait_for("a complete report", lambda: all(report().get(key) for key in ("decisions", "profiles", "doctor")))
     return first["id"]
+
+
+def work_on_alerts(admin):
+    """Snoozes and acknowledges an alert, and previews, sets and removes a rule."""
+    def wait_until_done(answer):
+        job = admin.call("GET /jobs/{id}", id=answer["results"][0]["job"], query={"wait": TIMEOUT_SECONDS // 2})
+        assert job["state"] == "done", job
+
+    admin.names["ids"] = ids = [admin.call("GET /alerts", query={"state": "todo"})[0]["id"]]
+    assert admin.call("POST /alerts/actions", 200, {"ids": ids, "action": "snooze", "for": "1d"})["changed"] == 1
+    assert admin.call("GET /alerts", query={"state": "snoozed"})[0]["snoozed_until"]
+    admin.call("POST /alerts/actions", 200, {"ids": ids, "action": "acknowledge", "note": "Called"})
+    admin.call("POST /alerts/actions", 404, {"ids": ["unknown"], "action": "reset"})
+
+    sites = admin.names["sites"]
+    body = {"sites": sites, "rule": {"name": "used", "kind": "pages", "pages": 1, "for": "1d"}}
+    assert admin.call("POST /alert-rules/preview", 200, body)["alerts"]
+    wait_until_done(admin.call("POST /alert-rules", 202, body))
+    assert "used" in [rule["name"] for rule in admin.call("GET /alert-rules")]
+    wait_until_done(admin.call("POST /alert-rules/remove", 202, {"sites": sites, "name": "used"}))
+
+
+def record_equipment(admin):
+    """Sets a device's managed flag and equipment ID in each way, and leaves it managed."""
+    device = admin.call("PATCH /sites/{site}/devices/{device}/equipment", 200, {"equipment_id": "EQ-1"})
+    selection = {"site": device["site"], "devices": [device["device"]], "managed": False}
+    admin.call("POST /equipment/managed", 200, selection)
+    sheet = f"serial;managed;equipment id\n{device['serial']};yes;EQ-2\nunknown;no;\n"
+    result = admin.call("POST /equipment/import", 200, {"file": base64.b64encode(sheet.encode()).decode()})
+    assert (result["changed"], result["not_used"]) == (1, 1), result
+
+
+def order_supplies(admin):
+    """Orders a supply, and undoes that."""
+    first = wait_for("a supply", lambda: admin.call("GET /supplies"))[0]
+    body = {"supplies": [{key: first[key] for key in ("site", "device", "index")}]}
+    assert admin.call("POST /supplies/order", 200, body) == {"changed": 1}
+    admin.call("POST /supplies/order", 409, body)
+    assert [line["name"] for line in admin.call("GET /supplies", query={"show": "ordered"})] == [first["name"]]
+    admin.call("POST /supplies/undo-order", 200, body)
+
+
+def notify(admin):
+    """Sets the relay, and adds, changes and removes a layout and a destination. Leaves a spare one of both."""
+    # Bound and not listening, so that the test message is refused.
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        relay = {"host": "127.0.0.1", "port": closed.getsockname()[1], "security": "none", "from": "q@example.com"}
+        admin.call("PUT /mail-relay", 200, relay)
+        for name in ("Spare", "Gone"):
+            admin.call("POST /layouts", 201, {"name": name, "columns": [{"column": "serial", "header": "No."}]})
+            admin.call("POST /destinations", 201, {"name": name, "mail": ["a@example.com"], "all_customers": True,
+                                                   "sends": "bills", "layout": name})
+        admin.names |= {"destination": "Spare", "layout": "Spare"}
+        assert admin.call("POST /destinations/{destination}/test")["state"] == "failed"
+    admin.call("DELETE /mail-relay", 204)
+    admin.call("POST /destinations/{destination}/retry")
+    admin.call("PATCH /destinations/{destination}", 200, {"delimiter": "tab"})
+    admin.call("PATCH /layouts/{layout}", 200, {"delimiter": "semicolon"})
+    admin.call("DELETE /layouts/{layout}", 409, layout="Gone")
+    admin.call("DELETE /destinations/{destination}", 204, destination="Gone")
+    admin.call("DELETE /layouts/{layout}", 204, layout="Gone")
+    assert admin.send("GET /usage/export", query={"format": "xlsx"}).content.startswith(b"PK")
 
 
 def manage(admin):
@@ -220,6 +287,21 @@ def manage(admin):
     assert "link" in admin.send("GET /audit", query={"limit": 1}).headers
 
 
+def bill(admin):
+    """Calls the operations of billing, and leaves a typed meter and a finding for the listings."""
+    site, today = admin.names["site"], time.strftime("%Y-%m-%d", time.gmtime())
+    customer = admin.call("GET /billing/periods")[0]["customer"]
+    admin.call("PATCH /billing/periods/{customer}", 200, {"day": 1, "period": "monthly"}, customer=customer)
+    for serial in ("TYPED", "UNREAD", "REMOVED"):
+        admin.call("POST /billing/devices", 201, {"site": site, "serial": serial, "model": "M", "equipment_id": serial})
+    for serial in ("TYPED", "REMOVED"):
+        admin.call("POST /billing/meters", 201, {"site": site, "device": serial, "date": today, "mono": 9, "color": 1})
+    admin.call("POST /billing/meters", 409, {"site": site, "device": "TYPED", "date": "yesterday", "total": 99})
+    admin.call("DELETE /billing/meters/{site}/{device}/{date}", 204, device="REMOVED", date=today)
+    admin.call("DELETE /billing/devices/{site}/{device}", 204, device="REMOVED")
+    admin.call("POST /billing/checks", 204, {"site": site, "device": "UNREAD", "kind": "missing"})
+
+
 def main():
     routes = Path("/proc/self/net/route").read_text().splitlines()[1:]
     assert all(route.split()[1] != "00000000" for route in routes), "this network namespace has a default route"
@@ -229,7 +311,12 @@ def main():
 
     admin.names = {"site": servers["site"], "sites": [servers["site"]]}
     admin.names["device"] = device = run_jobs(admin, node)
+    work_on_alerts(admin)
+    record_equipment(admin)
+    order_supplies(admin)
+    notify(admin)
     manage(admin)
+    bill(admin)
     admin.read_everything()
     this_month = {"from": time.strftime("%Y-%m-01", time.gmtime())}
     assert admin.call("GET /usage", query=this_month) and admin.call("GET /usage/sums", query=this_month)

@@ -157,6 +157,9 @@
     setTimeout(() => { target.textContent = "Copy"; }, 3000);
   });
 
+  // A filter applies as soon as it is chosen.
+  document.addEventListener("change", ({ target }) => target.hasAttribute("data-submit") && target.form.requestSubmit());
+
   document.addEventListener("keydown", ({ key: pressed, target }) => {
     const question = pressed === "Escape" && target.closest?.("details.confirm[open]");
     if (!question) return;

@@ -1,25 +1,186 @@
-//! Line chart of a device's total counter over time, as the points of an SVG polyline.
+//! Layout of charts with axes: stacked bars, and lines over time. `templates/chart.html` draws them as SVG.
+//!
+//! All positions are percentages of the plot, from its top left. The plot can therefore have any size while the
+//! labels keep theirs.
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 
 use crate::{JsonRow, grouped};
 
-/// Width and height of the chart, in SVG user units.
-const VIEW_BOX: (f64, f64) = (600.0, 120.0);
+/// Labels on the horizontal axis, at most. A phone has room for these.
+const MAX_X_TICKS: usize = 5;
+/// Intervals on the vertical axis, at most.
+const MAX_Y_STEPS: u64 = 4;
+/// The part of its slot that a bar fills.
+const BAR_FILL: f64 = 0.8;
+/// Below this length, a time axis shows hours.
+const SHORT_SPAN_MS: u64 = 4 * 86_400_000;
 
-/// The total over time.
-#[derive(Debug, PartialEq, Eq)]
+/// A label on an axis.
+#[derive(Debug, PartialEq)]
+pub struct ChartTick {
+    /// Its position along the axis.
+    pub at: f64,
+    /// Its text.
+    pub text: String,
+}
+
+/// The values of one bar.
+#[derive(Debug)]
+pub struct ChartColumn {
+    /// For the axis.
+    pub label: String,
+    /// Shown under the pointer.
+    pub title: String,
+    /// CSS class and value of each part, from the bottom.
+    pub parts: Vec<(&'static str, u64)>,
+}
+
+/// One stacked bar.
+#[derive(Debug, PartialEq)]
+pub struct ChartBar {
+    /// Its left edge.
+    pub x: f64,
+    /// Its width.
+    pub width: f64,
+    /// Shown under the pointer.
+    pub title: String,
+    /// CSS class, top edge and height of each part.
+    pub parts: Vec<(&'static str, f64, f64)>,
+}
+
+/// A chart that is ready to draw.
+#[derive(Debug, Default, PartialEq)]
 pub struct Chart {
-    /// Of a polyline.
+    /// What it shows, for screen readers.
+    pub label: String,
+    /// From the bottom.
+    pub y_ticks: Vec<ChartTick>,
+    /// From the left.
+    pub x_ticks: Vec<ChartTick>,
+    /// Of a bar chart.
+    pub bars: Vec<ChartBar>,
+    /// Of a line chart: the points of its polyline.
     pub points: String,
-    /// The first total, grouped, and when it was read.
-    pub first: (String, String),
-    /// The last one.
-    pub last: (String, String),
+    /// Of a line chart: moments that are marked.
+    pub marks: Vec<ChartTick>,
+}
+
+/// A vertical axis that ends on round numbers.
+#[derive(Clone, Copy)]
+struct ValueAxis {
+    low: u64,
+    high: u64,
+    step: u64,
+}
+
+impl ValueAxis {
+    fn around(lowest: u64, highest: u64) -> ValueAxis {
+        let least = (highest - lowest).div_ceil(MAX_Y_STEPS).max(1);
+        let power = 10_u64.pow(least.ilog10());
+        let mut steps = [1, 2, 5, 10].into_iter().map(|factor| power.saturating_mul(factor));
+        let step = steps.find(|step| *step >= least).unwrap_or(least);
+        let low = lowest / step * step;
+        ValueAxis {
+            low,
+            high: highest.div_ceil(step).saturating_mul(step).max(low.saturating_add(step)),
+            step,
+        }
+    }
+
+    fn y(self, value: u64) -> f64 {
+        100.0 - share(value.saturating_sub(self.low), self.high - self.low)
+    }
+
+    fn ticks(self, unit: &str) -> Vec<ChartTick> {
+        let values = (0..=(self.high - self.low) / self.step).map(|n| self.low + n * self.step);
+        values.map(|value| ChartTick { at: self.y(value), text: grouped(&value) + unit }).collect()
+    }
+}
+
+/// A percentage, at most 100.
+fn share(part: u64, whole: u64) -> f64 {
+    (part as f64 / whole.max(1) as f64 * 100.0).min(100.0)
+}
+
+/// The horizontal axis of a line chart.
+#[derive(Clone, Copy, Debug)]
+pub struct TimeAxis<'z> {
+    /// Its left end.
+    pub from: Millis,
+    /// Its right end.
+    pub to: Millis,
+    /// Of its labels.
+    pub zone: &'z TimeZone,
+}
+
+impl TimeAxis<'_> {
+    fn span(self) -> u64 {
+        self.to.0.saturating_sub(self.from.0)
+    }
+
+    fn x(self, at: Millis) -> f64 {
+        share(at.0.saturating_sub(self.from.0), self.span())
+    }
+
+    fn ticks(self) -> Vec<ChartTick> {
+        let format = match self.span() {
+            ..600_000 => "%H:%M:%S",
+            600_000..86_400_000 => "%H:%M",
+            86_400_000..SHORT_SPAN_MS => "%a %H:%M",
+            SHORT_SPAN_MS..31_536_000_000 => "%-d %b",
+            _ => "%b %Y",
+        };
+        let tick = |eighth: u64| {
+            let at = Millis(self.from.0 + self.span() / 8 * eighth);
+            let time = Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
+            let text = time.to_zoned(self.zone.clone()).strftime(format).to_string();
+            Some(ChartTick { at: self.x(at), text })
+        };
+        [1, 3, 5, 7].into_iter().filter_map(tick).collect()
+    }
 }
 
 impl Chart {
-    /// Builds the chart from readings, latest first. `None` unless there are two totals at different times.
+    /// Stacked bars from left to right, on an axis that begins at zero.
+    pub fn bars(label: String, columns: Vec<ChartColumn>) -> Chart {
+        let height =
+            |column: &ChartColumn| column.parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.1));
+        let axis = ValueAxis::around(0, columns.iter().map(height).max().unwrap_or(0));
+        let (slot, every) = (100.0 / columns.len().max(1) as f64, columns.len().div_ceil(MAX_X_TICKS).max(1));
+        let mut chart = Chart { label, y_ticks: axis.ticks(""), ..Chart::default() };
+        for (index, column) in columns.into_iter().enumerate() {
+            let middle = (index as f64 + 0.5) * slot;
+            if index % every == (every - 1) / 2 {
+                chart.x_ticks.push(ChartTick { at: middle, text: column.label });
+            }
+            let mut top = 0_u64;
+            let stack = |(class, value): (&'static str, u64)| {
+                let bottom = axis.y(top);
+                top = top.saturating_add(value);
+                (class, axis.y(top), bottom - axis.y(top))
+            };
+            let parts = column.parts.into_iter().filter(|part| part.1 > 0).map(stack).collect();
+            let width = slot.min(20.0) * BAR_FILL;
+            chart.bars.push(ChartBar { x: middle - width / 2.0, width, title: column.title, parts });
+        }
+        chart
+    }
+
+    /// A level from 0 to 100 % over time, with marked moments.
+    pub fn level(
+        label: String,
+        time: TimeAxis<'_>,
+        levels: &[(Millis, u64)],
+        marks: Vec<(Millis, String)>,
+    ) -> Chart {
+        let marks = marks.into_iter().map(|(at, text)| ChartTick { at: time.x(at), text }).collect();
+        Chart { marks, ..Chart::line(label, time, (ValueAxis { low: 0, high: 100, step: 50 }, " %"), levels) }
+    }
+
+    /// The total of readings, which come latest first. `None` unless there are two totals at different times.
     pub fn from_readings(readings: &[JsonRow]) -> Option<Chart> {
         let point = |reading: &JsonRow| {
             let at: Millis = reading.text("at").parse().ok()?;
@@ -27,23 +188,23 @@ impl Chart {
         };
         let totals: Vec<(Millis, u64)> = readings.iter().rev().filter_map(point).collect();
         let (first, last) = (totals.first()?, totals.last()?);
-        let lowest = totals.iter().map(|(_, total)| *total).min()?;
-        let highest = totals.iter().map(|(_, total)| *total).max()?;
-        let (span, rise) = (last.0.0.checked_sub(first.0.0)? as f64, (highest - lowest) as f64);
-        if span <= 0.0 {
-            return None;
-        }
-        let (width, height) = VIEW_BOX;
-        let place = |(at, total): &(Millis, u64)| {
-            let x = at.0.saturating_sub(first.0.0) as f64 / span * width;
-            let y = if rise > 0.0 { height - (total - lowest) as f64 / rise * height } else { height / 2.0 };
-            format!("{x:.1},{y:.1}")
-        };
-        Some(Chart {
-            points: totals.iter().map(place).collect::<Vec<_>>().join(" "),
-            first: (grouped(&first.1), first.0.rfc3339()),
-            last: (grouped(&last.1), last.0.rfc3339()),
-        })
+        let values = totals.iter().map(|(_, total)| *total);
+        let axis = ValueAxis::around(values.clone().min()?, values.max()?);
+        let label = format!("Total from {} to {}", grouped(&first.1), grouped(&last.1));
+        let time = TimeAxis { from: first.0, to: last.0, zone: &TimeZone::UTC };
+        (first.0 < last.0).then(|| Chart::line(label, time, (axis, ""), &totals))
+    }
+
+    fn line(
+        label: String,
+        time: TimeAxis<'_>,
+        (axis, unit): (ValueAxis, &str),
+        values: &[(Millis, u64)],
+    ) -> Chart {
+        let place = |(at, value): &(Millis, u64)| format!("{:.1},{:.1}", time.x(*at), axis.y(*value));
+        // The first point is doubled, so that a single one is drawn as a dot.
+        let points = values.first().into_iter().chain(values).map(place).collect::<Vec<_>>().join(" ");
+        Chart { label, y_ticks: axis.ticks(unit), x_ticks: time.ticks(), points, ..Chart::default() }
     }
 }
 
@@ -52,24 +213,39 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn texts(ticks: &[ChartTick]) -> Vec<&str> {
+        ticks.iter().map(|tick| tick.text.as_str()).collect()
+    }
+
     #[test]
     fn a_line_goes_from_the_oldest_reading_to_the_latest() {
         let reading = |minute: u8, total: Option<u64>| {
             JsonRow(json!({"at": format!("2026-01-01T00:{minute:02}:00.000Z"), "counters": {"total": total}}))
         };
-        let chart = Chart::from_readings(&[
-            reading(20, Some(1200)),
-            reading(15, None),
-            reading(10, Some(1100)),
-            reading(0, Some(1000)),
-        ]);
-        let chart = chart.unwrap();
-        assert_eq!(chart.points, "0.0,120.0 300.0,60.0 600.0,0.0");
-        assert_eq!(chart.first, ("1\u{202f}000".to_owned(), "2026-01-01T00:00:00.000Z".to_owned()));
-        assert_eq!(chart.last, ("1\u{202f}200".to_owned(), "2026-01-01T00:20:00.000Z".to_owned()));
-        let flat = Chart::from_readings(&[reading(2, Some(5)), reading(1, Some(5))]).unwrap();
-        assert_eq!(flat.points, "0.0,60.0 600.0,60.0");
+        let readings =
+            [reading(40, Some(300)), reading(30, None), reading(20, Some(200)), reading(0, Some(100))];
+        let chart = Chart::from_readings(&readings).unwrap();
+        assert_eq!(chart.points, "0.0,100.0 0.0,100.0 50.0,50.0 100.0,0.0");
+        assert_eq!(texts(&chart.y_ticks), ["100", "150", "200", "250", "300"]);
+        assert_eq!(texts(&chart.x_ticks), ["00:05", "00:15", "00:25", "00:35"]);
+        for (first, last) in [(5, 5), (0, u64::MAX), (u64::MAX, u64::MAX)] {
+            let chart = Chart::from_readings(&[reading(2, Some(last)), reading(1, Some(first))]).unwrap();
+            assert!(chart.y_ticks.iter().all(|tick| (0.0..=100.0).contains(&tick.at)), "{chart:?}");
+        }
         assert_eq!(Chart::from_readings(&[reading(1, Some(5))]), None);
         assert_eq!(Chart::from_readings(&[]), None);
+    }
+
+    #[test]
+    fn bars_are_stacked_on_an_axis_of_round_numbers() {
+        let column = |day: u64| ChartColumn {
+            label: day.to_string(),
+            title: String::new(),
+            parts: vec![("mono", day * 10), ("none", 0), ("color", day * 2)],
+        };
+        let chart = Chart::bars(String::new(), (1..=30).map(column).collect());
+        assert_eq!(texts(&chart.y_ticks), ["0", "100", "200", "300", "400"]);
+        assert_eq!(texts(&chart.x_ticks), ["3", "9", "15", "21", "27"]);
+        assert_eq!(chart.bars[29].parts, [("mono", 25.0, 75.0), ("color", 10.0, 15.0)]);
     }
 }

@@ -4,6 +4,7 @@ use quire_proto::id::ANY_ZONE;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::search::DeviceSearchText;
 use crate::{counted, exact, grouped};
 
 /// A JSON object that templates query by path (`counters.total`). A missing value is an empty string.
@@ -139,6 +140,29 @@ impl JsonRow {
         };
         let known = [names, self.text("address"), self.text("id")];
         known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+    }
+
+    /// Of a device: the text in which [`crate::search::matches`] looks.
+    pub fn search_text(&self) -> String {
+        let mut text = DeviceSearchText::default();
+        let keys = [
+            "address", "vendor", "model", "serial", "mac", "name", "location", "asset", "firmware", "status",
+            "id",
+        ];
+        keys.iter()
+            .map(|key| self.text(key))
+            .chain(self.texts("conditions"))
+            .for_each(|value| text.add(&value));
+        if self.text("zone") != ANY_ZONE {
+            text.add(&self.text("zone"));
+        }
+        if !self.known("status") {
+            text.add(crate::search::NOT_REPORTED);
+        }
+        for supply in self.list("supplies") {
+            text.add_supply(&supply.text("name"), &supply.text("kind"), &supply.text("state"));
+        }
+        text.finish()
     }
 
     /// Of a device: its counters that are known.

@@ -7,10 +7,18 @@
 //! wrong usage.
 
 mod accounts;
+mod alerts;
+pub(super) mod billing;
 pub(super) mod columns;
+pub(super) mod equipment;
+mod fleet;
+mod delivery;
+mod export;
 mod jobs;
 pub(super) mod print;
 mod sites;
+pub(super) mod supplies;
+mod usage;
 
 use std::ffi::OsStr;
 use std::io;
@@ -23,14 +31,12 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
-use quire_web::columns::{Column, DEVICES, READINGS};
+use quire_web::columns::{Column, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use crate::billing::period;
-use crate::billing::period::{Month, Period, PeriodBound};
-use crate::billing::usage::UsageTotals;
-use crate::cli::columns::{ALERTS, BUNDLES, JOBS, LINKS, SUMS, USAGE};
+use crate::cli::columns::{BUNDLES, JOBS, LINKS};
 use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
 use crate::console::{ConsoleOptions, ConsoleTlsFiles};
 use crate::store::AdminStore;
@@ -40,7 +46,7 @@ use crate::{ServerOptions, clock};
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]
 struct Cli {
-    /// Where the keys and the bundles are, and the database unless --database says otherwise
+    /// Where the keys and the bundles are, and the database unless --database says otherwise [installed: /var/lib/quire-admin]
     #[arg(long, global = true, value_name = "D")]
     data_dir: Option<PathBuf>,
     /// A PostgreSQL server in place of SQLite: postgres://USER:PASSWORD@HOST/NAME, or @FILE that holds it
@@ -75,19 +81,28 @@ enum Command {
         command: sites::SiteCommand,
     },
     /// The pages that devices used in a period: what customers are billed for
-    Usage(Usage),
+    Usage(usage::UsageOptions),
+    /// Set billing periods, check them, and type in meters
+    Billing(billing::BillingOptions),
+    /// What needs attention: sites, silent printers, alerts, supplies, missing meters and new devices
+    Home(fleet::HomeOptions),
     /// List devices with their latest reading
-    Devices {
-        #[command(flatten)]
-        list: List,
-        /// Also those that left the reports because they were not read for too long
-        #[arg(long)]
-        all: bool,
+    Devices(fleet::DeviceListOptions),
+    /// One device over time: pages a day or a month, supply levels, or events
+    History(fleet::HistoryOptions),
+    /// List, set and import which devices are managed, and their equipment IDs
+    Equipment {
+        #[command(subcommand)]
+        command: equipment::EquipmentCommand,
     },
+    /// List supplies with their forecasts, or mark them as ordered
+    Supplies(supplies::SuppliesArgs),
     /// List readings, each once, in the order of their arrival; after 90 days, the last of each device and day
     Readings(List),
-    /// List alerts that sites report, open ones first
-    Alerts(List),
+    /// List alerts, open ones first, or acknowledge, snooze and annotate them
+    Alerts(alerts::AlertsArgs),
+    /// List, preview, set and remove the sites' alert rules
+    AlertRule(alerts::AlertRuleArgs),
     /// List the live streams, one a site
     Links(List),
     /// List jobs
@@ -122,8 +137,27 @@ enum Command {
         #[command(subcommand)]
         command: accounts::UserCommand,
     },
+    /// Set, show and remove the SMTP server through which the Web Admin sends mail
+    MailRelay {
+        #[command(subcommand)]
+        command: delivery::RelayCommand,
+    },
+    /// Add, list, change, test and remove the mailboxes and webhooks that receive alerts and bills
+    Destination {
+        #[command(subcommand)]
+        command: delivery::DestinationCommand,
+    },
+    /// List the mail and webhooks that were sent, failed or wait, newest first
+    Deliveries(delivery::DeliveriesOptions),
+    /// Add, list, change and remove column layouts for exports of usage
+    Layout {
+        #[command(subcommand)]
+        command: export::LayoutCommand,
+    },
     /// List who did what, newest first
     Audit(accounts::AuditOptions),
+    #[command(flatten)]
+    Manual(quire_web::packaging::ManualCommand),
 }
 
 #[derive(Args, Debug)]
@@ -161,26 +195,6 @@ struct Zone {
 }
 
 #[derive(Args, Debug)]
-struct Usage {
-    /// A calendar month, such as 2026-12, in place of --from and --to
-    #[arg(long, conflicts_with_all = ["from", "to"])]
-    month: Option<Month>,
-    /// When the period begins: 2026-12-01 or 2026-12-01T08:00:00Z [default: a month before it ends]
-    #[arg(long, value_name = "TIME")]
-    from: Option<PeriodBound>,
-    /// When it ends [default: a month after it begins; without both, the last whole month is meant]
-    #[arg(long, value_name = "TIME")]
-    to: Option<PeriodBound>,
-    /// Print only the sums of each site, in any format
-    #[arg(long)]
-    sums: bool,
-    #[command(flatten)]
-    zone: Zone,
-    #[command(flatten)]
-    list: List,
-}
-
-#[derive(Args, Debug)]
 struct List {
     /// Of this site alone
     #[arg(long, value_name = "NAME")]
@@ -211,7 +225,13 @@ pub fn main() -> ExitCode {
     start_log(cli.log_format);
     // Fails only when somebody else installed one, which is as good.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let Some(dir) = &cli.data_dir else {
+    if let Command::Manual(manual) = &cli.command {
+        return exit_code(manual.run(Cli::command()).map_err(Into::into));
+    }
+    // A server that root starts by hand would leave files that the service cannot open.
+    let service = quire_web::packaging::service_data_dir("quire-admin")
+        .filter(|_| !matches!(cli.command, Command::Serve(_)));
+    let Some(dir) = cli.data_dir.as_ref().or(service.as_ref()) else {
         let missing = "the option --data-dir D (or QUIRE_DATA_DIR) is required";
         Cli::command().error(ErrorKind::MissingRequiredArgument, missing).exit();
     };
@@ -229,6 +249,10 @@ pub fn main() -> ExitCode {
         .build()
         .context("start the runtime")
         .and_then(|runtime| runtime.block_on(run(&cli.command, place)));
+    exit_code(done)
+}
+
+fn exit_code(done: anyhow::Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -288,13 +312,24 @@ impl StoreLocation<'_> {
 
 async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> {
     match command {
+        // `main` runs these without a data directory.
+        Command::Manual(_) => Ok(()),
         Command::Serve(options) => serve(place, options).await,
         Command::Customer { command } => sites::run_customer(place, command).await,
         Command::Site { command } => sites::run_site(place, command).await,
         Command::User { command } => accounts::run_user(place, command).await,
+        Command::MailRelay { command } => delivery::run_relay(&place.open().await?, command).await,
+        Command::Destination { command } => delivery::run_destination(&place.open().await?, command).await,
+        Command::Deliveries(options) => delivery::list_deliveries(&place.open().await?, options).await,
+        Command::Layout { command } => export::run_layout(&place.open().await?, command).await,
         Command::Audit(options) => accounts::list_audit(&place.open().await?, options).await,
-        Command::Usage(options) => list_usage(&place.open().await?, options).await,
-        Command::Devices { list, all } => list_devices(&place.open().await?, list, *all).await,
+        Command::Usage(options) => usage::run(place.open().await?, options).await,
+        Command::Billing(options) => billing::run(place.open().await?, options).await,
+        Command::Home(options) => fleet::print_home(place.open().await?, options).await,
+        Command::Devices(options) => fleet::list_devices(&place.open().await?, options).await,
+        Command::History(options) => fleet::list_history(place.open().await?, options).await,
+        Command::Equipment { command } => equipment::run(&place.open().await?, command).await,
+        Command::Supplies(args) => supplies::run(&place.open().await?, args).await,
         Command::Readings(list) => list_readings(&place.open().await?, list).await,
         Command::Links(list) => list_links(place, list).await,
         Command::Jobs(list) => {
@@ -303,11 +338,8 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
             let jobs = store.jobs(list.site.as_deref()).await?;
             print(list.format, JOBS, &jobs)
         }
-        Command::Alerts(list) => {
-            let store = place.open().await?;
-            check_site(&store, list).await?;
-            print(list.format, ALERTS, &store.alerts(list.site.as_deref(), i64::MAX, 0).await?)
-        }
+        Command::Alerts(args) => alerts::run_alerts(&place.open().await?, args).await,
+        Command::AlertRule(args) => alerts::run_rule(&place.open().await?, args).await,
         Command::Bundles { list, command: None } => {
             let store = place.open().await?;
             check_site(&store, list).await?;
@@ -369,50 +401,6 @@ async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()>
     let served = store.tracks_live_servers() || crate::is_served(place.dir);
     links.retain(|_| served);
     print(list.format, LINKS, &links)
-}
-
-async fn list_usage(store: &AdminStore, options: &Usage) -> anyhow::Result<()> {
-    let list = &options.list;
-    check_site(store, list).await?;
-    let from = options.from.or(options.month.map(PeriodBound::from));
-    let to = options.to.or(options.month.map(|month| month.add_months(1).into()));
-    let period = Period::between(from, to, &options.zone.time_zone, clock::now());
-    let period = period.unwrap_or_else(|why| Cli::command().error(ErrorKind::ValueValidation, why).exit());
-    let is_final = store.is_final(list.site.as_deref(), period).await?;
-    let standing = if is_final { "final" } else { "not final: this can still change" };
-    print_line(
-        io::stderr(),
-        &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()),
-    );
-    if options.sums {
-        return print(list.format, SUMS, &store.usage_sums(list.site.as_deref(), period).await?);
-    }
-    let mut printer = ListingWriter::new(list.format, columns::for_format(USAGE, list.format), buffered())?;
-    let mut sums = UsageTotals::default();
-    let each = |line| {
-        sums.add(&line);
-        printer.line(&line)
-    };
-    store.each_usage(list.site.as_deref(), period, each).await?;
-    printer.finish()?;
-    let sums = sums.lines();
-    if sums.is_empty() {
-        print_line(
-            io::stderr(),
-            "no device had been read by then: pages count from a device's first reading on",
-        );
-    } else if list.format == ListingFormat::Table {
-        print_line(io::stdout(), "");
-        print(list.format, SUMS, &sums)?;
-    }
-    Ok(())
-}
-
-async fn list_devices(store: &AdminStore, list: &List, all: bool) -> anyhow::Result<()> {
-    check_site(store, list).await?;
-    let mut printer = ListingWriter::new(list.format, &columns::with_site(DEVICES, list.format), buffered())?;
-    store.each_device(list.site.as_deref(), all, |device| printer.line(device)).await?;
-    printer.finish()
 }
 
 async fn list_readings(store: &AdminStore, list: &List) -> anyhow::Result<()> {

@@ -11,7 +11,6 @@ use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use jiff::tz::TimeZone;
 use quire_web::api::ApiDescription;
 pub(crate) use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
@@ -19,21 +18,18 @@ use serde_json::Value;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use crate::billing::period::{Period, PeriodBound};
-use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::clock;
-use crate::console::listing::{DeviceLine, DeviceOrder, DeviceQuery, LinkLine, ReadingLine, SiteLine};
+use crate::console::listing::{DeviceLine, DeviceQuery, LinkLine, ReadingLine, SiteLine};
 use crate::console::pages::percent_encode;
 use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable};
 use crate::jobs::JobLine;
 use crate::link::bundles::BundleLine;
-use crate::store::alerts::AlertLine;
 use crate::store::database::strip_nul;
 use crate::store::{ActionError, AdminStoreError};
 
 /// Objects in a response by default, and at most. Each is about 2 KiB.
-pub(super) const DEFAULT_PAGE_SIZE: u32 = 1000;
-pub(super) const MAX_PAGE_SIZE: u32 = 10_000;
+pub(crate) const DEFAULT_PAGE_SIZE: u32 = 1000;
+pub(crate) const MAX_PAGE_SIZE: u32 = 10_000;
 
 /// The states of a job.
 const JOB_STATES: [&str; 4] = ["pending", "sent", "done", "failed"];
@@ -92,15 +88,7 @@ struct ListParams {
     /// Where to continue, from the `Link` header of the page before.
     after: Option<String>,
     #[param(ignore)]
-    all: Option<bool>,
-    #[param(ignore)]
-    q: Option<String>,
-    #[param(ignore)]
     state: Option<String>,
-    #[param(ignore)]
-    from: Option<String>,
-    #[param(ignore)]
-    to: Option<String>,
 }
 
 impl ListParams {
@@ -114,30 +102,11 @@ impl ListParams {
         self.after.as_deref().map(|after| parse(after).ok_or_else(wrong)).transpose()
     }
 
-    /// The requested period. The next page is of the same one, should a month have ended meanwhile.
-    fn resolve_period(&mut self, zone: &TimeZone) -> Result<Period, AdminApiError> {
-        let moment = |text: &Option<String>| {
-            text.as_deref().map(str::parse::<PeriodBound>).transpose().map_err(bad_request)
-        };
-        let (from, to) = (moment(&self.from)?, moment(&self.to)?);
-        let period = Period::between(from, to, zone, clock::now()).map_err(bad_request)?;
-        (self.from, self.to) = (Some(period.from.rfc3339()), Some(period.to.rfc3339()));
-        Ok(period)
-    }
-
     /// The query of the next page, if `listed` items fill this one. It repeats every parameter, because a
     /// link that begins with `?` replaces the whole query (RFC 3986, section 5.2.2): without `site`, the
     /// listing would continue with other sites.
     fn next_query(&self, listed: usize, after: impl Display) -> Option<String> {
-        let all = self.all.map(|all| all.to_string());
-        let asked = [
-            ("site", &self.site),
-            ("all", &all),
-            ("q", &self.q),
-            ("state", &self.state),
-            ("from", &self.from),
-            ("to", &self.to),
-        ];
+        let asked = [("site", &self.site), ("state", &self.state)];
         let asked = asked.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
         let asked: String = asked.map(|(name, value)| format!("{name}={}&", percent_encode(value))).collect();
         let limit = self.limit();
@@ -146,15 +115,7 @@ impl ListParams {
 
     /// The first given parameter that belongs to another listing than the one at `path`.
     fn unsupported_param(&self, path: &str) -> Option<&'static str> {
-        let given = [
-            ("all", "devices", self.all.is_some()),
-            ("q", "devices", self.q.is_some()),
-            ("state", "jobs", self.state.is_some()),
-            ("from", "usage", self.from.is_some()),
-            ("to", "usage", self.to.is_some()),
-        ];
-        let path = path.trim_end_matches("/sums");
-        given.into_iter().find(|(_, of, is_given)| *is_given && !path.ends_with(of)).map(|(name, ..)| name)
+        (self.state.is_some() && !path.ends_with("jobs")).then_some("state")
     }
 
     /// Responds with the requested page of a short listing that is wholly in memory.
@@ -188,12 +149,8 @@ pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
         .api(RouteAccess::Viewer, routes!(sites))
         .api(RouteAccess::Viewer, routes!(links))
-        .api(RouteAccess::Viewer, routes!(devices))
         .api(RouteAccess::Viewer, routes!(get_device))
         .api(RouteAccess::Viewer, routes!(readings))
-        .api(RouteAccess::Viewer, routes!(usage))
-        .api(RouteAccess::Viewer, routes!(usage_sums))
-        .api(RouteAccess::Viewer, routes!(alerts))
         .api(RouteAccess::Viewer, routes!(jobs))
         .api(RouteAccess::Viewer, routes!(bundles))
         .api(RouteAccess::Public, routes!(get_openapi))
@@ -247,42 +204,11 @@ async fn bundles(caller: AdminCaller, page: ListParams) -> ListResult {
     page.paginate(caller.store.bundles(page.site.as_deref()).await?)
 }
 
-/// List alerts.
-#[utoipa::path(get, path = "/api/v1/alerts", tag = "devices", operation_id = "list_alerts",
-    params(ListParams),
-    responses((status = 200, description = "One page of alerts", body = [AlertLine])))]
-async fn alerts(caller: AdminCaller, page: ListParams) -> ListResult {
-    let (limit, before) = (page.limit(), page.after(|after| after.parse().ok())?.unwrap_or(0));
-    let alerts = caller.store.alerts(page.site.as_deref(), limit.into(), before).await?;
-    Ok(list_response(&alerts, page.next_query(alerts.len(), before.saturating_add(limit))))
-}
-
 /// Parses the cursor of a device listing: id and registration of the previous page's last device. With an
 /// offset, a device that leaves the list between two pages would cause another to be skipped.
-fn parse_cursor(after: &str) -> Option<(String, i64)> {
+pub(super) fn parse_cursor(after: &str) -> Option<(String, i64)> {
     let (id, key) = after.rsplit_once('.')?;
     Some((strip_nul(id), key.parse().ok()?))
-}
-
-/// List devices.
-#[utoipa::path(get, path = "/api/v1/devices", tag = "devices", operation_id = "list_devices",
-    params(ListParams,
-           ("all" = Option<bool>, Query, description = "Also list the devices that left the reports"),
-           ("q" = Option<String>, Query, description = "Only devices that the console's search finds")),
-    responses((status = 200, description = "Devices with their latest reading, by id", body = [DeviceLine])))]
-async fn devices(caller: AdminCaller, page: ListParams) -> ListResult {
-    let query = DeviceQuery {
-        site: page.site.clone(),
-        text: page.q.as_deref().map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned),
-        all: page.all.unwrap_or(false),
-        order: DeviceOrder::Id,
-        limit: page.limit(),
-        after: page.after(parse_cursor)?,
-        ..DeviceQuery::default()
-    };
-    let devices = caller.store.devices(&query).await?;
-    let last = devices.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
-    Ok(list_response(&devices, page.next_query(devices.len(), last.unwrap_or_default())))
 }
 
 /// Get one device.
@@ -300,31 +226,6 @@ async fn get_device(
     Ok(Json(caller.store.devices(&query).await?.pop().ok_or(missing)?))
 }
 
-/// List what each device used in a period.
-#[utoipa::path(get, path = "/api/v1/usage", tag = "usage", operation_id = "list_usage",
-    params(ListParams,
-           ("from" = Option<String>, Query, description = "The first day, or a time. Alone, it begins a month"),
-           ("to" = Option<String>, Query, description = "The end, exclusive. Without both: the last whole month")),
-    responses((status = 200, description = "Usage, by device id", body = [UsageLine])))]
-async fn usage(caller: AdminCaller, mut page: ListParams) -> ListResult {
-    let after = page.after(parse_cursor)?;
-    let period = page.resolve_period(&caller.store.zone)?;
-    let lines = caller.store.usage(page.site.as_deref(), period, after, page.limit()).await?;
-    let last = lines.last().map(|last| format!("{}.{}", percent_encode(&last.id), last.key));
-    Ok(list_response(&lines, page.next_query(lines.len(), last.unwrap_or_default())))
-}
-
-/// List what each site used in a period.
-#[utoipa::path(get, path = "/api/v1/usage/sums", tag = "usage", operation_id = "list_usage_sums",
-    params(ListParams,
-           ("from" = Option<String>, Query, description = "The first day, or a time. Alone, it begins a month"),
-           ("to" = Option<String>, Query, description = "The end, exclusive. Without both: the last whole month")),
-    responses((status = 200, description = "Each site, and `all sites` after several", body = [SiteUsage])))]
-async fn usage_sums(caller: AdminCaller, mut page: ListParams) -> ListResult {
-    let period = page.resolve_period(&caller.store.zone)?;
-    page.paginate(caller.store.usage_sums(page.site.as_deref(), period).await?)
-}
-
 /// List readings.
 #[utoipa::path(get, path = "/api/v1/readings", tag = "devices", operation_id = "list_readings",
     params(ListParams),
@@ -337,7 +238,7 @@ async fn readings(caller: AdminCaller, page: ListParams) -> ListResult {
 }
 
 /// Responds with a JSON array. `Link: <?…>; rel="next"` (RFC 8288) gives the next page's query, if any.
-pub(super) fn list_response<T: Serialize>(items: &[T], next: Option<String>) -> Response {
+pub(crate) fn list_response<T: Serialize>(items: &[T], next: Option<String>) -> Response {
     let mut response = Json(items).into_response();
     if let Some(value) = next.and_then(|next| format!("<?{next}>; rel=\"next\"").parse().ok()) {
         response.headers_mut().insert(header::LINK, value);
@@ -360,16 +261,15 @@ mod tests {
         assert_eq!(next.unwrap(), "site=Acme%20%26%20S%C3%B6hne&limit=2&after=7");
         assert_eq!(page(None, None).next_query(1_000, 7).unwrap(), "limit=1000&after=7");
         assert_eq!(page(None, None).next_query(999, 7), None, "the last one");
-        let (all, from) = (Some(true), Some("2026-12-01T00:00:00Z".to_owned()));
-        let next = ListParams { all, from, limit: Some(1), ..ListParams::default() }.next_query(1, 7);
-        assert_eq!(next.unwrap(), "all=true&from=2026-12-01T00%3A00%3A00Z&limit=1&after=7");
+        let state = Some("done".to_owned());
+        let next = ListParams { state, limit: Some(1), ..ListParams::default() }.next_query(1, 7);
+        assert_eq!(next.unwrap(), "state=done&limit=1&after=7");
     }
 
     #[test]
     fn a_listing_does_not_pass_over_what_another_one_knows() {
-        let page = ListParams { to: Some("2026-12-01".to_owned()), ..ListParams::default() };
-        assert_eq!(page.unsupported_param("/api/v1/usage"), None);
-        assert_eq!(page.unsupported_param("/api/v1/usage/sums"), None);
-        assert_eq!(page.unsupported_param("/api/v1/devices"), Some("to"));
+        let page = ListParams { state: Some("done".to_owned()), ..ListParams::default() };
+        assert_eq!(page.unsupported_param("/api/v1/jobs"), None);
+        assert_eq!(page.unsupported_param("/api/v1/devices"), Some("state"));
     }
 }

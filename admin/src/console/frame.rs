@@ -2,16 +2,26 @@
 
 /// A tab: its path, its label, and whether only admins see it. Pages below no tab's path belong to the first.
 const TABS: &[(&str, &str, bool)] = &[
-    ("/", "Sites", false),
-    ("/usage", "Usage", false),
+    ("/", "Home", false),
+    ("/devices", "Devices", false),
+    ("/supplies", "Supplies", false),
     ("/alerts", "Alerts", false),
+    ("/usage", "Billing", false),
+    ("/sites", "Sites", false),
     ("/jobs", "Jobs", false),
     ("/settings", "Settings", false),
     ("/customers", "Customers", false),
+    ("/notifications", "Notifications", true),
     ("/users", "Users", true),
     ("/tokens", "API tokens", true),
     ("/audit", "Audit log", true),
 ];
+
+/// So many of the first tabs are for the daily work. A phone shows the others under "More".
+const MAIN_TABS: usize = 6;
+/// Pages outside the path of their tab: their own path, and the tab's.
+const OTHER_PAGES: [(&str, &str); 4] =
+    [("/account", "/account"), ("/add-site", "/sites"), ("/equipment", "/devices"), ("/exports", "/usage")];
 
 /// What `console.html` shows around a page, and which buttons a page offers.
 #[derive(Clone, Debug, Default)]
@@ -30,10 +40,16 @@ pub(crate) struct PageFrame {
 impl PageFrame {
     /// Path and label of each tab, and whether the page belongs to it.
     pub(crate) fn tabs(&self) -> Vec<(&'static str, &'static str, bool)> {
-        let paths = TABS.iter().map(|tab| tab.0).chain(["/account"]);
-        let here = paths.filter(|path| self.path.starts_with(path)).max_by_key(|path| path.len());
+        let paths = TABS.iter().map(|tab| (tab.0, tab.0)).chain(OTHER_PAGES);
+        let here = paths.filter(|(path, _)| self.path.starts_with(path)).max_by_key(|(path, _)| path.len());
+        let here = here.map(|(_, tab)| tab);
         let visible = TABS.iter().filter(|(.., for_admins)| self.is_admin || !for_admins);
         visible.map(|(path, label, _)| (*path, *label, here == Some(*path))).collect()
+    }
+
+    /// Whether a tab is not among the main ones.
+    pub(crate) fn is_minor(&self, path: &str) -> bool {
+        TABS.iter().skip(MAIN_TABS).any(|tab| tab.0 == path)
     }
 
     /// The login page, leading back to this one.

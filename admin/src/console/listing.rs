@@ -13,14 +13,14 @@ use quire_proto::id::Millis;
 use quire_proto::reading::{AlternativeValue, Condition, Counters, Reading, Status, Supply, Via};
 use quire_proto::store::Meter;
 use quire_web::api::MeterSchema;
+use quire_web::{counted, grouped};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::billing::tally;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::selection::{
-    CURRENT_SITES_SQL, DEVICES_FROM, DEVICES_SELECT, expiry_filter, like_pattern, mac_pattern,
-};
+use crate::clock;
+use crate::store::database::fold_case;
+use crate::store::selection::{CURRENT_SITES_SQL, DeviceSql, new_after, silent_before};
 use crate::store::{AdminStore, AdminStoreError, uint};
 
 pub use crate::store::selection::{DeviceOrder, DeviceQuery};
@@ -93,6 +93,17 @@ pub struct SiteLine {
     pub readings: u64,
     /// The name of the customer that owns it.
     pub customer: String,
+    /// Managed devices that are offline or were not read for three days.
+    pub silent: u64,
+    /// The number of nodes that run each version, where the site reports that.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_versions: BTreeMap<String, u64>,
+    /// Whether its leader runs the first release.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub earlier_release: bool,
+    /// What needs attention, in words. Empty if nothing does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
     /// Of the registration.
     #[serde(skip)]
     pub(crate) key: i64,
@@ -105,6 +116,44 @@ impl SiteLine {
     /// Whether what it said last still holds.
     pub(crate) fn is_alive(&self) -> bool {
         self.state == "enrolled" && !self.overdue
+    }
+
+    /// How many of its nodes were offline at the last check-in; 0 if that is out of date.
+    pub(crate) fn nodes_down(&self) -> u64 {
+        let down = self.members.zip(self.alive).map_or(0, |(members, alive)| members.saturating_sub(alive));
+        if self.is_alive() { down } else { 0 }
+    }
+
+    /// Its connection in the words of pages, and the CSS class for them. A site with a problem is never green.
+    pub(crate) fn connection(&self) -> (&'static str, &'static str) {
+        let tone = if self.problems.is_empty() { "good" } else { "warn" };
+        match self.state {
+            "revoked" => ("revoked", "off"),
+            "waiting" if self.problems.is_empty() => ("not yet connected", "warn"),
+            "waiting" => ("connection string expired", "bad"),
+            _ if self.connected => ("connected", tone),
+            _ if self.overdue => ("overdue", "bad"),
+            _ if self.checks_in() => ("checked in", tone),
+            _ => ("not connected", "off"),
+        }
+    }
+
+    /// Its problems other than the one that [`Self::connection`] names.
+    pub(crate) fn other_problems(&self) -> Vec<&str> {
+        self.problems.iter().map(String::as_str).filter(|problem| *problem != self.connection().0).collect()
+    }
+
+    fn find_problems(&self, is_code_expired: bool) -> Vec<String> {
+        let of = |part: u64, whole: u64, thing| format!("{} of {}", grouped(&part), counted(&whole, thing));
+        let (down, members) = (self.nodes_down(), self.members.unwrap_or(0));
+        let problems = [
+            (self.state == "waiting" && is_code_expired).then(|| "connection string expired".to_owned()),
+            self.overdue.then(|| "overdue".to_owned()),
+            (down > 0).then(|| format!("{} offline", of(down, members, "node"))),
+            (self.silent > 0).then(|| format!("{} silent", of(self.silent, self.devices, "printer"))),
+            self.clock.as_ref().map(|off| format!("clock {off}")),
+        ];
+        problems.into_iter().flatten().filter(|_| self.state != "revoked").collect()
     }
 
     /// Whether it comes now and then, and has nothing to say in between.
@@ -188,6 +237,17 @@ pub struct DeviceLine {
     #[schema(format = DateTime)]
     pub expired_at: Option<String>,
     pub site: String,
+    pub customer: String,
+    pub managed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    /// Offline, or not read for three days, at a site that is not revoked.
+    pub silent: bool,
+    /// First seen in the last seven days.
+    pub new: bool,
+    /// Whether its site, and not the device itself, gives the status as unknown.
+    #[serde(skip)]
+    pub(crate) is_unpolled: bool,
     /// Of the site's registration: with the id, where the next page starts.
     #[serde(skip)]
     pub key: i64,
@@ -243,6 +303,9 @@ struct SiteRow {
     device_count: i64,
     reading_count: i64,
     customer: String,
+    silent: Option<i64>,
+    reports: Option<i64>,
+    node_versions: Option<String>,
 }
 
 #[derive(sqlx::FromRow)]
@@ -264,6 +327,10 @@ struct DeviceDbRow {
     typed_name: Option<String>,
     typed_location: Option<String>,
     typed_asset: Option<String>,
+    customer: String,
+    managed: i64,
+    revoked_at_ms: Option<i64>,
+    equipment_id: Option<String>,
 }
 
 pub(crate) fn format_time(at_ms: i64) -> String {
@@ -285,19 +352,26 @@ impl AdminStore {
         name: Option<&str>,
         now: Millis,
     ) -> Result<Vec<SiteLine>, AdminStoreError> {
+        let is_all = name.is_none() && self.is_unrestricted();
+        let of_sites =
+            if is_all { "" } else { "AND site IN (SELECT key FROM sites WHERE $1 IS NULL OR folded = $1)" };
         let sql = format!(
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.code_expires_ms, s.cluster_name, s.enrolled_at_ms,
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
                     s.clock_off_ms, c.epoch, c.through, l.site AS link,
                     CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,
-                    o.name AS customer
+                    o.name AS customer, q.silent, r.site AS reports, r.node_versions
              FROM sites s JOIN customers o ON o.key = s.customer
              LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
              LEFT JOIN live_links l ON l.site = s.key
+             LEFT JOIN site_reports r ON r.site = s.key
+             LEFT JOIN (SELECT site, count(*) AS silent FROM device_list
+                        WHERE heard_ms < $2 AND expired_at_ms = 0 AND managed = 1 {of_sites} GROUP BY site) q
+                 ON q.site = s.key
              WHERE $1 IS NULL OR s.folded = $1
              ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
         );
-        let rows = sqlx::query_as(self.scoped(sql)).bind(name.map(fold_case));
+        let rows = sqlx::query_as(self.scoped(sql)).bind(name.map(fold_case)).bind(silent_before(now));
         let rows: Vec<SiteRow> = rows.fetch_all(&self.read).await?;
         Ok(rows.into_iter().map(|row| site_line(row, now)).collect())
     }
@@ -332,19 +406,26 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
-        let (id, key) = query.after.as_ref().map(|(id, key)| (id, *key)).unzip();
-        let rows: Vec<DeviceDbRow> = sqlx::query_as(self.scoped(query.list_sql()))
-            .bind(query.site.as_deref().map(fold_case))
-            .bind(query.id.as_deref().map(strip_nul))
-            .bind(query.text.as_deref().map(like_pattern))
-            .bind(query.text.as_deref().and_then(mac_pattern))
-            .bind(i64::from(query.limit))
-            .bind(i64::from(query.offset))
-            .bind(id)
-            .bind(key.unwrap_or_default())
-            .fetch_all(&self.read)
-            .await?;
-        Ok(rows.into_iter().map(device_line).collect())
+        let now = clock::now();
+        let (sql, arguments) = DeviceSql::new(query, self, now)?.list(false)?;
+        let rows: Vec<DeviceDbRow> =
+            sqlx::query_as_with(self.scoped(sql), arguments).fetch_all(&self.read).await?;
+        Ok(rows.into_iter().map(|row| device_line(row, now)).collect())
+    }
+
+    /// The page of a query, and how many devices it matches in all. An offset behind the last device moves to the
+    /// last page: devices may have left the list since a link was made.
+    pub(crate) async fn device_page(
+        &self,
+        query: &mut DeviceQuery,
+    ) -> Result<(Vec<DeviceLine>, u64), AdminStoreError> {
+        let (lines, total) = tokio::try_join!(self.devices(query), self.count_devices(query))?;
+        if !lines.is_empty() || query.offset == 0 {
+            return Ok((lines, total));
+        }
+        let last = u32::try_from(total.saturating_sub(1)).unwrap_or(u32::MAX);
+        query.offset = last - last % query.limit.max(1);
+        Ok((self.devices(query).await?, total))
     }
 
     /// How many devices a query matches, without its limit.
@@ -352,18 +433,17 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, AdminStoreError> {
-        if query.is_unfiltered() {
-            // What time it is matters to who is overdue alone.
-            let sites = self.sites_named(query.site.as_deref(), Millis(0)).await?;
-            return Ok(sites.iter().map(|site| site.devices).sum());
-        }
-        let count: i64 = sqlx::query_scalar(self.scoped(query.count_sql()))
-            .bind(query.site.as_deref().map(fold_case))
-            .bind(query.id.as_deref().map(strip_nul))
-            .bind(query.text.as_deref().map(like_pattern))
-            .bind(query.text.as_deref().and_then(mac_pattern))
-            .fetch_one(&self.read)
-            .await?;
+        let count = if query.all || query.is_narrowed() {
+            let (sql, arguments) = DeviceSql::new(query, self, clock::now())?.count();
+            sqlx::query_scalar_with(self.scoped(sql), arguments).fetch_one(&self.read).await?
+        } else {
+            let sum = sqlx::query_scalar(self.scoped(format!(
+                "SELECT CAST(coalesce(sum(s.device_count), 0) AS BIGINT) FROM sites s JOIN customers c ON c.key = s.customer
+                 WHERE {CURRENT_SITES_SQL} AND ($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR c.folded = $2)"
+            )));
+            let [site, customer] = [&query.site, &query.customer].map(|name| name.as_deref().map(fold_case));
+            sum.bind(site).bind(customer).fetch_one(&self.read).await?
+        };
         Ok(uint(count))
     }
 
@@ -377,22 +457,17 @@ impl AdminStore {
         Ok(uint(count))
     }
 
-    /// Hands every device to `each`, by site and id, from one snapshot and without holding them all; with `all` also those
-    /// that left the reports.
+    /// Hands every device of a query to `each`, whatever its limit, from one snapshot and without holding them all.
     pub(crate) async fn each_device(
         &self,
-        site: Option<&str>,
-        all: bool,
+        query: &DeviceQuery,
         mut each: impl FnMut(&DeviceLine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let sql = format!(
-            "{DEVICES_SELECT} {DEVICES_FROM}
-             WHERE {CURRENT_SITES_SQL} AND ($1 IS NULL OR s.folded = $1) AND {} ORDER BY d.site, d.id",
-            expiry_filter(all)
-        );
-        let mut rows = sqlx::query_as(self.scoped(sql)).bind(site.map(fold_case)).fetch(&self.read);
+        let now = clock::now();
+        let (sql, arguments) = DeviceSql::new(query, self, now)?.list(true)?;
+        let mut rows = sqlx::query_as_with(self.scoped(sql), arguments).fetch(&self.read);
         while let Some(row) = rows.try_next().await.context("read devices")? {
-            each(&device_line(row))?;
+            each(&device_line(row, now))?;
         }
         Ok(())
     }
@@ -408,7 +483,14 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
     let (last_ms, check_in_ms) = (row.last_message_ms.or(row.enrolled_at_ms), row.check_in_ms.map(uint));
     let due_ms =
         uint(last_ms.unwrap_or(0)).saturating_add(check_in_ms.unwrap_or(0)).saturating_add(OVERDUE_GRACE_MS);
-    SiteLine {
+    let mut line = SiteLine {
+        silent: uint(row.silent.filter(|_| state != "revoked").unwrap_or(0)),
+        node_versions: row
+            .node_versions
+            .and_then(|json| serde_json::from_str(&json).ok())
+            .unwrap_or_default(),
+        earlier_release: row.version.is_some() && row.reports.is_none(),
+        problems: Vec::new(),
         key: row.key,
         id: row.id,
         name: row.name,
@@ -435,7 +517,9 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         devices: uint(row.device_count),
         readings: uint(row.reading_count),
         customer: row.customer,
-    }
+    };
+    line.problems = line.find_problems(uint(row.code_expires_ms) < now.0);
+    line
 }
 
 /// Decodes a stored reading. It was validated before it was stored; if the disk corrupted it, it is empty.
@@ -452,7 +536,7 @@ fn meters_json<'m>(meters: impl Iterator<Item = &'m Meter>) -> Map<String, Value
     meters.map(|meter| (meter.field.clone(), one(meter))).collect()
 }
 
-fn device_line(row: DeviceDbRow) -> DeviceLine {
+fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
     let meters = tally::decode_meters(&row.meters);
     let started_over = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
     let mut reading = decode_reading(&row.reading);
@@ -497,6 +581,15 @@ fn device_line(row: DeviceDbRow) -> DeviceLine {
         last_seen: format_time(row.metered_at_ms),
         metered_at: format_time(row.metered_at_ms),
         expired_at: (row.expired_at_ms > 0).then(|| format_time(row.expired_at_ms)),
+        customer: row.customer,
+        managed: row.managed != 0,
+        equipment_id: row.equipment_id,
+        silent: row.revoked_at_ms.is_none()
+            && (row.status.as_deref() == Some(Status::Offline.word())
+                || row.metered_at_ms < silent_before(now)),
+        is_unpolled: row.status.as_deref() == Some(Status::Unknown.word())
+            && reading.status != Some(Status::Unknown),
+        new: row.first_seen_ms > new_after(now),
         site: row.site,
         key: row.key,
     }

@@ -8,6 +8,11 @@
 
 mod access;
 pub(super) mod api;
+pub(crate) mod billing;
+pub(crate) mod equipment;
+mod fleet;
+mod delivery;
+mod exports;
 mod frame;
 mod https;
 mod jobs;
@@ -19,7 +24,8 @@ mod metrics;
 pub(super) mod pages;
 mod settings;
 mod site;
-mod table;
+pub(crate) mod supplies;
+pub(crate) mod table;
 
 use std::net::SocketAddr;
 
@@ -74,10 +80,10 @@ pub(crate) enum PageError {
     File(#[from] anyhow::Error),
 }
 
-impl axum::response::IntoResponse for PageError {
-    fn into_response(self) -> Response {
-        let text = self.to_string();
-        let AdminApiError(status, text) = match self {
+impl From<PageError> for AdminApiError {
+    fn from(error: PageError) -> Self {
+        let text = error.to_string();
+        match error {
             PageError::NotFound => AdminApiError(StatusCode::NOT_FOUND, text),
             PageError::BadRequest(_) => AdminApiError(StatusCode::BAD_REQUEST, text),
             PageError::Action(error) => error.into(),
@@ -90,7 +96,13 @@ impl axum::response::IntoResponse for PageError {
                 tracing::error!(error = format!("{error:#}"), "make a file");
                 AdminApiError(StatusCode::INTERNAL_SERVER_ERROR, text)
             }
-        };
+        }
+    }
+}
+
+impl axum::response::IntoResponse for PageError {
+    fn into_response(self) -> Response {
+        let AdminApiError(status, text) = self.into();
         (status, pages::error_page(status, &sentence(&text))).into_response()
     }
 }
@@ -157,10 +169,16 @@ fn default_url(address: SocketAddr, is_https: bool) -> String {
 fn route_table() -> RouteTable {
     RouteTable::default()
         .merge(access::login::routes())
-        .merge(pages::routes())
+        .merge(fleet::routes())
         .merge(api::routes())
+        .merge(crate::alerts::routes())
         .merge(manage::routes())
+        .merge(delivery::routes())
+        .merge(exports::routes())
         .merge(site::routes())
+        .merge(billing::routes())
+        .merge(equipment::routes())
+        .merge(supplies::routes())
         .merge(jobs::routes())
         .merge(jobs_api::routes())
         .merge(settings::routes())

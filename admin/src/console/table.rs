@@ -2,7 +2,7 @@
 //!
 //! Rows are searched and sorted by their JSON, so a column is named by its key in the API.
 
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
@@ -49,24 +49,39 @@ pub(crate) struct TableView<T> {
     rows: Vec<T>,
     pub(crate) query: TableQuery,
     columns: &'static [TableColumn],
+    /// Further parameters of the page, which links and the search form keep.
+    pub(crate) filters: Vec<(&'static str, String)>,
 }
 
 impl<T: Serialize> TableView<T> {
-    /// Keeps the rows in whose texts the search term occurs. Without a chosen column, their order stays.
+    /// Keeps the rows in whose texts all words of the search occur. Without a chosen column, their order stays.
     pub(crate) fn new(rows: Vec<T>, mut query: TableQuery, columns: &'static [TableColumn]) -> Self {
         if !columns.iter().any(|column| column.0 == query.sort) {
             query.sort.clear();
         }
-        let term = fold_case(query.q.trim());
+        let terms = quire_web::search::terms(&query.q);
+        let is_match = |text: String| terms.iter().all(|term| text.contains(term));
         let with_json = rows.into_iter().map(|row| (serde_json::to_value(&row).unwrap_or_default(), row));
         let mut rows: Vec<(Value, T)> =
-            with_json.filter(|(json, _)| search_text(json).contains(&term)).collect();
-        rows.sort_by(|(one, _), (other, _)| {
-            let order = compare(&one[&query.sort], &other[&query.sort]);
-            if query.desc { order.reverse() } else { order }
-        });
+            with_json.filter(|(json, _)| terms.is_empty() || is_match(search_text(json))).collect();
+        if query.desc {
+            rows.sort_by_cached_key(|(json, _)| Reverse(sort_key(&json[&query.sort])));
+        } else {
+            rows.sort_by_cached_key(|(json, _)| sort_key(&json[&query.sort]));
+        }
         query.page = query.page.min(rows.len().saturating_sub(1) / ROWS_PER_PAGE);
-        TableView { rows: rows.into_iter().map(|(_, row)| row).collect(), query, columns }
+        TableView {
+            rows: rows.into_iter().map(|(_, row)| row).collect(),
+            query,
+            columns,
+            filters: Vec::new(),
+        }
+    }
+
+    /// Keeps a parameter that has a value in the links and in the search form.
+    pub(crate) fn with_filter(mut self, name: &'static str, value: &str) -> Self {
+        self.filters.extend((!value.is_empty()).then(|| (name, value.to_owned())));
+        self
     }
 
     /// The download, if the query asks for it.
@@ -75,6 +90,11 @@ impl<T: Serialize> TableView<T> {
             return Ok(None);
         }
         csv_download(name, columns, &self.rows).map(Some)
+    }
+
+    /// The matching rows of all pages.
+    pub(crate) fn all_rows(&self) -> &[T] {
+        &self.rows
     }
 
     /// The rows of the current page.
@@ -111,7 +131,9 @@ impl<T: Serialize> TableView<T> {
     }
 
     fn href(&self, sort: &str, desc: bool, page: usize) -> String {
-        format!("?q={}&sort={sort}&desc={desc}&page={page}", percent_encode(&self.query.q))
+        let filters = self.filters.iter().map(|(name, value)| format!("&{name}={}", percent_encode(value)));
+        let filters: String = filters.collect();
+        format!("?q={}&sort={sort}&desc={desc}&page={page}{filters}", percent_encode(&self.query.q))
     }
 }
 
@@ -147,9 +169,17 @@ fn search_text(value: &Value) -> String {
 }
 
 /// Orders the values of one column. Absent ones come first.
-fn compare(one: &Value, other: &Value) -> Ordering {
-    let key = |value: &Value| (value.as_u64(), value.as_bool(), search_text(value));
-    key(one).cmp(&key(other))
+fn sort_key(value: &Value) -> impl Ord + use<> {
+    (value.as_i64(), value.as_bool(), natural_key(&search_text(value)))
+}
+
+/// A key by which numbers within a text compare by their value: version 0.9 comes before 0.10.
+pub(crate) fn natural_key(text: &str) -> Vec<(u8, usize, Vec<u8>)> {
+    let runs = text.as_bytes().chunk_by(|one, other| one.is_ascii_digit() && other.is_ascii_digit());
+    runs.map(
+        |run| if run[0].is_ascii_digit() { (b'0', run.len(), run.to_vec()) } else { (run[0], 0, Vec::new()) },
+    )
+    .collect()
 }
 
 #[cfg(test)]

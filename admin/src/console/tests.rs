@@ -110,7 +110,7 @@ async fn errors_of_the_api_are_json_and_no_listing_leaves_out_a_condition() {
     };
     let all = ["sites", "links", "devices", "readings", "usage", "alerts", "jobs", "bundles"];
     for listing in all {
-        for query in ["device=d1", "after=x.y", "limit=many", "offset=1"] {
+        for query in ["printer=d1", "after=x.y", "limit=many", "offset=1"] {
             refused(&format!("/api/v1/{listing}?{query}"), &here, StatusCode::BAD_REQUEST).await;
         }
         refused(&format!("/api/v1/{listing}?site=nobody"), &here, StatusCode::NOT_FOUND).await;
@@ -152,7 +152,7 @@ async fn a_site_that_is_added_anew_goes_on_with_its_readings() {
     store.execute(sqlx::query("UPDATE sites SET reading_count = 7654, device_count = 4321")).await.unwrap();
     assert!(store.revoke_site("acme", Millis(2)).await.unwrap());
     store.add_site("acme", Millis(3)).await.unwrap();
-    let (_, _, page) = ask(&router, "/", &[("host", "localhost")]).await;
+    let (_, _, page) = ask(&router, "/sites", &[("host", "localhost")]).await;
     for number in ["7\u{202f}654", "4\u{202f}321"] {
         assert_eq!(page.matches(number).count(), 2, "the site's, and the sum: {page}");
     }
@@ -259,7 +259,7 @@ async fn a_site_that_did_not_come_when_it_should_is_overdue() {
         let (_, _, body) = ask(&router, "/api/v1/sites", &here).await;
         let sites: serde_json::Value = serde_json::from_str(&body).unwrap();
         assert_eq!((&sites[0]["mode"], &sites[0]["overdue"]), (&mode.into(), &overdue.into()), "{body}");
-        for path in ["/", "/sites/acme"] {
+        for path in ["/sites", "/sites/acme"] {
             let (_, _, page) = ask(&router, path, &here).await;
             let mode = if mode == "normal" { ">Normal mode<" } else { ">ServiceMode<" };
             assert!(page.contains(&format!(">{word}<")) && page.contains(mode), "{page}");
@@ -285,7 +285,7 @@ async fn a_site_whose_clock_is_off_is_named() {
         let (_, _, body) = ask(&router, "/api/v1/sites", &here).await;
         let sites: serde_json::Value = serde_json::from_str(&body).unwrap();
         assert_eq!(sites[0].get("clock").and_then(serde_json::Value::as_str), said, "{body}");
-        for path in ["/", "/sites/acme"] {
+        for path in ["/", "/sites", "/sites/acme"] {
             let (_, _, page) = ask(&router, path, &here).await;
             assert_eq!(page.contains("2 h behind"), said.is_some(), "{page}");
         }
@@ -317,13 +317,13 @@ async fn a_month_is_listed_by_site_once_it_has_begun() {
     let usage =
         async |month: &str| ask(&router, &format!("/usage?month={month}"), &[("host", "localhost")]).await.2;
     let past = usage("1970-01").await;
-    assert!(past.contains("1 to 31 January 1970, UTC<"), "{past}");
+    assert!(past.contains("1 to 31 January 1970, not final"), "{past}");
     let places = ["alpha", "beta", "Charlie"].map(|name| past.find(&format!(">{name}<")));
     assert!(places[0].is_some() && places.is_sorted(), "{places:?}: {past}");
     let current =
         crate::billing::period::Month::last_complete(&TimeZone::UTC, clock::now()).add_months(1).short();
     let current = usage(&current).await;
-    assert!(current.contains("UTC, still running<") && current.contains("not read"), "{current}");
+    assert!(current.contains(", not final") && current.contains("not read"), "{current}");
     let future = usage("2999-12").await;
     assert!(future.contains("has not begun") && !future.contains("not read"), "{future}");
     for path in ["/usage.csv?month=2999-12", "/api/v1/usage?from=2999-12-01"] {

@@ -174,6 +174,15 @@ struct StatusRow {
     reported_at_ms: Option<i64>,
 }
 
+/// The number of nodes that run each version, as JSON.
+fn node_versions(report: &SiteReport) -> String {
+    let mut counts = std::collections::BTreeMap::<&str, u64>::new();
+    for node in report.nodes.iter().filter(|node| !node.version.is_empty()) {
+        *counts.entry(&node.version).or_default() += 1;
+    }
+    serde_json::json!(counts).to_string()
+}
+
 impl AdminStore {
     pub(super) async fn job_availability(
         &self,
@@ -293,12 +302,14 @@ impl AdminStore {
         }
         if let Some(report) = report {
             sqlx::query(
-                "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3 WHERE site = $4",
+                "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5
+                 WHERE site = $4",
             )
             .bind(secret::sha256(&report))
             .bind(report)
             .bind(int(now.0)?)
             .bind(holder.site)
+            .bind(status.report.as_ref().map(node_versions))
             .execute(&mut *tx)
             .await?;
         }

@@ -1,10 +1,14 @@
 //! The `devices` row: a device's latest reading, and the columns by which lists are searched and sorted.
+//!
+//! Triggers copy these columns to `device_list`, from which lists are chosen.
 
 use std::net::IpAddr;
 
 use prost::Message as _;
+use quire_proto::id::ANY_ZONE;
 use quire_proto::store::Tally;
 use quire_proto::{address, reading};
+use quire_web::search::DeviceSearchText;
 use sqlx::{Any, Transaction};
 
 use crate::link::intake::SiteReading;
@@ -21,18 +25,38 @@ pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
     (host, bytes)
 }
 
-/// Joins and lowercases texts, both for the `search` column and for the search term.
+/// Joins and lowercases texts for a `search` column.
 pub(crate) fn search_text<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) -> String {
     let known: Vec<&str> = texts.into_iter().flatten().collect();
     fold_case(&known.join(" "))
 }
 
-/// The `search` column of a device.
-pub(crate) fn device_search_text(id: &str, facts: &reading::Facts) -> String {
+/// The `search` column of a device: what its pages show of a reading.
+pub(crate) fn device_search_text(id: &str, zone: &str, reading: &reading::Reading) -> String {
+    let (facts, mut text) = (&reading.facts, DeviceSearchText::default());
     let mac = facts.mac.map(|mac| mac.to_string());
-    let texts =
-        [&facts.vendor, &facts.model, &facts.serial, &mac, &facts.name, &facts.location, &facts.asset];
-    search_text(texts.into_iter().map(Option::as_deref).chain([Some(id)]))
+    let values = [
+        &facts.vendor,
+        &facts.model,
+        &facts.serial,
+        &mac,
+        &facts.name,
+        &facts.location,
+        &facts.asset,
+        &facts.firmware,
+    ];
+    let zone = Some(zone).filter(|zone| *zone != ANY_ZONE);
+    values
+        .into_iter()
+        .map(Option::as_deref)
+        .chain([Some(id), zone])
+        .flatten()
+        .for_each(|value| text.add(value));
+    reading.conditions.iter().for_each(|condition| text.add(condition.word()));
+    for supply in &reading.supplies {
+        text.add_supply(&supply.name, supply.kind.word(), supply.state.word());
+    }
+    text.finish()
 }
 
 /// Makes this reading the latest of its device, which has these encoded meters with it, and this tally where it is known.
@@ -92,7 +116,7 @@ pub(crate) async fn put_devices(
             .bind(reading.status.map(reading::Status::word))
             .bind(total)
             .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
-            .bind(device_search_text(&row.device, facts))
+            .bind(device_search_text(&row.device, &fact.zone, reading))
             .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
             .bind(int(row.at_ms)?)
             .bind(tally.map(|tally| tally.encode_to_vec()))

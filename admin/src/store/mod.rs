@@ -21,6 +21,7 @@ pub(super) mod identity;
 pub(super) mod readings;
 mod refold;
 pub(super) mod scope;
+mod search_backfill;
 pub(super) mod secret;
 pub(super) mod selection;
 pub mod sites;
@@ -36,7 +37,7 @@ use sqlx::migrate::MigrateError;
 use sqlx::{Any, AnyPool, Transaction};
 use tokio::sync::watch;
 
-use crate::billing::period::Month;
+use crate::billing::schedule;
 use audit::AuditActor;
 use database::{DatabaseKind, DatabaseUrl, fold_case};
 use scope::CustomerScope;
@@ -328,6 +329,7 @@ impl AdminStore {
             changes: watch::Sender::new(0),
         };
         store.refold_site_names().await?;
+        store.backfill_search().await?;
         Ok(store)
     }
 
@@ -418,13 +420,8 @@ impl AdminStore {
         if let Some(name) = other.bind(registration.cluster_id).fetch_optional(&mut *tx).await? {
             return Err(RegisterError::Enrolled(name));
         }
-        // The bills of the first site begin with this month, and those of later ones where the last bills ended.
-        let begins = Month::first_not_final(&self.zone, now).period(&self.zone).from;
-        let begin = sqlx::query("UPDATE history SET ended_ms = $1 WHERE ended_ms = 0").bind(int(begins.0)?);
-        begin.execute(&mut *tx).await?;
         let bound = sqlx::query(
-            "UPDATE sites SET cluster_id = $1, cluster_name = $2, request_sha256 = $3, enrolled_at_ms = $4,
-                 billed_from_ms = (SELECT ended_ms FROM history)
+            "UPDATE sites SET cluster_id = $1, cluster_name = $2, request_sha256 = $3, enrolled_at_ms = $4
              WHERE key = $5 AND cluster_id IS NULL AND revoked_at_ms IS NULL",
         )
         .bind(registration.cluster_id)
@@ -441,6 +438,7 @@ impl AdminStore {
         for (node, name) in registration.nodes {
             put_node(&mut tx, site.key, *node, name).await?;
         }
+        schedule::begin_billing(&mut tx, site.key, now, &self.zone).await?;
         for statement in CARRY_OVER_SQL {
             sqlx::query(statement).bind(site.key).execute(&mut *tx).await?;
         }
@@ -475,7 +473,7 @@ impl AdminStore {
 
 /// Carries a cluster's device data over to its new registration `$1`; otherwise devices that are switched off
 /// would be missing. Node removals are not carried over: an unauthorised node may have reported them.
-const CARRY_OVER_SQL: [&str; 8] = [
+const CARRY_OVER_SQL: [&str; 17] = [
     concat!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location, asset,
                               status, total, lowest, search, first_seen_ms, metered_at_ms, expired_at_ms, tally, reading,
@@ -494,10 +492,34 @@ const CARRY_OVER_SQL: [&str; 8] = [
         "INSERT INTO became (site, id, device) SELECT $1, id, device FROM became WHERE site = ",
         former!()
     ),
+    concat!(
+        "INSERT INTO equipment (site, device, managed, equipment_id, search)
+         SELECT $1, device, managed, equipment_id, search FROM equipment WHERE site = ",
+        former!()
+    ),
     concat!("UPDATE month_ends SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE billed SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE typed_meters SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE manual_devices SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE accepted_checks SET site = $1 WHERE site = ", former!()),
+    concat!(
+        "INSERT INTO bill_periods (site, month, from_ms, until_ms, customer)
+         SELECT $1, month, from_ms, until_ms, customer FROM bill_periods WHERE site = ",
+        former!(),
+        " ON CONFLICT (month, site) DO NOTHING"
+    ),
+    concat!(
+        "UPDATE sites SET (ended_ms, rescheduled_ms) = (SELECT ended_ms, rescheduled_ms FROM sites WHERE key = ",
+        former!(),
+        ") WHERE key = $1 AND ",
+        former!(),
+        " IS NOT NULL"
+    ),
+    concat!("UPDATE supply_orders SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE cartridges SET site = $1 WHERE site = ", former!()),
     // Those that are open it says anew, under the same ids.
     concat!("UPDATE alerts SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE deliveries SET site = $1 WHERE site = ", former!()),
     concat!(
         "INSERT INTO nodes (site, node, name) SELECT $1, node, name FROM nodes WHERE site = ",
         former!(),

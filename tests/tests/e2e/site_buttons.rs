@@ -303,7 +303,7 @@ fn list_jobs(browser: &TestBrowser) {
     browser.click("Download as CSV");
     let file = String::from_utf8(browser.download().1).unwrap();
     assert!(file.lines().count() == 2 && file.contains(SITE) && file.contains(",failed,"), "{file}");
-    for page in ["Usage", "Alerts"] {
+    for page in ["Billing", "Alerts"] {
         browser.click(page);
         browser.inspect(&format!("admin-{}", page.to_lowercase()));
     }

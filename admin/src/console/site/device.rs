@@ -9,15 +9,18 @@ use quire_web::{Chart, JsonRow, Notice};
 use serde::Deserialize;
 
 use super::{SiteHeader, SiteResult, actions, render};
+use crate::console::fleet::charts::DeviceCharts;
 use crate::console::jobs::{self, FollowedJob, JobView, with_job};
 use crate::console::listing::DeviceLine;
 use crate::console::pages::{device_href, find_device};
 use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::fleet::history::period_days;
+use crate::fleet::silence::why_silent;
 use crate::jobs::{DeviceEdit, JobFilter, JobKind};
 use crate::store::database::fold_case;
 
-/// Readings on the page. A month of hourly readings would be too long to read.
-const MAX_HISTORY_ROWS: u32 = 100;
+/// Readings on the page. The charts show the earlier ones.
+const MAX_HISTORY_ROWS: u32 = 20;
 const JOBS_SHOWN: i64 = 5;
 /// Length limit of a name, a location and an asset number, as the site enforces it.
 const MAX_VALUE_BYTES: usize = 255;
@@ -53,8 +56,20 @@ struct DevicePage {
     id: String,
     device: JsonRow,
     readings: Vec<JsonRow>,
+    /// Of the total in `readings`, while the history has too few days for its own charts.
     chart: Option<Chart>,
+    charts: DeviceCharts,
+    why_silent: Option<String>,
+    /// The rendered cards of other parts of the Web Admin.
+    alerts: String,
+    supplies: String,
+    equipment: String,
     jobs: Vec<JobView>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ChosenPeriod {
+    period: Option<String>,
 }
 
 impl DevicePage {
@@ -71,6 +86,7 @@ pub(super) async fn show(
     caller: AdminCaller,
     Path((site, id)): Path<(String, String)>,
     Query(followed): Query<FollowedJob>,
+    Query(chosen): Query<ChosenPeriod>,
 ) -> SiteResult {
     let (head, device) = load(&caller, (&site, &id), &followed).await?;
     if device.id != id || fold_case(&site) != head.site.folded {
@@ -85,13 +101,25 @@ pub(super) async fn show(
         ..JobFilter::default()
     };
     let jobs = jobs::views(&caller, caller.store.recent_jobs(&latest_jobs).await?).await?;
+    let (store, site, now) = (&caller.store, head.site.name.as_str(), head.now);
+    let supplies = store.supplies_panel(site, &id, caller.can_operate(), now).await?;
+    let days = period_days(chosen.period.as_deref())?;
+    let history = store.device_history(&device, days, &supplies.cartridges, now).await?;
+    let days_read = history.days.iter().filter(|day| day.total.is_some()).count();
+    let alerts = store.device_alerts(site, &id, now).await?.render()?;
+    let equipment = store.equipment_form(site, &id, caller.can_operate()).await?.render()?;
     render(&DevicePage {
         frame: caller.frame(),
-        now: head.now,
+        now,
+        why_silent: why_silent(&device, &head.site, &store.zone),
+        charts: DeviceCharts { history, zone: store.zone.clone(), days },
+        alerts,
+        supplies: supplies.render()?,
+        equipment,
         head,
         device: JsonRow::of(&device),
         id: device.id,
-        chart: Chart::from_readings(&readings),
+        chart: Chart::from_readings(&readings).filter(|_| days_read < 2),
         readings,
         jobs,
     })

@@ -8,7 +8,6 @@ use quire_proto::upstream::{ReportedNetwork, ReportedSweep};
 use quire_web::columns::Column;
 use serde::Serialize;
 
-use super::devices::DEVICE_COLUMNS;
 use super::{SiteHeader, SiteResult, render};
 use crate::console::jobs::{self, FollowedJob, JobView};
 use crate::console::listing::{DeviceOrder, DeviceQuery};
@@ -22,6 +21,17 @@ const NETWORKS_SHOWN: usize = 10;
 const DEVICES_SHOWN: u32 = 10;
 const JOBS_SHOWN: i64 = 5;
 
+/// The columns of `device_row` in `look.html`.
+const DEVICE_COLUMNS: [TableColumn; 8] = [
+    ("", "Device", ""),
+    ("", "Address", "extra"),
+    ("", "Serial", "extra"),
+    ("", "Location", "extra"),
+    ("", "Status", ""),
+    ("", "Supplies", ""),
+    ("", "Total", "number extra"),
+    ("", "Last read", "extra"),
+];
 const NETWORK_COLUMNS: &[TableColumn] = &[
     ("network", "Network", ""),
     ("label", "State", ""),

@@ -78,8 +78,10 @@ async fn list(
     head: PageHeader,
     Query(search): Query<SearchQuery>,
 ) -> PageResult {
-    let needle = search.q.trim().to_lowercase();
-    let matches = |device: &Value| needle.is_empty() || searchable_text(device).contains(&needle);
+    let terms = quire_web::search::device_terms(&search.q);
+    let matches = |device: &Value| {
+        terms.is_empty() || quire_web::search::matches(&JsonRow(device.clone()).search_text(), &terms)
+    };
     let (tables, from) = (site.cluster.view(), search.from());
     let (devices, next) = json::search_devices(&tables, &from, PAGE_ROWS, (search.q.as_str(), matches))?;
     let mut to_review = 0;
@@ -95,15 +97,6 @@ async fn list(
         next: cursor(next),
         later: !from.is_empty(),
     }))
-}
-
-fn searchable_text(device: &Value) -> String {
-    ["address", "vendor", "model", "serial", "mac", "name", "location", "asset", "status", "id"]
-        .iter()
-        .filter_map(|key| device.get(key).and_then(Value::as_str))
-        .collect::<Vec<_>>()
-        .join(" ")
-        .to_lowercase()
 }
 
 #[derive(Template)]

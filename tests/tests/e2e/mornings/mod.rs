@@ -2,6 +2,11 @@
 //!
 //! The parts share one cluster and one browser, and each begins at Home. `QUIRE_MORNING=NAME` runs one part.
 
+mod billing;
+mod devices;
+mod service;
+mod delivery;
+mod equipment;
 mod supplies;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -25,6 +30,11 @@ type MorningPart = fn(&mut Office) -> Result<()>;
 const PARTS: &[(&str, MorningPart)] = &[
     // In the order in which they run.
     ("supplies", supplies::morning),
+    ("service", service::morning),
+    ("billing", billing::morning),
+    ("devices", devices::morning),
+    ("delivery", delivery::morning),
+    ("equipment", equipment::morning),
 ];
 
 /// What all parts share.

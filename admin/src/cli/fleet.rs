@@ -1,0 +1,127 @@
+//! The commands `home`, `devices` and `history`.
+
+use std::io;
+
+use clap::{Args, ValueEnum};
+use quire_web::columns::Column;
+use serde_json::{Value, json};
+
+use super::print::{ListingFormat, ListingWriter};
+use super::{Zone, buffered, columns, print, print_line};
+use crate::clock;
+use crate::fleet::filter::DeviceFilter;
+use crate::fleet::history::{HISTORY_PERIODS, SupplyLevels, period_days};
+use crate::store::AdminStore;
+
+const HOME: &[Column] = &[("KIND", "kind"), ("COUNT", "count"), ("LISTED BY", "command")];
+const PAGES: &[Column] = &[
+    ("PERIOD", "period"),
+    ("TOTAL", "total"),
+    ("MONO", "mono"),
+    ("COLOR", "color"),
+    ("UNCLASSIFIED", "unclassified"),
+];
+const LEVELS: &[Column] = &[("INDEX", "index"), ("NAME", "name"), ("AT", "at"), ("PERCENT", "percent")];
+const EVENTS: &[Column] = &[("AT", "at"), ("KIND", "kind"), ("WHAT", "what")];
+
+#[derive(Args, Debug)]
+pub(super) struct HomeOptions {
+    /// How to print; JSON also has the first five of each kind
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+    #[command(flatten)]
+    zone: Zone,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct DeviceListOptions {
+    #[command(flatten)]
+    filter: DeviceFilter,
+    /// How to print
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+}
+
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+enum HistoryPart {
+    #[default]
+    Days,
+    Months,
+    Supplies,
+    Events,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct HistoryOptions {
+    /// The site's name
+    site: String,
+    /// The device's id or serial number
+    device: String,
+    /// How far back
+    #[arg(long, default_value = HISTORY_PERIODS[0].0, value_parser = HISTORY_PERIODS.map(|period| period.0))]
+    period: String,
+    /// What to list
+    #[arg(long, value_enum, default_value_t)]
+    show: HistoryPart,
+    /// How to print
+    #[arg(long, value_enum, default_value_t)]
+    format: ListingFormat,
+    #[command(flatten)]
+    zone: Zone,
+}
+
+pub(super) async fn print_home(mut store: AdminStore, options: &HomeOptions) -> anyhow::Result<()> {
+    store.zone = options.zone.time_zone.clone();
+    store.refresh_supplies(clock::now()).await?;
+    let home = serde_json::to_value(store.home(clock::now()).await?)?;
+    let lines = [
+        ("sites", "site list"),
+        ("silent", "devices --silent --managed yes"),
+        ("alerts", "alerts"),
+        ("supplies", "supplies"),
+        ("meters", "billing checks"),
+        ("new", "devices --new --managed yes"),
+    ]
+    .map(|(kind, command)| {
+        let mut line = home[kind].clone();
+        (line["kind"], line["command"]) = (kind.into(), format!("quire-admin {command}").into());
+        line
+    });
+    print(options.format, HOME, &lines)
+}
+
+pub(super) async fn list_devices(store: &AdminStore, options: &DeviceListOptions) -> anyhow::Result<()> {
+    let query = options.filter.query(store).await?;
+    let mut printer =
+        ListingWriter::new(options.format, &columns::device_columns(options.format), buffered())?;
+    store.each_device(&query, |device| printer.line(device)).await?;
+    printer.finish()
+}
+
+pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions) -> anyhow::Result<()> {
+    store.zone = options.zone.time_zone.clone();
+    let (device, days) =
+        ((options.site.as_str(), options.device.as_str()), period_days(Some(&options.period))?);
+    if let Some(site) = store.site_key(&options.site).await? {
+        store.refresh_supplies_of(Some(site)).await?;
+    }
+    let history = store.device_history_by_name(device, days, clock::now()).await?;
+    if let Some(why) = &history.why_silent {
+        print_line(io::stderr(), why);
+    }
+    let levels = |supply: &SupplyLevels| -> Vec<Value> {
+        let (index, name) = (supply.index, &supply.name);
+        let lines = supply.levels.iter();
+        lines
+            .map(|point| json!({"index": index, "name": name, "at": point.at, "percent": point.percent}))
+            .collect()
+    };
+    match options.show {
+        HistoryPart::Days => print(options.format, PAGES, &history.days),
+        HistoryPart::Months => print(options.format, PAGES, &history.months),
+        HistoryPart::Events => print(options.format, EVENTS, &history.events),
+        HistoryPart::Supplies => {
+            print(options.format, LEVELS, &history.supplies.iter().flat_map(levels).collect::<Vec<_>>())
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The first page: what needs attention, with links to the lists in which it is worked off.
+
+use askama::Template;
+use axum::response::Html;
+use quire_proto::id::Millis;
+
+use crate::clock;
+use crate::console::listing::SiteLine;
+use crate::console::pages::{DeviceOnPage, PageResult, device_href, site_href};
+use crate::console::{AdminCaller, PageFrame};
+use crate::fleet::home::{HOME_ROWS, HomeSummary};
+
+const SITES_HREF: &str = "/sites?show=problems";
+const SILENT_HREF: &str = "/devices?silent=true&managed=true";
+const SUPPLIES_HREF: &str = "/supplies?show=due";
+const METERS_HREF: &str = "/usage/checks?kind=missing";
+const NEW_HREF: &str = "/devices?new=true&managed=true&sort=first_seen&desc=true";
+
+/// One number at the top of the page.
+struct HomeTile {
+    label: &'static str,
+    count: u64,
+    href: &'static str,
+    /// The CSS class while the number is not 0.
+    tone: &'static str,
+    /// True if counting stopped at this number.
+    is_capped: bool,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/home.html")]
+struct HomePage {
+    frame: PageFrame,
+    now: Millis,
+    home: HomeSummary,
+    conflicts: u64,
+}
+
+impl HomePage {
+    fn tiles(&self) -> [HomeTile; 6] {
+        let tile = |label, count, href, tone| HomeTile { label, count, href, tone, is_capped: false };
+        let home = &self.home;
+        [
+            tile("Sites to check", home.sites.count, SITES_HREF, "bad"),
+            tile("Silent printers", home.silent.count, SILENT_HREF, "bad"),
+            tile("Open alerts", home.alerts.count, crate::alerts::TO_DO_HREF, "bad"),
+            HomeTile {
+                is_capped: home.supplies.capped,
+                ..tile("Supplies to order", home.supplies.count, SUPPLIES_HREF, "warn")
+            },
+            tile("Missing meters", home.meters.count, METERS_HREF, "warn"),
+            tile("New devices", home.new.count, NEW_HREF, "new"),
+        ]
+    }
+
+    fn is_calm(&self) -> bool {
+        self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
+    }
+
+    /// Those with problems, and then others while there is room.
+    fn first_sites(&self) -> &[SiteLine] {
+        self.home.all_sites.chunks(HOME_ROWS as usize).next().unwrap_or_default()
+    }
+
+    fn summary(&self) -> String {
+        let sites = &self.home.all_sites;
+        let (all, reporting) = (sites.len() as u64, sites.iter().filter(|site| site.is_alive()).count());
+        let devices = quire_web::counted(&sites.iter().map(|site| site.devices).sum(), "device");
+        format!("{devices}, {reporting} of {} reporting", quire_web::counted(&all, "site"))
+    }
+}
+
+pub(super) async fn show(caller: AdminCaller) -> PageResult {
+    let now = clock::now();
+    let (home, conflicts) = (caller.store.home(now).await?, caller.store.count_conflicts().await?);
+    Ok(Html(HomePage { frame: caller.frame(), now, home, conflicts }.render()?))
+}

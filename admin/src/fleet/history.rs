@@ -1,0 +1,279 @@
+//! One device over time: its pages in each day and month, and the level of each supply.
+//!
+//! Pages count on the day of the reading that shows them, as in a bill. Only a sample of the readings is decoded: the
+//! latest ones, and before them the last of each day.
+
+use jiff::ToSpan as _;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
+use quire_proto::reading::{Reading, Supply};
+use quire_proto::store::Tally;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::events::{self, DeviceEvent};
+use super::{filter, zoned};
+use crate::billing::tally;
+use crate::console::listing::{DeviceLine, DeviceQuery, decode_reading, format_time};
+use crate::store::device::host_and_sort_key;
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+use crate::supplies::CartridgeLine;
+
+/// The periods to choose from: the word, and the days. The first is the default.
+pub(crate) const HISTORY_PERIODS: [(&str, (i32, &str)); 5] = [
+    ("30d", (30, "30 days")),
+    ("7d", (7, "7 days")),
+    ("90d", (90, "90 days")),
+    ("1y", (365, "1 year")),
+    ("2y", (730, "2 years")),
+];
+/// Months that are shown at least, where the device is known for that long.
+const MIN_MONTHS: i32 = 12;
+/// The latest readings are all decoded: a week of hourly ones.
+const RECENT_READINGS: usize = 170;
+/// Limit on the readings whose times are loaded. It covers 90 days of one a minute.
+const MAX_READING_TIMES: i64 = 150_000;
+
+/// The readings of device `$1` in the cluster of site `$2`.
+const OF_DEVICE_SQL: &str =
+    concat!("FROM readings WHERE device = $1 AND site IN (", crate::store::identity::registrations!(), ")");
+
+/// The days of the period that a word names.
+pub(crate) fn period_days(word: Option<&str>) -> Result<i32, ActionError> {
+    Ok(filter::choose("period", word, HISTORY_PERIODS.into_iter())?.unwrap_or(HISTORY_PERIODS[0].1).0)
+}
+
+/// What a device used in a day or a month. The numbers are absent if it was not read in that time.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct PagesUsed {
+    /// `2026-12-24` or `2026-12`.
+    pub(crate) period: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) total: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mono: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) color: Option<u64>,
+    /// `total` less `mono` and `color`. It is negative where those count more than the total.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unclassified: Option<i64>,
+    #[serde(skip)]
+    pub(crate) first_day: Date,
+}
+
+/// A supply's level at one reading.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct LevelPoint {
+    #[schema(format = DateTime)]
+    pub(crate) at: String,
+    pub(crate) percent: u8,
+}
+
+/// One supply of the latest reading over time.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct SupplyLevels {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) color: Option<String>,
+    /// Oldest first.
+    pub(crate) levels: Vec<LevelPoint>,
+    /// When it was replaced, RFC 3339.
+    pub(crate) replaced: Vec<String>,
+}
+
+/// One device over a period. Days and months are those of the Web Admin's time zone.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct DeviceHistory {
+    #[schema(format = DateTime)]
+    pub(crate) from: String,
+    #[schema(format = DateTime)]
+    pub(crate) to: String,
+    /// Why the device does not report; absent if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) why_silent: Option<String>,
+    /// What the total counts, unless that is impressions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unit: Option<String>,
+    /// Every day of the period, oldest first.
+    pub(crate) days: Vec<PagesUsed>,
+    /// The months of the period and at least twelve, from the first with a reading.
+    pub(crate) months: Vec<PagesUsed>,
+    /// Those that have a percentage.
+    pub(crate) supplies: Vec<SupplyLevels>,
+    /// Newest first.
+    pub(crate) events: Vec<DeviceEvent>,
+}
+
+/// A decoded reading.
+pub(super) struct DeviceSample {
+    pub(super) at: Millis,
+    pub(super) address: Option<String>,
+    pub(super) reading: Reading,
+    pub(super) tally: Tally,
+}
+
+/// The first days of consecutive days or months, with their beginnings, and then the same of the one after the last.
+type Boundaries = Vec<(Date, Millis)>;
+
+fn boundaries(first: Date, step: jiff::Span, today: Date, zone: &TimeZone) -> Boundaries {
+    let count = first.series(step).take_while(|date| *date <= today).count();
+    let start = |date: Date| {
+        Some((date, Millis(uint(date.to_zoned(zone.clone()).ok()?.timestamp().as_millisecond()))))
+    };
+    first.series(step).take(count + 1).filter_map(start).collect()
+}
+
+/// What was used between each two boundaries. A reading on a boundary belongs to the time before it.
+fn pages_used(samples: &[DeviceSample], boundaries: &Boundaries, format: &str) -> Vec<PagesUsed> {
+    let until = |at: Millis| samples.partition_point(|sample| sample.at <= at);
+    let one = |pair: &[(Date, Millis)]| {
+        let (first_day, start, end) = (pair[0].0, until(pair[0].1), until(pair[1].1));
+        let used = (start < end)
+            .then(|| tally::used(&samples[start.saturating_sub(1)].tally, &samples[end - 1].tally));
+        let used = used.unwrap_or_default();
+        let classified = i128::from(used.mono.unwrap_or(0)) + i128::from(used.color.unwrap_or(0));
+        let unclassified = used.total.and_then(|total| i64::try_from(i128::from(total) - classified).ok());
+        let period = first_day.strftime(format).to_string();
+        PagesUsed { period, total: used.total, mono: used.mono, color: used.color, unclassified, first_day }
+    };
+    boundaries.windows(2).map(one).collect()
+}
+
+fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String>) -> Option<SupplyLevels> {
+    let point = |sample: &DeviceSample| {
+        let same = sample
+            .reading
+            .supplies
+            .iter()
+            .find(|other| (other.index, other.kind) == (supply.index, supply.kind));
+        Some(LevelPoint { percent: same?.percent?, at: sample.at.rfc3339() })
+    };
+    let levels: Vec<LevelPoint> = samples.iter().filter_map(point).collect();
+    let (name, color) = (supply.name.to_string(), supply.color.as_deref().map(str::to_owned));
+    (!levels.is_empty()).then_some(SupplyLevels { index: supply.index, name, color, levels, replaced })
+}
+
+impl AdminStore {
+    /// The history of a site's device, which is named by its id or its serial number.
+    pub(crate) async fn device_history_by_name(
+        &self,
+        (site, name): (&str, &str),
+        days: i32,
+        now: Millis,
+    ) -> Result<DeviceHistory, ActionError> {
+        let of_site =
+            DeviceQuery { site: Some(site.to_owned()), all: true, limit: 100, ..DeviceQuery::default() };
+        let mut found = self.devices(&DeviceQuery { id: Some(name.to_owned()), ..of_site.clone() }).await?;
+        if found.is_empty() {
+            found = self.devices(&DeviceQuery { text: Some(name.to_owned()), ..of_site }).await?;
+            found.retain(|device| {
+                device.serial.as_ref().is_some_and(|serial| serial.eq_ignore_ascii_case(name))
+            });
+        }
+        let [device] = found.as_slice() else {
+            let why = format!("the site `{site}` has no single device with the id or serial number `{name}`");
+            return Err(ActionError::NotFound(why));
+        };
+        let cartridges = self.supplies_panel(&device.site, &device.id, false, now).await?.cartridges;
+        let history = self.device_history(device, days, &cartridges, now).await?;
+        let why_silent = super::silence::why_silent(device, &self.site(site, now).await?, &self.zone);
+        Ok(DeviceHistory { why_silent, ..history })
+    }
+
+    /// The last so many days of a device that was found in scope, without `why_silent`.
+    pub(crate) async fn device_history(
+        &self,
+        device: &DeviceLine,
+        days: i32,
+        cartridges: &[CartridgeLine],
+        now: Millis,
+    ) -> Result<DeviceHistory, AdminStoreError> {
+        let today = zoned(now, &self.zone).date();
+        let first_day = today.saturating_sub((days - 1).days());
+        let first_month = first_day.min(today.saturating_sub((MIN_MONTHS - 1).months())).first_of_month();
+        let days = boundaries(first_day, 1.day(), today, &self.zone);
+        let months = boundaries(first_month, 1.month(), today, &self.zone);
+        let from = days.first().map_or(now, |day| day.1);
+        let samples = self.device_samples(device, [&days, &months]).await?;
+        let start = samples.partition_point(|sample| sample.at <= from);
+        let pairs = samples[start.saturating_sub(1)..].windows(2);
+        let mut events: Vec<DeviceEvent> =
+            pairs.flat_map(|pair| events::between(&pair[0], &pair[1])).collect();
+        if device.first_seen.parse().is_ok_and(|at: Millis| at > from) {
+            let (at, what) = (device.first_seen.clone(), "First seen".to_owned());
+            events.insert(0, DeviceEvent { at, kind: "first-seen", what });
+        }
+        let mut supplies = Vec::new();
+        for supply in &device.supplies {
+            let own = cartridges
+                .iter()
+                .filter(|old| old.place.index == supply.index && uint(old.replaced_at_ms) > from.0);
+            let replaced: Vec<String> = own.map(|old| format_time(old.replaced_at_ms)).collect();
+            events.extend(replaced.iter().map(|at| DeviceEvent {
+                at: at.clone(),
+                kind: "supply-replaced",
+                what: format!("{} was replaced", &*supply.name),
+            }));
+            supplies.extend(supply_levels(supply, &samples[start..], replaced));
+        }
+        events.sort_by(|one, other| one.at.cmp(&other.at));
+        events.reverse();
+        Ok(DeviceHistory {
+            from: from.rfc3339(),
+            to: now.rfc3339(),
+            why_silent: None,
+            unit: device.counters.unit.clone().filter(|unit| unit != "impressions"),
+            days: pages_used(&samples, &days, "%Y-%m-%d"),
+            months: pages_used(&samples, &months, "%Y-%m")
+                .into_iter()
+                .skip_while(|month| month.total.is_none())
+                .collect(),
+            supplies,
+            events,
+        })
+    }
+
+    /// In time order: the first reading, the last one before each boundary, and the latest ones.
+    async fn device_samples(
+        &self,
+        device: &DeviceLine,
+        [days, months]: [&Boundaries; 2],
+    ) -> Result<Vec<DeviceSample>, AdminStoreError> {
+        let times = sqlx::query_as(self.scoped(format!(
+            "SELECT at_ms, key {OF_DEVICE_SQL}
+                 AND at_ms >= coalesce((SELECT max(at_ms) {OF_DEVICE_SQL} AND at_ms <= $3), 0)
+             ORDER BY at_ms DESC, key DESC LIMIT $4"
+        )));
+        let from = int(months.first().map_or(0, |month| month.1.0))?;
+        let times = times.bind(&device.id).bind(device.key).bind(from).bind(MAX_READING_TIMES);
+        let times: Vec<(i64, i64)> = times.fetch_all(&self.read).await?;
+        let last_before =
+            |(_, at): &(Date, Millis)| times.get(times.partition_point(|time| uint(time.0) > at.0));
+        let chosen = days.iter().chain(months).filter_map(last_before);
+        let chosen = chosen.chain(times.iter().take(RECENT_READINGS)).chain(times.last());
+        // No reading has key 0. It keeps the list from being empty.
+        let keys = chosen.fold("0".to_owned(), |list, time| list + &format!(",{}", time.1));
+        let sql = format!("SELECT at_ms, key, address, reading, tally FROM readings WHERE key IN ({keys})");
+        let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).persistent(false);
+        let mut rows: Vec<SampleRow> = rows.fetch_all(&self.read).await?;
+        rows.sort_by_key(|row| (row.at_ms, row.key));
+        let sample = |row: SampleRow| DeviceSample {
+            at: Millis(uint(row.at_ms)),
+            address: Some(host_and_sort_key(&row.address).0).filter(|host| !host.is_empty()),
+            reading: decode_reading(&row.reading),
+            tally: tally::decode(&row.tally),
+        };
+        Ok(rows.into_iter().map(sample).collect())
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct SampleRow {
+    at_ms: i64,
+    key: i64,
+    address: String,
+    reading: Vec<u8>,
+    tally: Vec<u8>,
+}

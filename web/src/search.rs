@@ -1,0 +1,124 @@
+//! Search as both consoles do it: several words in any order, all of which must occur in a row's text.
+//!
+//! The words of a condition form one term. Otherwise "low toner" would find every printer with a "Yellow Toner".
+
+use quire_proto::address::Mac;
+use quire_proto::input::normalize_name;
+use quire_proto::reading::Condition;
+
+/// Words of a search beyond this number are ignored. Each word costs a pass over the searched texts.
+const MAX_TERMS: usize = 12;
+/// The rest of a longer word is ignored.
+const MAX_TERM_CHARS: usize = 256;
+
+/// The term for devices that are marked as not managed.
+pub const NOT_MANAGED: &str = " not-managed";
+/// The term for devices without a status.
+pub const NOT_REPORTED: &str = " not-reported";
+
+fn fold(text: &str) -> String {
+    normalize_name(&text.to_lowercase()).replace('\0', "")
+}
+
+/// The words of a search, in lower case.
+pub fn terms(query: &str) -> Vec<String> {
+    fold(query)
+        .split_whitespace()
+        .take(MAX_TERMS)
+        .map(|word| word.chars().take(MAX_TERM_CHARS).collect())
+        .collect()
+}
+
+/// The terms of a search for devices. A term that begins with a space matches only the beginning of a word.
+pub fn device_terms(query: &str) -> Vec<String> {
+    let mut words = terms(query);
+    let conditions = Condition::ALL.iter().map(|condition| condition.word());
+    let mut phrases: Vec<&str> = conditions.chain([NOT_MANAGED.trim(), NOT_REPORTED.trim()]).collect();
+    // "waste near full" comes before "waste full".
+    phrases.sort_by_key(|phrase| std::cmp::Reverse(phrase.split('-').count()));
+    for phrase in phrases.into_iter().filter(|phrase| phrase.contains('-')) {
+        let is_part = |word: &String| word == phrase || phrase.split('-').any(|part| part == word);
+        let has = |wanted: &str| words.iter().any(|word| word == wanted);
+        if has(phrase) || phrase.split('-').all(has) {
+            words.retain(|word| !is_part(word));
+            words.push(format!(" {phrase}"));
+        }
+    }
+    words.into_iter().map(|word| if word == "low" { " low".to_owned() } else { word }).collect()
+}
+
+/// A term that is a MAC address in any notation, in the notation of pages.
+pub fn as_mac(term: &str) -> Option<String> {
+    term.parse().ok().map(|mac: Mac| fold(&mac.to_string()))
+}
+
+/// Whether all of [`device_terms`] occur in a [`DeviceSearchText`].
+pub fn matches(text: &str, terms: &[String]) -> bool {
+    let text = format!(" {text}");
+    terms.iter().all(|term| text.contains(term) || as_mac(term).is_some_and(|mac| text.contains(&mac)))
+}
+
+/// The text in which a device is searched: each of its words once.
+#[derive(Debug, Default)]
+pub struct DeviceSearchText(String);
+
+impl DeviceSearchText {
+    /// Adds a value, or the keyword of a condition.
+    pub fn add(&mut self, value: &str) {
+        self.0.push(' ');
+        self.0.push_str(value);
+    }
+
+    /// Adds a supply by its name and the keywords of its kind and state. A toner that is low or empty is also found
+    /// by that condition, which not every device reports.
+    pub fn add_supply(&mut self, name: &str, kind: &str, state: &str) {
+        self.add(name);
+        self.add(match (kind, state) {
+            ("toner", "low") => Condition::LowToner.word(),
+            ("toner", "empty") => "no-toner empty",
+            (_, "low" | "empty") => state,
+            _ => "",
+        });
+    }
+
+    /// The words in lower case, with one space between them.
+    pub fn finish(self) -> String {
+        let (text, mut seen) = (fold(&self.0), std::collections::HashSet::new());
+        text.split_whitespace().filter(|word| seen.insert(*word)).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_found_in_any_order_and_a_condition_as_a_whole() {
+        let printer = |state: &str| {
+            let mut text = DeviceSearchText::default();
+            for value in ["HP", "HP LaserJet M605", "3c:52:82:4c:00:01", "low-paper"] {
+                text.add(value);
+            }
+            text.add_supply("Yellow Toner HP Q5942X", "toner", state);
+            text.finish()
+        };
+        assert_eq!(printer("ok"), "hp laserjet m605 3c:52:82:4c:00:01 low-paper yellow toner q5942x");
+        for (query, when_ok, when_low) in [
+            ("HP M605", true, true),
+            (" 605  hp ", true, true),
+            ("q5942x", true, true),
+            ("3C52824C0001 hp", true, true),
+            ("yellow toner", true, true),
+            ("paper low", true, true),
+            ("low toner", false, true),
+            ("toner HP low", false, true),
+            ("Low-Toner", false, true),
+            ("HP M607", false, false),
+        ] {
+            let found = ["ok", "low"].map(|state| matches(&printer(state), &device_terms(query)));
+            assert_eq!(found, [when_ok, when_low], "{query}");
+        }
+        assert!(!matches("yellow", &device_terms("low")));
+        assert_eq!(device_terms("waste near full"), [" waste-near-full"]);
+    }
+}
