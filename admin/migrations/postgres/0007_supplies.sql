@@ -39,7 +39,8 @@ CREATE TABLE supplies (
     search          TEXT    COLLATE "C" NOT NULL,
     PRIMARY KEY (site, device, slot)
 );
-CREATE INDEX supplies_by_urgency ON supplies (urgency, site, device, slot);
+CREATE INDEX supplies_by_urgency ON supplies (urgency, site, device, slot, replaced_at_ms, kind);
+CREATE INDEX device_list_not_supplied ON device_list ((site + 0), id) WHERE managed = 0 OR expired_at_ms > 0;
 
 CREATE TABLE supply_orders (
     site           BIGINT  NOT NULL REFERENCES sites (key),

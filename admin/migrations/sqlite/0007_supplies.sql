@@ -48,7 +48,9 @@ CREATE TABLE supplies (
     search          TEXT    NOT NULL,
     PRIMARY KEY (site, device, slot)
 ) WITHOUT ROWID;
-CREATE INDEX supplies_by_urgency ON supplies (urgency, site, device, slot);
+CREATE INDEX supplies_by_urgency ON supplies (urgency, site, device, slot, replaced_at_ms, kind);
+-- The devices whose supplies are not listed. The sum keeps SQLite from preferring the primary key.
+CREATE INDEX device_list_not_supplied ON device_list ((site + 0), id) WHERE managed = 0 OR expired_at_ms > 0;
 
 -- An order is open while the supply's `replaced_at_ms` is not after `read_at_ms`. The row outlives that, so an order is
 -- open again if the replacement turns out to be a flapping level.

@@ -363,7 +363,7 @@ fn bind_supply<'q>(sql: Statement<'q>, device: &ComputedDevice, computed: &Compu
     let (supply, forecast) = (&computed.supply, computed.forecast);
     let (name, color) = (strip_nul(&supply.name), supply.color.as_deref().map(strip_nul));
     let (state, kind) = (supply.state.word(), supply.kind.word());
-    let search = fold_case(&format!(" {state} {kind} {} {name}", color.as_deref().unwrap_or_default()));
+    let search = format!(" {state} {kind} {} {}", color.as_deref().unwrap_or_default(), fold_case(&name));
     sql.bind(&device.id)
         .bind(i64::from(supply.index))
         .bind(computed.urgency(device.read_at_ms))

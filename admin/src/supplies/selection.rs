@@ -1,8 +1,8 @@
 //! SQL for the lists of supplies and of replaced cartridges: filters, search and order.
 //!
-//! A list of many devices walks the index of its order and stops after one page. A list of few devices finds those first,
-//! and sorts their rows. A bounded count of the matching devices decides which it is. SQLite keeps the order of a
-//! `CROSS JOIN`; PostgreSQL decides by its statistics.
+//! There are two plans. If many rows match, the index of the list's order is walked until the page is full. Otherwise the
+//! devices are scanned in the order of their keys, which is several times faster for each row, and the matches are sorted.
+//! A sample of the index decides. SQLite keeps the order of a `CROSS JOIN`; PostgreSQL decides by its statistics.
 
 use clap::ValueEnum;
 use quire_proto::id::Millis;
@@ -22,9 +22,10 @@ use crate::store::{ActionError, AdminStore, AdminStoreError, uint};
 const DUE_WITHIN_MS: u64 = 14 * DAY_MS;
 /// A cartridge was replaced early if this percentage or more was left.
 pub(crate) const EARLY_PERCENT: u8 = 20;
-/// Up to so many devices, sorting their rows is quicker than walking an index.
-const FEW_DEVICES: u64 = 2_000;
-/// Counting stops here, so that a page costs the same for any fleet. A search stops at a tenth.
+/// The index is walked if `SAMPLE_MATCHES` of its first `SAMPLE_ROWS` rows match.
+const SAMPLE_ROWS: u64 = 1_000;
+const SAMPLE_MATCHES: u64 = 40;
+/// Counting stops here, so that a page costs the same for any fleet. A search, and cartridges, stop at a tenth.
 const MAX_COUNT: u64 = 10_000;
 
 /// The condition under which the order `o` of the supply `p` is open.
@@ -118,12 +119,26 @@ pub(super) enum ListedTable {
     Cartridges,
 }
 
+/// The table with which a statement begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListPlan {
+    /// The start of the index.
+    Sample,
+    Index,
+    Devices,
+}
+
 /// A list's tables and conditions: `l` is the device, `p` the supply and `c` the cartridge.
 pub(super) struct SupplySelection<'q> {
     query: &'q SupplyQuery,
     table: ListedTable,
-    from: String,
-    conditions: Vec<String>,
+    /// The keys of the sites, with commas between them.
+    sites: String,
+    /// Those that need `l` or the texts.
+    device_conditions: Vec<String>,
+    /// Those that the index of the list's order can answer.
+    row_conditions: Vec<String>,
+    walks_index: bool,
     /// The values of `$1` and so on. Numbers are part of the statement.
     texts: Vec<String>,
 }
@@ -173,34 +188,24 @@ impl AdminStore {
         now: Millis,
     ) -> Result<SupplySelection<'q>, ActionError> {
         let sites = self.supplied_sites(query).await?;
-        let from = "device_list l".to_owned();
-        let mut selection = SupplySelection { query, table, from, conditions: Vec::new(), texts: Vec::new() };
-        let of_supplies = selection.narrow_devices(&sites);
-        let has_few = selection.count_up_to(self, FEW_DEVICES).await? < FEW_DEVICES;
-        selection.conditions.extend(of_supplies);
-        selection.narrow_supplies(now)?;
-        let walks_index = !has_few && query.sort == SupplySort::Date;
-        if walks_index {
-            // The sum keeps SQLite from using the primary key instead.
-            selection.conditions[0] = selection.conditions[0].replacen("l.site", "l.site + 0", 1);
-        }
-        let (tables, joins): (&[&str], _) = match (table, query.view) {
-            (ListedTable::Cartridges, _) => (
-                if walks_index {
-                    &["cartridges c", "device_list l", "supplies p"]
-                } else {
-                    &["device_list l", "supplies p", "cartridges c"]
-                },
-                " AND c.site = p.site AND c.device = p.device AND c.slot = p.slot".to_owned(),
-            ),
-            (_, SupplyStage::Ordered) => {
-                (&["supply_orders o", "supplies p", "device_list l"], format!(" AND {OPEN_ORDER_SQL}"))
-            }
-            _ if walks_index => (&["supplies p", "device_list l"], String::new()),
-            _ => (&["device_list l", "supplies p"], String::new()),
+        let mut selection = SupplySelection {
+            query,
+            table,
+            sites: key_list(sites.iter()),
+            device_conditions: Vec::new(),
+            row_conditions: Vec::new(),
+            walks_index: false,
+            texts: Vec::new(),
         };
-        selection.from = tables.join(" CROSS JOIN ");
-        selection.conditions.push(format!("p.site = l.site AND p.device = l.id{joins}"));
+        selection.narrow_devices(&sites);
+        selection.narrow_kind()?;
+        if query.sort == SupplySort::Date && query.limit.is_some() && query.device.is_none() {
+            let sample = selection.filtered(ListPlan::Sample);
+            let matches = selection.count_up_to(self, &sample, SAMPLE_MATCHES).await?;
+            selection.walks_index = matches == SAMPLE_MATCHES;
+        }
+        // After the sample, because these conditions depend on the position in the index.
+        selection.narrow_time_and_orders(now);
         Ok(selection)
     }
 }
@@ -211,53 +216,58 @@ impl SupplySelection<'_> {
         format!("${}", self.texts.len())
     }
 
-    /// Adds the conditions on devices, beginning with that on their site. Returns those on supplies that use the same
-    /// parameters.
-    fn narrow_devices(&mut self, sites: &[SiteNames]) -> Vec<String> {
-        self.conditions.push(format!("l.site IN ({})", key_list(sites.iter())));
-        let device = self.query.device.as_deref().map(|id| self.parameter(strip_nul(id)));
-        self.conditions
-            .push(device.map_or_else(|| "l.expired_at_ms = 0".to_owned(), |id| format!("l.id = {id}")));
-        match self.query.managed {
-            ManagedChoice::Yes => self.conditions.push("l.managed = 1".to_owned()),
-            ManagedChoice::No => self.conditions.push("l.managed = 0".to_owned()),
+    fn narrow_devices(&mut self, sites: &[SiteNames]) {
+        let query = self.query;
+        let mut conditions = vec![match &query.device {
+            Some(id) => format!("l.id = {}", self.parameter(strip_nul(id))),
+            None => "l.expired_at_ms = 0".to_owned(),
+        }];
+        match query.managed {
+            ManagedChoice::Yes => conditions.push("l.managed = 1".to_owned()),
+            ManagedChoice::No => conditions.push("l.managed = 0".to_owned()),
             ManagedChoice::All => {}
         }
-        let mut of_supplies = Vec::new();
-        for term in quire_web::search::terms(&self.query.text).iter().filter(|term| !is_supply_keyword(term))
-        {
-            let named = key_list(sites.iter().filter(|site| site.1.contains(term) || site.2.contains(term)));
-            let like = format!("LIKE {} ESCAPE '\\'", self.parameter(like_pattern(term)));
-            self.conditions.push(format!("(l.search {like} OR l.site + 0 IN ({named}))"));
+        for term in quire_web::search::terms(&query.text) {
+            if is_supply_keyword(&term) {
+                // The space keeps "low" from finding "yellow".
+                let like = format!("LIKE {}", self.parameter(format!("% {term}%")));
+                conditions.push(format!("(p.search {like} OR ' ' || l.location {like})"));
+                continue;
+            }
+            let named =
+                key_list(sites.iter().filter(|site| site.1.contains(&term) || site.2.contains(&term)));
+            let like = format!("LIKE {} ESCAPE '\\'", self.parameter(like_pattern(&term)));
             // A device's text has the names of all its supplies. A word from one of them does not find the others.
-            of_supplies.push(format!(
-                "(p.search {like} OR l.title {like} OR l.location {like} OR l.site + 0 IN ({named}) OR NOT EXISTS
-                    (SELECT 1 FROM supplies q WHERE q.site = l.site AND q.device = l.id AND q.search {like}))"
+            conditions.push(format!(
+                "(l.search {like} OR l.site + 0 IN ({named}))
+                 AND (p.search {like} OR l.title {like} OR l.location {like} OR l.site + 0 IN ({named}) OR NOT EXISTS
+                    (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND q.search {like}))"
             ));
         }
-        of_supplies
+        self.device_conditions = conditions;
     }
 
-    fn narrow_supplies(&mut self, now: Millis) -> Result<(), ActionError> {
-        let query = self.query;
-        for term in quire_web::search::terms(&query.text).iter().filter(|term| is_supply_keyword(term)) {
-            // The space keeps "low" from finding "yellow".
-            let like = format!("LIKE {}", self.parameter(format!("% {term}%")));
-            self.conditions.push(format!("(p.search {like} OR ' ' || l.location {like})"));
-        }
-        if let Some(word) = &query.kind {
+    fn narrow_kind(&mut self) -> Result<(), ActionError> {
+        if let Some(word) = &self.query.kind {
             let kind = SupplyKind::from_word(word).ok_or_else(|| {
                 let kinds: Vec<&str> = SupplyKind::ALL.iter().map(|kind| kind.word()).collect();
                 ActionError::Invalid(format!("`kind` is one of {}", kinds.join(", ")))
             })?;
-            self.conditions.push(format!("p.kind = '{}'", kind.word()));
+            self.row_conditions.push(format!("p.kind = '{}'", kind.word()));
         }
+        if self.query.early && self.table == ListedTable::Cartridges {
+            self.row_conditions.push(format!("c.percent_left >= {EARLY_PERCENT}"));
+        }
+        Ok(())
+    }
+
+    fn narrow_time_and_orders(&mut self, now: Millis) {
+        let query = self.query;
         let ahead = |ms: u64| now.0.saturating_add(ms).min(i64::MAX.cast_unsigned());
         let more = match self.table {
-            ListedTable::Cartridges => vec![
-                query.within_ms.map(|ms| format!("c.replaced_at_ms >= {}", now.0.saturating_sub(ms))),
-                query.early.then(|| format!("c.percent_left >= {EARLY_PERCENT}")),
-            ],
+            ListedTable::Cartridges => {
+                vec![query.within_ms.map(|ms| format!("c.replaced_at_ms >= {}", now.0.saturating_sub(ms)))]
+            }
             ListedTable::Supplies => vec![
                 query.within_ms.map(|ms| format!("p.urgency <= {} AND p.empty_at_ms IS NOT NULL", ahead(ms))),
                 (query.view == SupplyStage::Due).then(|| format!("p.urgency <= {}", ahead(DUE_WITHIN_MS))),
@@ -265,12 +275,49 @@ impl SupplySelection<'_> {
                     .then(|| format!("NOT EXISTS (SELECT 1 FROM supply_orders o WHERE {OPEN_ORDER_SQL})")),
             ],
         };
-        self.conditions.extend(more.into_iter().flatten());
-        Ok(())
+        self.row_conditions.extend(more.into_iter().flatten());
     }
 
-    fn filtered(&self) -> String {
-        format!("FROM {} WHERE {}", self.from, self.conditions.join(" AND "))
+    /// The `FROM` and `WHERE` clauses.
+    fn filtered(&self, plan: ListPlan) -> String {
+        let of_orders = self.query.view == SupplyStage::Ordered && plan != ListPlan::Sample;
+        let start = |table: &str, order: &str| match plan {
+            ListPlan::Sample => format!("(SELECT * FROM {table} ORDER BY {order} LIMIT {SAMPLE_ROWS})"),
+            ListPlan::Index | ListPlan::Devices => table.to_owned(),
+        };
+        let of_cartridge = "c.site = p.site AND c.device = p.device AND c.slot = p.slot";
+        let (tables, joined) = match (self.table, plan) {
+            (ListedTable::Cartridges, ListPlan::Devices) => {
+                ("device_list l, supplies p, cartridges c".to_owned(), Some(of_cartridge))
+            }
+            (ListedTable::Cartridges, _) => (
+                start("cartridges", "replaced_at_ms DESC") + " c, supplies p, device_list l",
+                Some(of_cartridge),
+            ),
+            _ if of_orders => ("supply_orders o, supplies p, device_list l".to_owned(), Some(OPEN_ORDER_SQL)),
+            (_, ListPlan::Devices) => ("device_list l, supplies p".to_owned(), None),
+            _ => (start("supplies", "urgency") + " p, device_list l", None),
+        };
+        // The sum keeps SQLite from using the primary key in place of the index.
+        let site = if plan == ListPlan::Devices && !of_orders { "l.site" } else { "p.site + 0" };
+        let sites = format!("{site} IN ({}) AND p.site = l.site AND p.device = l.id", self.sites);
+        let conditions = self.row_conditions.iter().chain(&self.device_conditions).map(String::as_str);
+        let conditions: Vec<&str> = [sites.as_str()].into_iter().chain(joined).chain(conditions).collect();
+        format!("FROM {} WHERE {}", tables.replace(", ", " CROSS JOIN "), conditions.join(" AND "))
+    }
+
+    /// The same clauses for supplies of managed devices, from the index and the few other devices alone.
+    fn filtered_in_index(&self) -> Option<String> {
+        let query = self.query;
+        let is_plain = self.table == ListedTable::Supplies && self.texts.is_empty();
+        (self.walks_index && is_plain && query.managed == ManagedChoice::Yes && query.view != SupplyStage::Ordered).then(|| {
+            let more: String = self.row_conditions.iter().map(|condition| format!(" AND {condition}")).collect();
+            format!(
+                "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND NOT EXISTS (SELECT 1 FROM device_list l
+                     WHERE l.site + 0 = p.site AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))",
+                self.sites
+            )
+        })
     }
 
     /// A statement that holds the current time is not worth caching.
@@ -282,8 +329,13 @@ impl SupplySelection<'_> {
         self.texts.iter().fold(statement, |statement, text| statement.bind(text.clone()))
     }
 
-    async fn count_up_to(&self, store: &AdminStore, most: u64) -> Result<u64, AdminStoreError> {
-        let sql = format!("SELECT count(*) FROM (SELECT 1 AS one {} LIMIT {most}) counted", self.filtered());
+    async fn count_up_to(
+        &self,
+        store: &AdminStore,
+        filtered: &str,
+        most: u64,
+    ) -> Result<u64, AdminStoreError> {
+        let sql = format!("SELECT count(*) FROM (SELECT 1 AS one {filtered} LIMIT {most}) counted");
         let (count,): (i64,) = self.statement(sql).fetch_one(&store.read).await?;
         Ok(uint(count))
     }
@@ -298,8 +350,10 @@ impl SupplySelection<'_> {
         if self.query.limit.is_none_or(|limit| listed < u64::from(limit)) && (listed > 0 || offset == 0) {
             return Ok(SupplyCount { count: offset + listed, capped: false });
         }
-        let most = if self.texts.is_empty() { MAX_COUNT } else { MAX_COUNT / 10 };
-        let count = self.count_up_to(store, most + 1).await?;
+        let is_plain = self.table == ListedTable::Supplies && self.texts.is_empty();
+        let most = if is_plain { MAX_COUNT } else { MAX_COUNT / 10 };
+        let filtered = self.filtered_in_index().unwrap_or_else(|| self.filtered(ListPlan::Devices));
+        let count = self.count_up_to(store, &filtered, most + 1).await?;
         Ok(SupplyCount { count: count.min(most), capped: count > most })
     }
 
@@ -344,7 +398,7 @@ impl SupplySelection<'_> {
              LEFT JOIN sites s ON s.key = k.of_site LEFT JOIN customers u ON u.key = s.customer {joins}
              ORDER BY {order}",
             key.unwrap_or("0"),
-            self.filtered()
+            self.filtered(if self.walks_index { ListPlan::Index } else { ListPlan::Devices })
         ))
     }
 }

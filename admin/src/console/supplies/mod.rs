@@ -15,11 +15,10 @@ use quire_proto::reading::SupplyKind;
 use quire_web::{JsonRow, Notice, grouped};
 
 use self::cells::PageClock;
-pub(crate) use self::cells::SuppliesPanel;
 use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::cli::supplies::{CARTRIDGES, SUPPLIES};
 use crate::clock;
-use crate::console::pages::usage::stream_file;
+use crate::export::spool::stream_file;
 use crate::console::pages::{device_href, percent_encode};
 use crate::console::table::{TableHead, UTF8_BOM, csv_headers};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};

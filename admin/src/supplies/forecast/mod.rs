@@ -25,6 +25,8 @@ const MAX_FORECAST_DAYS: f64 = 730.0;
 const MAX_UNKNOWN_MS: u64 = 3 * DAY_MS;
 /// The points of use after which a change of level has half its weight in the slope: per page, and per day.
 const HALF_LIFE_POINTS: (f64, f64) = (50.0, 25.0);
+/// The points of earlier use that are averaged with the time for which a level has stood still.
+const OVERDUE_BLEND_POINTS: f64 = 20.0;
 /// Standard deviations on each side of the date. The range should hold for 8 of 10 supplies.
 const RANGE_DEVIATIONS: f64 = 1.2;
 /// The standard deviation of a change of pace that the history cannot show, relative to the time that is left.
@@ -199,7 +201,7 @@ fn reserve(levels: &CleanLevels, scale: &WorkScale, work_per_step: f64) -> Optio
 
 fn left_by_levels(levels: &CleanLevels, scale: &WorkScale, now: f64) -> Option<WorkLeft> {
     let (step, current) = (f64::from(levels.step), levels.cartridges().next_back()?);
-    let (mut changes, last_levels): (Vec<Vec<LevelChange>>, Vec<f64>) =
+    let (changes, last_levels): (Vec<Vec<LevelChange>>, Vec<f64>) =
         levels.cartridges().map(|cartridge| level_changes(cartridge, scale, step)).unzip();
     let half_life = if scale.counts_pages { HALF_LIFE_POINTS.0 } else { HALF_LIFE_POINTS.1 }.max(1.5 * step);
     let (mut per_point, used) = work_per_point(&changes, half_life)?;
@@ -215,16 +217,17 @@ fn left_by_levels(levels: &CleanLevels, scale: &WorkScale, now: f64) -> Option<W
     let lowest = shown - step / 2.0;
     if estimate < lowest - 2.0 && shown > 0.0 {
         // The next change is overdue, so the device uses less than it did.
-        changes.last_mut()?.push((now, lowest));
-        per_point = work_per_point(&changes, half_life).map_or(per_point, |slower| slower.0.max(per_point));
+        let since = now - changes.last()?.last().map_or(scale.of_sample(&current[0]), |change| change.0);
+        let earlier = OVERDUE_BLEND_POINTS.max(step);
+        per_point = per_point.max((since + earlier * per_point) / (step + earlier));
     }
     let level = if step > 1.0 { estimate.clamp(lowest, shown + step / 2.0) } else { estimate.max(lowest) };
     let points = if shown == 0.0 && zero > 0.0 && current.last()?.left == 0 { 0.0 } else { level - zero };
     let reported = || current.iter().rev().take(14).map(|sample| f64::from(sample.left));
     let rises = reported().zip(reported().skip(1)).map(|(later, earlier)| (later - earlier).max(0.0));
-    let of_gauge = 0.5 + 0.08 * step + rises.fold(0.0, f64::max).min(5.0) / 3.0;
+    let of_gauge = 0.5 + 0.12 * step + rises.fold(0.0, f64::max).min(5.0) / 3.0;
     let of_slope = points * (0.05 + 0.7 / used.sqrt());
-    let hidden = if reserve.is_none() && step > 1.0 { 0.7 * step * per_point } else { 0.0 };
+    let hidden = if reserve.is_none() && step > 1.0 { 0.9 * step * per_point } else { 0.0 };
     Some(WorkLeft { amount: points * per_point, deviation: of_gauge.hypot(of_slope) * per_point, hidden })
 }
 
