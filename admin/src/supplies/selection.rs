@@ -314,7 +314,7 @@ impl SupplySelection<'_> {
             let more: String = self.row_conditions.iter().map(|condition| format!(" AND {condition}")).collect();
             format!(
                 "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND NOT EXISTS (SELECT 1 FROM device_list l
-                     WHERE l.site + 0 = p.site AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))",
+                     WHERE l.site + 0 = p.site + 0 AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))",
                 self.sites
             )
         })
@@ -400,5 +400,31 @@ impl SupplySelection<'_> {
             key.unwrap_or("0"),
             self.filtered(if self.walks_index { ListPlan::Index } else { ListPlan::Devices })
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_list_is_read_and_counted_by_its_indexes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::default() };
+        let selection = store.select_supplies(&query, ListedTable::Supplies, Millis(1)).await.unwrap();
+        let selection = SupplySelection { walks_index: true, ..selection };
+        for (filtered, device_lookup) in [
+            (selection.filtered(ListPlan::Index), "SEARCH l USING PRIMARY KEY (site=? AND id=?)"),
+            (selection.filtered_in_index().unwrap(), "device_list_not_supplied (<expr>=? AND id=?)"),
+        ] {
+            let sql = AssertSqlSafe(format!("EXPLAIN QUERY PLAN SELECT 1 {filtered}"));
+            let plan: Vec<(i64, i64, i64, String)> =
+                sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+            for wanted in ["COVERING INDEX supplies_by_urgency", device_lookup] {
+                assert!(plan.iter().any(|step| step.3.contains(wanted)), "{plan:?}");
+            }
+        }
+        store.close().await;
     }
 }
