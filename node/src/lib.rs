@@ -73,6 +73,13 @@ use snmp::Snmp;
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// jemalloc's options, which it reads from this symbol. More than two arenas keep what a burst of reads has freed. Memory
+/// that stays unused for a second goes back to the kernel.
+#[expect(unsafe_code, reason = "the name is jemalloc's, which declares it as a weak pointer to a C string")]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+#[used]
+static HEAP_OPTIONS: &u8 = &c"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0".to_bytes_with_nul()[0];
+
 /// What happens after a node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterStop {

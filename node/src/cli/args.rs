@@ -40,7 +40,7 @@ pub(crate) struct Interrupted {
 #[derive(Debug, Parser)]
 #[command(name = "quire", version, propagate_version = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
-    /// The node's directory; on other commands, of the running node that they speak to
+    /// The node's directory; on other commands, of the running node that they speak to [installed: /var/lib/quire]
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// How listings are printed; json is one object a line
@@ -66,6 +66,10 @@ pub(crate) enum CliCommand {
     /// Run a node of a cluster
     #[command(alias = "run")]
     Node(Box<NodeArgs>),
+    /// Make this machine's new node the first one of a cluster
+    Init(super::setup::InitArgs),
+    /// Add this machine's new node to a cluster, with the line that `quire token create` shows
+    Join(super::setup::JoinArgs),
     /// Print a one-time link that logs a browser in to this node's console
     LoginLink(super::login::LoginLinkArgs),
     /// Make tokens with which nodes join
@@ -257,6 +261,8 @@ pub(crate) enum CliCommand {
     /// The cluster goes on under its name, with its devices, history and settings. Other nodes join it anew, and it is
     /// enrolled anew at the Web Admin, which drops what it has already.
     Restore(Box<RestoreArgs>),
+    #[command(flatten)]
+    Manual(quire_web::packaging::ManualCommand),
 }
 
 /// `quire restore`.
@@ -284,11 +290,14 @@ pub(crate) struct RestoreArgs {
 /// `quire token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Print a token that admits one node
+    /// Print the line that adds one node; to a file or a pipe, only its token
     Create {
         /// How long it is good for
         #[arg(long, default_value = "24h", value_parser = parse_duration, value_name = "TIME")]
         ttl: Duration,
+        /// Print the whole line to a file or a pipe, too
+        #[arg(long)]
+        line: bool,
     },
     /// Those that were made, without their secrets
     List,

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -24,11 +25,15 @@ use crate::snmp::{Credential, PrivProtocol, UsmConfig};
 /// when the terminal is slower.
 const FINDINGS_CAPACITY: usize = 256;
 
+/// Time between two lines of `--progress`.
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The ports of devices' web servers, unless `--http-port` is given.
 const DEFAULT_HTTP_PORTS: [u16; 3] = [80, 443, 8080];
 
 pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow::Result<()> {
     let (explain, summary_path) = (discover.explain, discover.summary.clone());
+    let prints_lines = discover.progress;
     let options = options(discover)?;
     if explain {
         return print_explanation(&discovery::explain(&options), &options, format);
@@ -37,13 +42,13 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     let create = |path: &Path| File::create(path).with_context(|| format!("write {}", path.display()));
     let summary_file = summary_path.as_deref().map(create).transpose()?;
     let asks_snmp_only = !options.without_snmp;
-    let bar = progress_bar(discovery::explain(&options).addresses);
+    let bar = progress_bar(prints_lines);
     let (tell, findings) = mpsc::channel(FINDINGS_CAPACITY);
     let stop = CancellationToken::new();
     let interruption = tokio::spawn(stop_on_signal(stop.clone()));
     let pass = tokio::spawn(discovery::run(options, tell, stop.clone()));
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
-    let printed = print(findings, &bar, &mut listing).await;
+    let printed = print(findings, &bar, prints_lines, &mut listing).await;
     let summary = pass.await.context("run the pass")?;
     if let Ok(summary) = &summary
         && summary.devices == 0
@@ -63,7 +68,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     printed?;
     if stop.is_cancelled() {
         let status = interruption.await.context("wait for a signal")??;
-        return Err(Interrupted { status, done: format!("addresses done: {}", summary.addresses) }.into());
+        return Err(Interrupted { status, done: format!("addresses asked: {}", summary.addresses) }.into());
     }
     Ok(())
 }
@@ -72,13 +77,22 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
 async fn print(
     mut findings: mpsc::Receiver<DiscoverEvent>,
     bar: &ProgressBar,
+    prints_lines: bool,
     listing: &mut ListingPrinter,
 ) -> io::Result<()> {
-    let mut printed = Ok(());
+    let (mut printed, mut line_at) = (Ok(()), PROGRESS_LINE_INTERVAL);
     while let Some(finding) = findings.recv().await {
         match finding {
-            DiscoverEvent::Progress(done) => bar.set_position(done),
-            DiscoverEvent::Addresses(all) => bar.set_length(all),
+            DiscoverEvent::Progress(progress) => {
+                bar.set_length(progress.length);
+                bar.set_position(progress.position);
+                bar.set_message(progress.to_string());
+                if prints_lines && bar.elapsed() >= line_at {
+                    line_at = bar.elapsed() + PROGRESS_LINE_INTERVAL;
+                    let (after, left) = (bar.elapsed().as_secs_f64(), bar.eta().as_secs());
+                    output::print_note(&format!("{after:.1} s: {progress}, {left} s left"));
+                }
+            }
             DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
             DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
             DiscoverEvent::Device(device) => {
@@ -165,13 +179,13 @@ fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
     })
 }
 
-fn progress_bar(addresses: u64) -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
+fn progress_bar(is_replaced_by_lines: bool) -> ProgressBar {
+    if is_replaced_by_lines || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} addresses, {eta} left")
+    let style = ProgressStyle::with_template("{bar:12} {msg}, {eta} left")
         .unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::new(addresses).with_style(style)
+    ProgressBar::no_length().with_style(style)
 }
 
 fn print_explanation(
@@ -214,8 +228,19 @@ fn print_explanation(
         true => "this machine's own printers: asked of CUPS, ipp-usb and the kernel here\n",
         false => "",
     };
+    let first_pass = match options.rate {
+        0 => String::new(),
+        _ => format!(
+            "first pass, which finds most printers: {} seconds\n",
+            explanation.first_pass_seconds.ceil()
+        ),
+    };
+    let per_address = format!(
+        "SNMP packets to a silent address: {}, or {} where its whole /24 is silent\n",
+        explanation.packets_per_silent_address, explanation.packets_per_address_of_silent_network
+    );
     let text = format!(
-        "{first}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{pages}{ipp}{silent}{time}\nnothing was sent",
+        "{first}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{pages}{ipp}{silent}{first_pass}{time}\nnothing was sent",
         explanation.addresses,
         explanation.excluded,
         explanation.packets_at_least,
@@ -243,6 +268,7 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
         rate: discover.rate,
         timeout: discover.timeout,
         retries: discover.retries,
+        thorough: discover.thorough,
         // Who names a version wants no other on the wire.
         find_engines: !discover.snmp.v1 && !discover.snmp.v2c,
         read: !discover.no_read,

@@ -21,6 +21,7 @@ mod rotate;
 mod script;
 mod secret;
 mod settings;
+mod setup;
 mod status;
 mod targets;
 mod time;
@@ -99,13 +100,19 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { data_dir, format, log_format, command } = arguments;
     match command {
+        CliCommand::Manual(manual) => Ok(manual.run(Arguments::command())?),
         CliCommand::Discover(discover) => discover::run(*discover, format).await,
         CliCommand::Record(args) => record::run(*args).await,
         CliCommand::Node(node) => recovery::run_node(args::node_options(data_dir, *node)?, log_format).await,
         CliCommand::Script { command } => script::run(data_dir.as_deref(), command, format).await,
         command => {
-            let data_dir = args::require_data_dir(data_dir)?;
+            // These two write the database themselves. Run as root, they would leave files that the service cannot open.
+            let writes = matches!(command, CliCommand::Restore(_) | CliCommand::Recover { .. });
+            let service = quire_web::packaging::service_data_dir("quire").filter(|_| !writes);
+            let data_dir = args::require_data_dir(data_dir.or(service))?;
             let remote = match command {
+                CliCommand::Init(args) => return setup::init(&data_dir, args).await,
+                CliCommand::Join(args) => return setup::join(&data_dir, args).await,
                 CliCommand::Doctor => return doctor::run(&data_dir, format).await,
                 CliCommand::Bundle { file, with_devices, force } => {
                     return doctor::bundle(&data_dir, &file, with_devices, force).await;

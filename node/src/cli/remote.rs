@@ -16,7 +16,7 @@ use super::output::{self, Column, OutputFormat, columns, format_duration, plural
 use super::{devices, rotate, status};
 use crate::cluster::admission::refusal;
 use crate::cluster::is_data_dir_locked;
-use crate::console::CONTROL_SOCKET;
+use crate::console::{CONTROL_SOCKET, SETUP_SOCKET};
 
 /// Runs a command against the node on `data_dir`.
 pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputFormat) -> anyhow::Result<()> {
@@ -60,9 +60,8 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         }
         CliCommand::Alerts => node.list("alerts", ALERTS, format).await,
         CliCommand::Audit => node.list("audit", AUDIT, format).await,
-        CliCommand::Token { command: TokenCommand::Create { ttl } } => {
-            let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            node.create_token("control/token", &json!({ "ttl_ms": ttl_ms })).await
+        CliCommand::Token { command: TokenCommand::Create { ttl, line } } => {
+            super::setup::create_token(&node, ttl, line).await
         }
         CliCommand::Token { command: TokenCommand::List } => {
             node.list_control("control/token", TOKENS, format).await
@@ -95,6 +94,9 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Discover(_)
         | CliCommand::Record(_)
         | CliCommand::Node(_)
+        | CliCommand::Init(_)
+        | CliCommand::Join(_)
+        | CliCommand::Manual(_)
         | CliCommand::LoginLink(_)
         | CliCommand::Script { .. }
         | CliCommand::Doctor
@@ -248,7 +250,8 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
     let shown = data_dir.display();
     if super::login::pending_setup_link(data_dir).is_some() {
         return anyhow!(
-            "the node on {shown} is not set up yet: open the link that `quire --data-dir {shown} login-link` prints"
+            "the node on {shown} is not set up yet: open the link that `quire --data-dir {shown} login-link` prints, or run \
+             `quire init` or `quire join`"
         );
     }
     if is_data_dir_locked(data_dir) == Some(true) {
@@ -310,7 +313,16 @@ pub(super) struct NodeClient {
 
 impl NodeClient {
     pub(super) fn new(data_dir: &Path) -> anyhow::Result<NodeClient> {
-        let socket = data_dir.join(CONTROL_SOCKET);
+        NodeClient::on_socket(data_dir, CONTROL_SOCKET)
+    }
+
+    /// A client for a node that waits to be set up.
+    pub(super) fn of_waiting_node(data_dir: &Path) -> anyhow::Result<NodeClient> {
+        NodeClient::on_socket(data_dir, SETUP_SOCKET)
+    }
+
+    fn on_socket(data_dir: &Path, name: &str) -> anyhow::Result<NodeClient> {
+        let socket = data_dir.join(name);
         check_socket(data_dir, socket.try_exists())?;
         let client = Client::builder().unix_socket(socket).read_timeout(OPERATION_TIMEOUT).build();
         let client = client.context("prepare to reach the node")?;

@@ -16,6 +16,7 @@ mod guard;
 pub(crate) mod json;
 mod listing;
 mod members;
+mod metrics;
 mod pages;
 mod proxy;
 mod reachability;
@@ -33,7 +34,6 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use axum::{Router, middleware};
 use metrics_exporter_prometheus::PrometheusHandle;
-use quire_coordinator::store::rows;
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -43,8 +43,11 @@ use crate::device::script::ProfileRegistry;
 use crate::doctor::CheckContext;
 use crate::snmp::Snmp;
 
+pub(crate) use self::metrics::describe_metrics;
 pub(crate) use control::{CONTROL_SOCKET, EnrollFn, check_socket_path};
 pub(crate) use guard::sessions::ConsoleSessions;
+pub(crate) use setup::join_line::JoinLine;
+pub(crate) use setup::socket::{ClusterChoice, SETUP_SOCKET, SetupRequest};
 pub(crate) use setup::{SETUP_LINK_FILE, SetupServer, remove_setup_link};
 
 /// The state that all handlers share.
@@ -62,72 +65,6 @@ pub(crate) struct ConsoleState {
     pub(crate) stop: CancellationToken,
     /// Cancelled when an operator wants this node to go on alone.
     pub(crate) recover: CancellationToken,
-}
-
-/// What `/metrics` says of each metric.
-const METRICS: [(&str, &str); 18] = [
-    ("quire_quorum", "1 with quorum, else 0"),
-    ("quire_term", "Raft's term: it rises with every election"),
-    ("quire_applied_index", "Last log entry applied"),
-    ("quire_heartbeat_seconds", "Between two heartbeats"),
-    ("quire_fsync_p99_seconds", "Synced writes of this node, 99 of 100"),
-    ("quire_devices", "Devices in the reports"),
-    ("quire_alerts_open", "Open alerts"),
-    ("quire_outbox_pending", "Entries that the Web Admin does not have yet"),
-    ("quire_upstream_sent_bytes_total", "Bytes that this node sent to the Web Admin"),
-    ("quire_snmp_packets_sent_total", "SNMP packets sent"),
-    ("quire_snmp_packets_received_total", "SNMP packets received"),
-    ("quire_snmp_timeouts_total", "SNMP requests without an answer"),
-    ("quire_snmp_ignored_total", "SNMP answers that were not accepted"),
-    ("quire_script_failures_total", "Failed runs of profiles"),
-    ("quire_alert_notifications_total", "Webhooks and mails"),
-    ("quire_browser_failures_total", "Pages that Chromium could not show"),
-    ("quire_browser_refused_total", "Requests of pages that were refused"),
-    ("quire_pages_handed_over_total", "Pages that another node showed for this one"),
-];
-
-/// Describes every metric; call once the recorder is there.
-pub(crate) fn describe_metrics() {
-    for (name, text) in METRICS {
-        match name.ends_with("_total") {
-            true => metrics::describe_counter!(name, text),
-            false => metrics::describe_gauge!(name, text),
-        }
-    }
-}
-
-impl ConsoleState {
-    /// Brings the gauges up to date.
-    fn update_metrics(&self) {
-        let standing = self.cluster.watch_status().borrow().clone();
-        let stats = self.snmp.stats();
-        metrics::gauge!("quire_term").set(standing.term as f64);
-        metrics::gauge!("quire_applied_index").set(standing.applied as f64);
-        let timing = self.cluster.timing();
-        metrics::gauge!("quire_heartbeat_seconds").set(timing.heartbeat.beat_ms() as f64 / 1e3);
-        metrics::gauge!("quire_fsync_p99_seconds").set(timing.own_measurements().fsync_us as f64 / 1e6);
-        metrics::gauge!("quire_quorum").set(f64::from(u8::from(standing.quorum)));
-        metrics::counter!("quire_upstream_sent_bytes_total").absolute(crate::net::traffic::sent_by_process());
-        metrics::counter!("quire_snmp_packets_sent_total").absolute(stats.packets_sent);
-        metrics::counter!("quire_snmp_packets_received_total").absolute(stats.packets_received);
-        metrics::counter!("quire_snmp_timeouts_total").absolute(stats.timeouts);
-        let ignored = [
-            ("malformed", stats.malformed),
-            ("unmatched", stats.unmatched),
-            ("mismatched", stats.mismatched),
-            ("wrong_digest", stats.wrong_digest),
-            ("outside_window", stats.outside_window),
-            ("lower_level", stats.lower_level),
-        ];
-        for (reason, count) in ignored {
-            metrics::counter!("quire_snmp_ignored_total", "reason" => reason).absolute(count);
-        }
-        if let Ok(meta) = rows::meta(&self.cluster.view()) {
-            metrics::gauge!("quire_devices").set(rows::active_device_count(&meta) as f64);
-            metrics::gauge!("quire_alerts_open").set(meta.alerts_open as f64);
-            metrics::gauge!("quire_outbox_pending").set(rows::outbox_pending(&meta) as f64);
-        }
-    }
 }
 
 /// All that the console answers.

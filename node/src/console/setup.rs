@@ -2,11 +2,12 @@
 //!
 //! It runs on the console's port until the admin has created or joined a cluster. Every request must carry the code
 //! of the set-up link, which works until that has succeeded once. The admin's browser then has a session, and the
-//! console takes over the listening socket.
+//! console takes over the listening socket. `socket` offers the same to the command line.
 //!
 //! Invariant: the link never passes through the log, because support bundles contain the log.
 
 pub(super) mod join_line;
+pub(super) mod socket;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,11 +23,12 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use self::join_line::JoinLine;
+use self::socket::{ClusterChoice, SETUP_SOCKET};
 use super::guard::sessions::{self, ConsoleSessions};
 use super::guard::{self, TokenRole};
 use super::pages::{self, render_page, sentence};
@@ -45,6 +47,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A set-up page that listens, but does not answer yet.
 pub(crate) struct SetupServer {
     listener: std::net::TcpListener,
+    socket: std::os::unix::net::UnixListener,
     link: String,
     state: Arc<SetupState>,
 }
@@ -68,6 +71,33 @@ struct Progress {
     cookie: Option<String>,
 }
 
+impl Progress {
+    /// Releases the data directory, and creates or joins the cluster in it.
+    async fn start_node(
+        &mut self,
+        start: StartOptions,
+        cluster: &ClusterChoice,
+    ) -> Result<Cluster, OpenError> {
+        self.directory = None;
+        match cluster {
+            ClusterChoice::New(name) => Cluster::init(start, name.trim()).await,
+            ClusterChoice::Existing(line) => Cluster::join(start, &line.member, &line.token).await,
+        }
+    }
+}
+
+impl SetupState {
+    /// Ends the set-up, unless the attempt failed before it wrote a node.
+    fn conclude(&self, progress: &mut Progress, started: Result<Cluster, OpenError>) {
+        if started.is_err() && !holds_node(&self.start.data_dir) {
+            progress.directory = DataDir::lock(&self.start.data_dir, true).ok();
+        } else {
+            progress.outcome = Some(started);
+            self.finished.cancel();
+        }
+    }
+}
+
 impl SetupServer {
     /// Takes the data directory and the console's port, and writes the link to [`SETUP_LINK_FILE`].
     ///
@@ -77,6 +107,8 @@ impl SetupServer {
         let directory = DataDir::lock(&start.data_dir, true)?;
         let listener = super::listen(console).await?.into_std().context("take the console's socket")?;
         let bound = listener.local_addr().context("find the console's address")?;
+        let socket = super::control::bind(&start.data_dir.join(SETUP_SOCKET))?;
+        let socket = socket.into_std().context("take the set-up socket")?;
         let advertised = start.advertise.clone().or_else(|| detect_address(bound.port()).ok());
         let code = sessions::random_secret()?;
         let link =
@@ -89,7 +121,7 @@ impl SetupServer {
             progress: Mutex::new(Progress { directory: Some(directory), ..Progress::default() }),
             finished: CancellationToken::new(),
         };
-        Ok(SetupServer { listener, link, state: Arc::new(state) })
+        Ok(SetupServer { listener, socket, link, state: Arc::new(state) })
     }
 
     /// The link to print.
@@ -112,12 +144,17 @@ impl SetupServer {
             router(Arc::clone(&self.state)),
         )
         .with_graceful_shutdown(finished.clone().cancelled_owned());
+        let socket = self.socket.try_clone().and_then(UnixListener::from_std);
+        let commands =
+            axum::serve(socket.context("share the set-up socket")?, socket::router(Arc::clone(&self.state)))
+                .with_graceful_shutdown(finished.clone().cancelled_owned());
+        let serving = futures::future::try_join(serving.into_future(), commands.into_future());
         let overdue = async {
             finished.cancelled().await;
             tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
         };
         tokio::select! {
-            served = serving.into_future() => served.context("serve the set-up page")?,
+            served = serving => served.map(drop).context("serve the set-up page")?,
             () = overdue => {}
         }
         let outcome = self.state.progress.lock().await.outcome.take();
@@ -131,9 +168,10 @@ impl Drop for SetupServer {
     }
 }
 
-/// Removes the link's file. If that fails, it holds a link that no longer works.
+/// Removes the link's file and the socket. If that fails, neither works any longer.
 pub(crate) fn remove_setup_link(data_dir: &Path) {
     let _ = std::fs::remove_file(data_dir.join(SETUP_LINK_FILE));
+    let _ = std::fs::remove_file(data_dir.join(SETUP_SOCKET));
 }
 
 fn router(state: Arc<SetupState>) -> Router {
@@ -237,7 +275,10 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
     if state.finished.is_cancelled() {
         return progress.cookie.clone().ok_or_else(|| "The set-up has ended. See the node's log.".to_owned());
     }
-    let line = fields.joins().then(|| JoinLine::parse(&fields.line)).transpose()?;
+    let cluster = match fields.joins() {
+        true => ClusterChoice::Existing(JoinLine::parse(&fields.line)?),
+        false => ClusterChoice::New(fields.cluster.clone()),
+    };
     let typed = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
     let start = StartOptions {
         name: typed(&fields.name),
@@ -246,11 +287,7 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
         ..state.start.clone()
     };
     let data_dir = &state.start.data_dir;
-    progress.directory = None;
-    let started = match line {
-        Some(line) => Cluster::join(start, &line.member, &line.token).await,
-        None => Cluster::init(start, fields.cluster.trim()).await,
-    };
+    let started = progress.start_node(start, &cluster).await;
     let result = match &started {
         Ok(cluster) => {
             let logins = ConsoleSessions::open(data_dir, cluster.me());
@@ -259,12 +296,8 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
         }
         Err(error) => Err(describe(error)),
     };
-    if started.is_err() && !holds_node(data_dir) {
-        progress.directory = DataDir::lock(data_dir, true).ok();
-        return result;
-    }
-    (progress.outcome, progress.cookie) = (Some(started), result.clone().ok());
-    state.finished.cancel();
+    progress.cookie = result.clone().ok();
+    state.conclude(&mut progress, started);
     result
 }
 

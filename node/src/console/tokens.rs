@@ -35,7 +35,7 @@ struct TokenOptions {
 
 async fn create(State(site): State<Arc<ConsoleState>>, Json(options): Json<TokenOptions>) -> JsonResult {
     let token = site.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
-    Ok(Json(json!({ "token": token })))
+    Ok(Json(json!({ "token": token, "member": site.cluster.me().address })))
 }
 
 #[derive(Deserialize)]

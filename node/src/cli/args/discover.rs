@@ -43,6 +43,12 @@ pub(crate) struct DiscoverArgs {
     /// How often to ask again, 14 times at most
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub(crate) retries: u8,
+    /// Ask again also in a /24 that is silent or unreachable
+    #[arg(long)]
+    pub(crate) thorough: bool,
+    /// Print the progress and the number of printers on stderr, a line a second, instead of a bar
+    #[arg(long)]
+    pub(crate) progress: bool,
     /// Port of the devices' web pages; repeatable. If given, addresses that do not answer SNMP are asked for pages, too
     /// [default: 80, 443, 8080]
     #[arg(long, value_name = "PORT", value_parser = parse_web_port, conflicts_with = "no_http")]

@@ -1,20 +1,30 @@
-//! The line that "Add a node" shows and the set-up page reads: a member's address and a join token.
+//! The line that "Add a node" and `quire token create` show: a member's address and a join token. A shell can run it, and
+//! the set-up page can read it.
 
+use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 const TOKEN_PREFIX: &str = "quire1.";
 
 /// A parsed line.
-pub(in crate::console) struct JoinLine {
+#[derive(Deserialize, Serialize)]
+pub(crate) struct JoinLine {
     /// `host:port` of a member.
-    pub(in crate::console) member: String,
-    pub(in crate::console) token: Zeroizing<String>,
+    pub(crate) member: String,
+    pub(crate) token: Zeroizing<String>,
 }
 
 impl JoinLine {
-    /// The text to copy. It has the form of the options of `quire node`.
-    pub(in crate::console) fn text(&self) -> String {
-        format!("--join {} --token {}", self.member, *self.token)
+    /// The text to copy. `echo` is built into the shell, so the token is in neither the process list nor sudo's log.
+    pub(crate) fn text(&self) -> String {
+        format!("echo {} | {}", *self.token, self.command())
+    }
+
+    /// The command that reads the token.
+    pub(crate) fn command(&self) -> String {
+        // A shell takes the brackets of an IPv6 address for a file name pattern.
+        let quote = if self.member.contains('[') { "'" } else { "" };
+        format!("sudo quire join {quote}{}{quote}", self.member)
     }
 
     /// Reads a pasted line. It may be part of a whole command, lack the option names, or be wrapped by a mail program.
@@ -61,6 +71,9 @@ mod tests {
             let line = JoinLine::parse(&pasted).unwrap();
             assert_eq!((line.member.as_str(), &*line.token), ("quire1.example:7440", &token), "{pasted}");
         }
+        let shown = JoinLine { member: "[fd00::1]:7440".into(), token: token.clone().into() }.text();
+        assert!(shown.ends_with(" '[fd00::1]:7440'"), "{shown}");
+        assert_eq!(JoinLine::parse(&shown).unwrap().member, "[fd00::1]:7440");
         let error = |text: &str| JoinLine::parse(text).err().unwrap();
         assert!(error("--join 10.0.0.1:7440").contains("no join token"));
         assert!(error(&token).contains("no address") && !error(&token).contains(&token));

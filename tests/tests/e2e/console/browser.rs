@@ -206,7 +206,8 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
 
     browser.goto(&cluster.start_setup("n2")?);
     browser.click("Existing cluster");
-    browser.fill("Join line", &line[..line.len() - 5]);
+    let token = line.split_whitespace().find(|word| word.starts_with("quire1.")).unwrap_or_default();
+    browser.fill("Join line", &line.replace(token, &token[..token.len() - 5]));
     browser.click("Join the cluster");
     browser.wait_for_text("The line is cut off");
     browser.inspect("setup-join");
@@ -214,7 +215,7 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
     browser.fill("Node name", "n1");
     browser.click("Join the cluster");
     browser.wait_for_text("The cluster has a node of this name already");
-    assert!(!browser.html().contains(&line[line.len() - 30..]));
+    assert!(!browser.html().contains(&token[token.len() - 30..]));
     browser.fill("Join line", &line);
     browser.fill("Node name", "n2");
     browser.click("Join the cluster");

@@ -1,0 +1,155 @@
+//! `quire init` and `quire join`, which set up a node that waits, as the service does after its installation; and
+//! `quire token create`, which prints the line for `quire join`.
+
+use std::io::{self, IsTerminal as _, Read as _};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use zeroize::Zeroizing;
+
+use super::args::UsageError;
+use super::output;
+use super::remote::NodeClient;
+use super::secret::SecretText;
+use crate::cluster::{holds_node, is_data_dir_locked};
+use crate::console::{ClusterChoice, JoinLine, SetupRequest};
+
+/// Time limit for the node's start, both before the set-up and after it.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a service that was just started may take to lock its data directory.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// More than a token and its line end, in any encoding.
+const MAX_TOKEN_BYTES: u64 = 1024;
+
+/// `quire init`.
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// The cluster's name, usually that of the site
+    cluster: String,
+    #[command(flatten)]
+    node: NewNodeArgs,
+}
+
+/// `quire join`.
+#[derive(Debug, Args)]
+pub(crate) struct JoinArgs {
+    /// A member of the cluster
+    #[arg(value_name = "ADDR:PORT")]
+    member: String,
+    /// The token that `quire token create` printed on a member, or @FILE [default: read from standard input]
+    #[arg(long)]
+    token: Option<SecretText>,
+    /// Vote and keep the log, collect nothing
+    #[arg(long)]
+    witness: bool,
+    #[command(flatten)]
+    node: NewNodeArgs,
+}
+
+#[derive(Debug, Args)]
+struct NewNodeArgs {
+    /// The node's name, unique in the cluster [default: the host's name]
+    #[arg(long)]
+    name: Option<String>,
+    /// Where the node stands: a VM host, a building, a site [default: default]
+    #[arg(long)]
+    zone: Option<String>,
+    /// Where other nodes reach it [default: this host's address, port 7440]
+    #[arg(long, value_name = "ADDR:PORT")]
+    advertise: Option<String>,
+}
+
+impl NewNodeArgs {
+    fn request(self, cluster: ClusterChoice, witness: bool) -> SetupRequest {
+        SetupRequest { cluster, name: self.name, zone: self.zone, advertise: self.advertise, witness }
+    }
+}
+
+pub(super) async fn init(data_dir: &Path, args: InitArgs) -> anyhow::Result<()> {
+    set_up(data_dir, &args.node.request(ClusterChoice::New(args.cluster), false)).await?;
+    output::print_note("next: `quire login-link` opens the console, and `quire token create` adds a node");
+    Ok(())
+}
+
+pub(super) async fn join(data_dir: &Path, args: JoinArgs) -> anyhow::Result<()> {
+    let token = args.token.map_or_else(read_token, |token| Ok(token.into_inner()))?;
+    let line = JoinLine { member: args.member, token };
+    set_up(data_dir, &args.node.request(ClusterChoice::Existing(line), args.witness)).await
+}
+
+fn read_token() -> anyhow::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    if !io::stdin().is_terminal() {
+        io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes).context("read the token")?;
+    }
+    if bytes.trim_ascii().is_empty() {
+        let missing = "the token is missing: paste the whole line that `quire token create` shows on a member, or give \
+                       --token @FILE";
+        bail!(UsageError(missing.to_owned()));
+    }
+    Ok(quire_proto::input::decode_secret(&bytes).context("read the token")?.into())
+}
+
+/// Sends the request to the waiting node, and waits until the node runs as a member.
+async fn set_up(data_dir: &Path, request: &SetupRequest) -> anyhow::Result<()> {
+    await_setup_page(data_dir).await?;
+    NodeClient::of_waiting_node(data_dir)?.post("setup", &json!(request)).await?;
+    let deadline = Instant::now() + START_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some((_, status)) = NodeClient::running(data_dir).await
+            && status["quorum"] == true
+        {
+            let (node, cluster) = (output::cell(&status, "node"), output::cell(&status, "cluster"));
+            return Ok(output::line(&format!("{node} is a member of the cluster {cluster}"))?);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    bail!(
+        "this node is set up, but has no contact with a leader yet: check that the other nodes reach it by TCP (port 7440 \
+         by default), and run `quire doctor`"
+    )
+}
+
+/// Waits until the node on `data_dir` waits to be set up. A node that is not going to is an error.
+async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
+    let (began, shown) = (Instant::now(), data_dir.display());
+    if std::fs::read_dir(data_dir).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+        bail!("{shown} is another user's: run this with sudo");
+    }
+    while super::login::pending_setup_link(data_dir).is_none() {
+        if holds_node(data_dir) {
+            bail!("the node on {shown} is a member of a cluster already: `quire status` shows which");
+        }
+        let timeout = if is_data_dir_locked(data_dir) == Some(true) { START_TIMEOUT } else { LOCK_TIMEOUT };
+        if began.elapsed() > timeout {
+            bail!(
+                "no node waits to be set up on {shown}: start the service with `systemctl start quire`, or run \
+                 `quire node --data-dir {shown} --setup`"
+            );
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Prints a new join token. Scripts read the bare token from stdout, and the token never goes to stderr, which they log.
+pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bool) -> anyhow::Result<()> {
+    let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    let answer = node.post("control/token", &json!({ "ttl_ms": ttl_ms })).await?;
+    let text = |key: &str| answer[key].as_str().unwrap_or_default().to_owned();
+    let line = JoinLine { member: text("member"), token: text("token").into() };
+    if only_line {
+        return Ok(output::line(&line.text())?);
+    }
+    if io::stdout().is_terminal() {
+        let advice = "Run this on the new machine, or paste it into its set-up page. Keep it secret; it is not shown again:";
+        return Ok(output::line(&format!("{advice}\n{}", line.text()))?);
+    }
+    output::print_note(&format!("on the new machine, with the token in FILE: {} <FILE", line.command()));
+    Ok(output::line(&line.token)?)
+}

@@ -1,0 +1,67 @@
+//! The Unix socket on which `quire init` and `quire join` set up a waiting node.
+//!
+//! Like the control socket, it is open only to the data directory's owner and to root, so it asks for no code.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::SetupState;
+use crate::cluster::StartOptions;
+use crate::console::control::{JsonResult, bad_request};
+use crate::console::setup::join_line::JoinLine;
+
+/// The socket's name in the data directory. It is shorter than the control socket's, whose length is checked.
+pub(crate) const SETUP_SOCKET: &str = "setup.sock";
+
+/// The body of `POST /setup`. An option that is absent keeps the value that the node was started with.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SetupRequest {
+    pub(crate) cluster: ClusterChoice,
+    pub(crate) name: Option<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) advertise: Option<String>,
+    pub(crate) witness: bool,
+}
+
+/// The cluster that a new node becomes a member of.
+#[derive(Deserialize, Serialize)]
+pub(crate) enum ClusterChoice {
+    /// A new one, with this name.
+    New(String),
+    Existing(JoinLine),
+}
+
+pub(super) fn router(state: Arc<SetupState>) -> Router {
+    Router::new().route("/livez", get(|| async { "ok\n" })).route("/setup", post(submit)).with_state(state)
+}
+
+async fn submit(State(state): State<Arc<SetupState>>, Json(request): Json<SetupRequest>) -> JsonResult {
+    // A task of its own: Ctrl-C in the client must not interrupt a half-written data directory.
+    let attempted = tokio::spawn(attempt(state, request)).await;
+    attempted.unwrap_or_else(|error| Err(error.to_string())).map_err(bad_request)?;
+    Ok(Json(json!({})))
+}
+
+async fn attempt(state: Arc<SetupState>, request: SetupRequest) -> Result<(), String> {
+    let mut progress = state.progress.lock().await;
+    if state.finished.is_cancelled() {
+        return Err("this node was set up a moment ago: `quire status` shows its cluster".to_owned());
+    }
+    let given = state.start.clone();
+    let start = StartOptions {
+        name: request.name.or(given.name),
+        zone: request.zone.or(given.zone),
+        advertise: request.advertise.or(given.advertise),
+        witness: request.witness || given.witness,
+        ..given
+    };
+    let started = progress.start_node(start, &request.cluster).await;
+    let result = started.as_ref().map(drop).map_err(ToString::to_string);
+    state.conclude(&mut progress, started);
+    result
+}
