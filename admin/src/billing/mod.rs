@@ -1,11 +1,14 @@
-//! Billing: the pages that each device printed in a period, and the monthly bills.
+//! Billing: the pages that each device printed in a period, and the bills of final periods.
 //!
 //! - `tally`: what a device had counted by each reading.
 //! - `units`: the parts of a total that were counted in impressions, sheets and other units.
 //! - `month_ends`: a cache of the tallies at month boundaries.
-//! - `usage`: the usage report for a period.
-//! - `bills`: the stored lines of final months.
-//! - `period`: periods, months and time zones.
+//! - `period`, `schedule`: periods, months and time zones; each customer's billing day and period length.
+//! - `usage`, `report`: the lines and sums of a usage report; its selection and queries.
+//! - `bills`: the stored lines of final periods.
+//! - `typed_meters`, `typed_input`, `typed_chain`: meters that users type in, their typo checks, and their tallies.
+//! - `manual_devices`: devices that no site reports.
+//! - `checks`: what to look at before a period becomes final.
 //!
 //! Invariant: the months of a year add up to the year. Each reading is stored with its tally, computed by
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies
@@ -16,8 +19,15 @@
 //! Invariant: the bills that were sent add up, too. See `bills`.
 
 pub(super) mod bills;
+pub mod checks;
+pub mod manual_devices;
 pub(super) mod month_ends;
 pub mod period;
+pub mod report;
+pub mod schedule;
 pub(super) mod tally;
+mod typed_chain;
+mod typed_input;
+pub mod typed_meters;
 pub mod units;
 pub mod usage;

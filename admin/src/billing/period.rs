@@ -8,6 +8,8 @@ use jiff::{Timestamp, ToSpan as _, Zoned};
 use quire_proto::id::Millis;
 use quire_proto::input::{DateInput, parse_date};
 
+pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
 /// From one moment to another. A reading of the very moment belongs to what was before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
@@ -29,12 +31,6 @@ impl FromStr for PeriodBound {
     }
 }
 
-impl From<Month> for PeriodBound {
-    fn from(month: Month) -> Self {
-        PeriodBound(DateInput::Month(month.0))
-    }
-}
-
 /// Looks up a time zone by name: `Europe/Berlin`.
 pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     // Also on a machine that knows no other.
@@ -44,7 +40,7 @@ pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     TimeZone::get(name).map_err(|error| format!("{error} (expected a name as in /usr/share/zoneinfo)"))
 }
 
-fn midnight(day: Date, zone: &TimeZone) -> Millis {
+pub(crate) fn midnight(day: Date, zone: &TimeZone) -> Millis {
     day.to_zoned(zone.clone()).map_or(Millis(0), |midnight| millis(&midnight))
 }
 
@@ -52,9 +48,19 @@ fn millis(at: &Zoned) -> Millis {
     Millis(u64::try_from(at.timestamp().as_millisecond()).unwrap_or(0))
 }
 
-fn local(at: Millis, zone: &TimeZone) -> Zoned {
+pub(crate) fn local(at: Millis, zone: &TimeZone) -> Zoned {
     let at = i64::try_from(at.0).ok().and_then(|at| Timestamp::from_millisecond(at).ok());
     at.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
+}
+
+/// The day whose midnight is nearest to `at`, which may be the midnight of another time zone.
+fn nearest_day(at: Millis, zone: &TimeZone) -> Date {
+    local(Millis(at.0.saturating_add(DAY_MS / 2)), zone).date()
+}
+
+/// The beginning of that day.
+pub(crate) fn nearest_midnight(at: Millis, zone: &TimeZone) -> Millis {
+    midnight(nearest_day(at, zone), zone)
 }
 
 /// The start of the month that contains `at`. A boundary belongs to the month before, as in a [`Period`].
@@ -105,11 +111,37 @@ impl Period {
     pub(crate) fn has_begun(self, now: Millis) -> bool {
         self.from < now
     }
+
+    /// When a billing period becomes final: four days after its end. By then, sites have reported nearly all
+    /// readings, even after a weekend and a holiday.
+    pub(crate) fn final_at(self, zone: &TimeZone) -> Millis {
+        midnight(nearest_day(self.to, zone).saturating_add(4.days()), zone)
+    }
+
+    /// The day of [`Self::final_at`]: `5 January 2027`.
+    pub(crate) fn final_on(self, zone: &TimeZone) -> String {
+        local(self.final_at(zone), zone).strftime("%-d %B %Y").to_string()
+    }
+
+    pub(crate) fn last_day(self, zone: &TimeZone) -> Date {
+        local(Millis(self.to.0.saturating_sub(1)), zone).date()
+    }
+
+    /// `1 to 31 December 2026`, or `15 November to 14 December 2026`.
+    pub(crate) fn days(self, zone: &TimeZone) -> String {
+        let (first, last) = (local(self.from, zone).date(), self.last_day(zone));
+        let format = match (first.year() == last.year(), first.month() == last.month()) {
+            (true, true) => "%-d",
+            (true, false) => "%-d %B",
+            (false, _) => "%-d %B %Y",
+        };
+        format!("{} to {}", first.strftime(format), last.strftime("%-d %B %Y"))
+    }
 }
 
 /// A calendar month, by its first day.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Month(Date);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Month(Date);
 
 impl FromStr for Month {
     type Err = String;
@@ -128,44 +160,29 @@ impl Month {
         Month(local(now, zone).date().first_of_month()).add_months(-1)
     }
 
-    /// The first month that is not final yet.
-    pub(crate) fn first_not_final(zone: &TimeZone, now: Millis) -> Month {
-        let last = Month::last_complete(zone, now);
-        if now < last.final_at(zone) { last } else { last.add_months(1) }
-    }
-
     /// The month that is `months` later.
     pub(crate) fn add_months(self, months: i32) -> Month {
         Month(self.0.saturating_add(months.months()))
     }
 
-    /// The month that begins where another ended, even if `end` is the midnight of another time zone.
-    pub(crate) fn starting_at(end: Millis, zone: &TimeZone) -> Month {
-        Month(local(end, zone).date().saturating_add(2.days()).first_of_month())
+    /// The name of a period that ends at `end`, even if that is the midnight of another time zone: the month of
+    /// its last day.
+    pub(crate) fn of_period_end(end: Millis, zone: &TimeZone) -> Month {
+        Month(nearest_day(end, zone).saturating_sub(1.days()).first_of_month())
     }
 
-    /// The day of the next one with which it becomes final. Behind a weekend and a holiday, sites have told nearly all by then.
-    fn final_day(self) -> Date {
-        self.add_months(1).0.saturating_add(4.days())
+    /// 1 for January.
+    pub(crate) fn number(self) -> i8 {
+        self.0.month()
     }
 
-    /// When that day begins.
-    pub(crate) fn final_at(self, zone: &TimeZone) -> Millis {
-        midnight(self.final_day(), zone)
-    }
-
-    /// `5 January 2027`, of December.
-    pub(crate) fn final_on(self) -> String {
-        self.final_day().strftime("%-d %B %Y").to_string()
+    /// This day of it, or its last one if it is shorter.
+    pub(crate) fn day_or_last(self, day: i8) -> Date {
+        self.0.with().day(day).build().unwrap_or_else(|_| self.0.last_of_month())
     }
 
     pub(crate) fn period(self, zone: &TimeZone) -> Period {
         Period { from: midnight(self.0, zone), to: midnight(self.add_months(1).0, zone) }
-    }
-
-    /// `1 to 31 December 2026`.
-    pub(crate) fn days(self) -> String {
-        self.0.last_of_month().strftime("1 to %-d %B %Y").to_string()
     }
 
     /// `2026-12`, as forms and addresses have it.
@@ -237,16 +254,14 @@ mod tests {
     #[test]
     fn a_month_is_final_when_the_fifth_day_of_the_next_one_begins() {
         let month: Month = "2026-12".parse().unwrap();
-        assert_eq!(month.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");
-        assert_eq!(month.final_on(), "5 January 2027");
-        let open = |now: &str| Month::first_not_final(&berlin(), now.parse().unwrap()).short();
-        assert_eq!([open("2027-01-04T22:59:59Z"), open("2027-01-04T23:00:00Z")], ["2026-12", "2027-01"]);
-        let end = month.period(&berlin()).to;
+        let period = month.period(&berlin());
+        assert_eq!(period.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");
+        assert_eq!(period.final_on(&berlin()), "5 January 2027");
         // A server whose zone was changed bills the same months on.
         for zone in [berlin(), TimeZone::UTC, TimeZone::posix("<-11>11").unwrap()] {
-            assert_eq!(Month::starting_at(end, &zone).short(), "2027-01");
+            assert_eq!(Month::of_period_end(period.to, &zone), month);
+            assert_eq!(nearest_midnight(period.to, &zone), month.period(&zone).to);
         }
-        assert_eq!(Month::starting_at(Millis(0), &berlin()).short(), "1970-01");
     }
 
     #[test]
@@ -254,7 +269,7 @@ mod tests {
         let month: Month = "2026-12".parse().unwrap();
         assert_eq!((month.short().as_str(), month.long().as_str()), ("2026-12", "December 2026"));
         assert_eq!(
-            [month.days(), month.add_months(2).days()],
+            [month, month.add_months(2)].map(|month| month.period(&berlin()).days(&berlin())),
             ["1 to 31 December 2026", "1 to 28 February 2027"]
         );
         assert_eq!([month.add_months(1).short(), month.add_months(-12).short()], ["2027-01", "2025-12"]);

@@ -55,6 +55,8 @@ const NEIGHBOURS_SQL: &str = concat!(
 pub(super) const TOTAL: u32 = 0;
 /// `Stand::counter` of the mono count.
 pub(super) const MONO: u32 = 1;
+/// The history from which a device's rate is known.
+const MIN_HISTORY_MS: u64 = 14 * crate::billing::period::DAY_MS;
 
 /// Readings loaded at a time for a recount: about 500 KiB.
 const RECOUNT_BATCH: i64 = 500;
@@ -187,6 +189,14 @@ pub(crate) fn used(from: &Tally, to: &Tally) -> Counters {
     Counters { total: UsageByUnit::between(from, to).total_in(used.unit.as_deref()), ..used }
 }
 
+/// What a device's total would count from a tally until `until_ms`, at its rate since `first_ms`. `None` if that
+/// history is too short.
+pub(super) fn expected_pages(from: &Tally, first_ms: u64, until_ms: u64) -> Option<u64> {
+    let known_ms = from.at_ms.checked_sub(first_ms).filter(|known_ms| *known_ms >= MIN_HISTORY_MS)?;
+    let pages = u128::from(stand_of(from, TOTAL)?.used) * u128::from(until_ms.saturating_sub(from.at_ms));
+    u64::try_from(pages / u128::from(known_ms)).ok()
+}
+
 /// The lifetime totals that the device displayed.
 pub(crate) fn lifetime_totals(tally: &Tally) -> Counters {
     counters(tally, |stand| stand.value)
@@ -266,7 +276,7 @@ pub(crate) async fn neighbours(
     site: i64,
     device: &str,
     at_ms: i64,
-) -> Result<(Option<Tally>, Option<Tally>), LinkError> {
+) -> Result<(Option<Tally>, Option<Tally>), sqlx::Error> {
     let around: (Option<Vec<u8>>, Option<Vec<u8>>) =
         sqlx::query_as(NEIGHBOURS_SQL).bind(device).bind(site).bind(at_ms).fetch_one(&mut **tx).await?;
     Ok((around.0.as_deref().map(decode), around.1.as_deref().map(decode)))

@@ -163,6 +163,14 @@ pub(crate) fn book_mono(tally: &mut Tally, before: &Tally, reading: &Reading) {
     carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
 }
 
+/// Books the usage of a typed tally in the units of the tally `before` it.
+pub(super) fn book_typed(tally: &mut Tally, before: &Tally) {
+    book(tally, before);
+    let is_sheets =
+        stand_of(before, MONO_SHEETS).and(stand_of(before, TOTAL)).is_some_and(|it| it.unit == SHEETS);
+    carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
+}
+
 /// Gives a tally the mono sheets of the one before it, plus at `most` so much of mono's usage since.
 fn carry_mono_sheets(tally: &mut Tally, before: &Tally, most: Option<u64>) {
     tally.stands.retain(|stand| stand.counter != MONO_SHEETS);

@@ -119,7 +119,10 @@ impl AdminStore {
     }
 
     /// Renames a site, moves it to another customer in scope, or both. Its link and certificates stay valid.
-    pub(crate) async fn change_site(
+    ///
+    /// # Errors
+    /// [`ActionError`] for an unknown site or customer, and for a name that is invalid or in use.
+    pub async fn change_site(
         &self,
         name: &str,
         new_name: Option<&str>,
@@ -136,7 +139,7 @@ impl AdminStore {
             self.audit_site_in(&mut tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
         }
         if to.key != from.key {
-            move_registrations(&mut tx, &site, &new_name, (from.key, to.key)).await?;
+            move_registrations(&mut tx, &site, &new_name, (from.key, to.key), now).await?;
             // One entry for each side, because neither may learn the other's name.
             for (customer, way) in [(&from, "from"), (&to, "to")] {
                 let (detail, concerns) =
@@ -193,6 +196,7 @@ async fn move_registrations(
     site: &SiteLine,
     name: &str,
     (from, to): (i64, i64),
+    now: Millis,
 ) -> Result<(), ActionError> {
     let last = "FROM sites l WHERE l.cluster_id = sites.cluster_id AND l.customer = sites.customer
                 ORDER BY l.enrolled_at_ms DESC, l.key DESC LIMIT 1";
@@ -204,10 +208,12 @@ async fn move_registrations(
         )));
     }
     let update = format!(
-        "UPDATE sites SET customer = $1 WHERE key IN
+        "UPDATE sites SET customer = $1, rescheduled_ms = coalesce($4, rescheduled_ms) WHERE key IN
              (SELECT key FROM sites WHERE customer = $2 AND coalesce((SELECT l.folded {last}), folded) = $3)"
     );
-    sqlx::query(AssertSqlSafe(update)).bind(to).bind(from).bind(fold_case(name)).execute(&mut **tx).await?;
+    let rescheduled_ms = crate::billing::schedule::rescheduled_by_move(tx, (from, to), now).await?;
+    let update = sqlx::query(AssertSqlSafe(update)).bind(to).bind(from).bind(fold_case(name));
+    update.bind(rescheduled_ms).execute(&mut **tx).await?;
     Ok(())
 }
 

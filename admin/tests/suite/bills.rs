@@ -20,21 +20,21 @@ const FEBRUARY: [&str; 2] = ["2024-02-01", "2024-03-01"];
 const MARCH: [&str; 2] = ["2024-03-01", "2024-04-01"];
 
 /// Midnight, or the time behind a `T`.
-fn at(text: &str) -> Millis {
+pub(super) fn at(text: &str) -> Millis {
     let time = if text.contains('T') { format!("{text}:00Z") } else { format!("{text}T00:00:00Z") };
     time.parse().unwrap()
 }
 
 /// A Web Admin with one site. The test supplies the time.
-struct BillingFixture {
-    dir: tempfile::TempDir,
-    store: AdminStore,
-    stream: SiteStream,
+pub(super) struct BillingFixture {
+    pub(super) dir: tempfile::TempDir,
+    pub(super) store: AdminStore,
+    pub(super) stream: SiteStream,
     next: u64,
 }
 
 impl BillingFixture {
-    async fn new() -> BillingFixture {
+    pub(super) async fn new() -> BillingFixture {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::site::open(dir.path()).await;
         let start = at("2023-12-05T08:00");
@@ -64,7 +64,7 @@ impl BillingFixture {
     }
 
     /// A reading of `device` by one of its agents. Each agent has its own face and address.
-    async fn deliver_one(
+    pub(super) async fn deliver_one(
         &mut self,
         now: &str,
         (device, agent): (&str, &str),
@@ -94,7 +94,7 @@ impl BillingFixture {
     }
 
     /// The site says that the faces of these devices are this one's.
-    async fn send_news(&mut self, now: &str, device: &str, of: &[&str]) {
+    pub(super) async fn send_news(&mut self, now: &str, device: &str, of: &[&str]) {
         let faces = of.iter().map(|device| format!("face of {device}")).collect();
         let news = DeviceNews { device: device.to_owned(), faces, ..DeviceNews::default() };
         self.take(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
@@ -107,7 +107,7 @@ impl BillingFixture {
         self.take(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
     }
 
-    async fn end_month(&self, now: &str) -> bool {
+    pub(super) async fn end_month(&self, now: &str) -> bool {
         self.store.finalize_month(at(now)).await.unwrap()
     }
 
@@ -129,7 +129,7 @@ fn short(lines: Vec<UsageLine>) -> Vec<(String, u64, bool)> {
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.is_final)).collect()
 }
 
-async fn enroll(store: &AdminStore, now: Millis) -> SiteStream {
+pub(super) async fn enroll(store: &AdminStore, now: Millis) -> SiteStream {
     let enrolled = EnrolledSite::new(store, "acme", &[7; 16], now).await.unwrap();
     enrolled.open((1, 5), 0, now).await.unwrap().0
 }

@@ -9,6 +9,7 @@
 //! too late move to the next month, and all months together add up to what was printed.
 //!
 //! `upgrade` is a second scenario: counters, sources and units that change when the nodes are upgraded.
+//! `schedules` is a third: billing days, periods and customers that change, and typed meters.
 //!
 //! Everything follows from a seed, which is printed. `QUIRE_SEED=N` replays a run, and `QUIRE_ROUNDS=N` runs
 //! N consecutive seeds. A run in which too little happened counts as not run. Printers, networks, spools and
@@ -22,6 +23,7 @@
 
 mod ledger;
 mod printer;
+mod schedules;
 mod site;
 mod upgrade;
 mod world;

@@ -1,0 +1,423 @@
+//! Checks of the open period: what a user should settle before it becomes final. Only managed devices are checked.
+//!
+//! Findings are computed on request. Only a user's acceptance is stored, until the period is final.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_proto::id::Millis;
+use quire_web::grouped;
+use serde::{Deserialize, Serialize};
+use sqlx::AssertSqlSafe;
+use utoipa::ToSchema;
+
+use crate::billing::period::{DAY_MS, Month};
+use crate::billing::report::{SitePeriod, UsagePeriod, UsageQuery, UsageReport, recently_typed_sql};
+use crate::billing::typed_input::is_unusual;
+use crate::billing::typed_meters::lock_billed_site;
+use crate::billing::usage::{UsageLine, device_title};
+use crate::console::listing::format_time;
+use crate::store::database::{fold_case, strip_nul};
+use crate::store::{ActionError, AdminStore, AdminStoreError, uint};
+
+/// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
+const MAX_READING_AGE_MS: u64 = 3 * DAY_MS;
+/// The same for a typed meter.
+const MAX_TYPED_AGE_MS: u64 = 10 * DAY_MS;
+
+/// What a check found.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, clap::ValueEnum,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum CheckKind {
+    /// No recent meter.
+    Missing,
+    /// A counter started over.
+    Reset,
+    /// The total rose by an unusual amount, or is below a typed meter that was billed.
+    Jump,
+    /// The printer may be billed twice.
+    Duplicate,
+}
+
+impl CheckKind {
+    pub(crate) const ALL: [CheckKind; 4] = [Self::Missing, Self::Reset, Self::Jump, Self::Duplicate];
+
+    pub(crate) fn word(self) -> &'static str {
+        ["missing", "reset", "jump", "duplicate"][self as usize]
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        ["Missing meter", "Counter reset", "Jump", "Possible duplicate"][self as usize]
+    }
+}
+
+/// One finding about one device.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct CheckLine {
+    pub kind: CheckKind,
+    pub customer: String,
+    pub site: String,
+    pub device: String,
+    /// Make and model.
+    pub title: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    /// What was found, and what is billed if nothing is done.
+    pub what: String,
+    /// The name of the period.
+    pub month: String,
+    /// When the period becomes final.
+    #[schema(format = DateTime)]
+    pub final_at: String,
+    /// The user who accepted it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted_by: Option<String>,
+    /// The site lists it among its own duplicates.
+    #[serde(skip)]
+    pub is_site_case: bool,
+}
+
+/// The acceptance of a finding.
+#[derive(Clone, Debug, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub struct CheckAcceptance {
+    /// The site's name
+    pub site: String,
+    /// The device's id or serial number
+    pub device: String,
+    /// What was found
+    #[arg(value_enum)]
+    pub kind: CheckKind,
+    /// Take the acceptance back
+    #[arg(long)]
+    #[serde(default)]
+    pub undo: bool,
+}
+
+/// The managed devices that lack a meter for their next bill.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub struct MissingMeters {
+    /// How many there are.
+    pub count: u64,
+    /// The first few.
+    pub first: Vec<MissingMeter>,
+}
+
+/// A device that lacks a meter.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct MissingMeter {
+    pub site: String,
+    pub id: String,
+    /// Make and model.
+    pub title: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// Of its latest meter, read or typed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub last_at: Option<String>,
+}
+
+#[derive(sqlx::FromRow)]
+struct MissingRow {
+    site: i64,
+    id: String,
+    vendor: Option<String>,
+    model: Option<String>,
+    serial: Option<String>,
+    equipment_id: Option<String>,
+    read_ms: i64,
+    typed_ms: Option<i64>,
+    found: i64,
+}
+
+impl MissingRow {
+    fn title(&self) -> String {
+        device_title(self.vendor.as_deref(), self.model.as_deref(), self.serial.as_ref().unwrap_or(&self.id))
+    }
+
+    fn last_ms(&self) -> Option<i64> {
+        Some(self.read_ms.max(self.typed_ms.unwrap_or(0))).filter(|last_ms| *last_ms > 0)
+    }
+}
+
+/// Follows a table `p` of sites with their periods' beginnings and cut-off times. `$1` is the greatest age of a
+/// reading, `$2` that of a typed meter, `$3` the present time, `$4` 1 to include accepted ones, and `$5` the limit.
+const MISSING_SQL: &str = concat!(
+    "unread AS (
+         SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
+         WHERE l.heard_ms < $3 - $1 AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
+             AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms OR ",
+    recently_typed_sql!("l.site", "l.id", "p.from_ms"),
+    ")
+         UNION ALL SELECT m.site, m.id, 0, p.cutoff FROM p JOIN manual_devices m ON m.site = p.site
+         LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
+         WHERE m.retired_at_ms = 0 AND coalesce(e.managed, 1) = 1),
+     missing AS (
+         SELECT u.site, u.id, u.read_ms FROM unread u
+         WHERE NOT EXISTS (SELECT 1 FROM typed_meters t WHERE t.site = u.site AND t.device = u.id
+                               AND t.at_ms BETWEEN u.cutoff - $2 AND u.cutoff)
+             AND NOT EXISTS (SELECT 1 FROM accepted_checks a WHERE a.site = u.site AND a.device = u.id
+                                 AND a.kind = 'missing' AND $4 = 0))
+     SELECT x.site, x.id, d.vendor, coalesce(d.model, m.model) AS model, coalesce(d.serial, m.serial) AS serial,
+            e.equipment_id, x.read_ms, (SELECT count(*) FROM missing) AS found,
+            (SELECT max(t.at_ms) FROM typed_meters t WHERE t.site = x.site AND t.device = x.id) AS typed_ms
+     FROM (SELECT * FROM missing ORDER BY site, id LIMIT $5) x
+     LEFT JOIN devices d ON d.site = x.site AND d.id = x.id
+     LEFT JOIN manual_devices m ON m.site = x.site AND m.id = x.id
+     LEFT JOIN equipment e ON e.site = x.site AND e.device = x.id ORDER BY x.site, x.id"
+);
+
+/// Serial numbers of managed devices at more than one site.
+const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
+        SELECT site, serial FROM device_list WHERE managed = 1 AND expired_at_ms = 0 AND serial IS NOT NULL
+        UNION ALL SELECT site, folded FROM manual_devices WHERE retired_at_ms = 0) x
+     JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
+
+impl AdminStore {
+    /// The devices that lack a meter for their next bill, without those for which a user accepted that.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn meters_missing(&self, now: Millis) -> Result<MissingMeters, AdminStoreError> {
+        let sites = self.site_billing(&mut *self.read.acquire().await?, None).await?;
+        let open = |site: crate::billing::schedule::SiteBilling| {
+            Some(SitePeriod { period: site.open_period(&self.zone)?, site, customer: None, is_final: false })
+        };
+        let sites: Vec<SitePeriod> = sites.into_iter().filter_map(open).collect();
+        let rows = self.missing_rows(&sites, now, (false, 5)).await?;
+        let meter = |row: &MissingRow| MissingMeter {
+            site: sites
+                .iter()
+                .find(|of| of.site.key == row.site)
+                .map(|of| of.site.name.clone())
+                .unwrap_or_default(),
+            id: row.id.clone(),
+            title: row.title(),
+            serial: row.serial.clone(),
+            last_at: row.last_ms().map(format_time),
+        };
+        Ok(MissingMeters {
+            count: rows.first().map_or(0, |row| uint(row.found)),
+            first: rows.iter().map(meter).collect(),
+        })
+    }
+
+    async fn missing_rows(
+        &self,
+        sites: &[SitePeriod],
+        now: Millis,
+        (with_accepted, limit): (bool, i64),
+    ) -> Result<Vec<MissingRow>, AdminStoreError> {
+        let active = sites.iter().filter(|of| of.site.revoked_at_ms.is_none());
+        let values: Vec<String> = active
+            .map(|of| format!("({}, {}, {})", of.site.key, of.period.from.0, of.period.to.min(now).0))
+            .collect();
+        if values.is_empty() {
+            return Ok(Vec::new());
+        }
+        let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {MISSING_SQL}", values.join(", "));
+        // The text has the present time, so it is never used again.
+        let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
+        for number in [MAX_READING_AGE_MS, MAX_TYPED_AGE_MS, now.0, u64::from(with_accepted)] {
+            query = query.bind(crate::store::int(number)?);
+        }
+        Ok(query.bind(limit).fetch_all(&self.read).await?)
+    }
+
+    /// All findings in the open periods of the sites in scope, or of one site or customer; accepted ones last.
+    ///
+    /// # Errors
+    /// [`ActionError::NotFound`] for an unknown site or customer.
+    pub async fn billing_checks(
+        &self,
+        (site, customer): (Option<String>, Option<String>),
+        now: Millis,
+    ) -> Result<Vec<CheckLine>, ActionError> {
+        let query = UsageQuery { site, customer, managed: Some(true), ..UsageQuery::new(UsagePeriod::Open) };
+        let mut report = self.usage_report(&query, now).await?;
+        report.sites.retain(|of| of.site.revoked_at_ms.is_none());
+        let accepted: Vec<(i64, String, String, String)> = sqlx::query_as(self.scoped(
+            "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
+        ))
+        .fetch_all(&self.read)
+        .await?;
+        let accepted: BTreeMap<_, _> =
+            accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), by)).collect();
+        let sites: BTreeMap<i64, &SitePeriod> = report.sites.iter().map(|of| (of.site.key, of)).collect();
+        let mut found = self.usage_findings(&report).await?;
+        let missing = self.missing_rows(&report.sites, now, (true, i64::MAX)).await?;
+        found.extend(missing.into_iter().map(|row| self.missing_finding(row)));
+        let line = |finding: BillingFinding| {
+            let BillingFinding { site, device, kind, .. } = &finding;
+            let of = sites.get(site)?;
+            Some(CheckLine {
+                accepted_by: accepted.get(&(*site, device.clone(), kind.word().to_owned())).cloned(),
+                kind: finding.kind,
+                customer: of.site.customer.clone(),
+                site: of.site.name.clone(),
+                device: finding.device,
+                title: finding.title,
+                serial: finding.serial,
+                equipment_id: finding.equipment_id,
+                what: finding.what,
+                month: Month::of_period_end(of.period.to, &self.zone).short(),
+                final_at: of.period.final_at(&self.zone).rfc3339(),
+                is_site_case: finding.is_site_case,
+            })
+        };
+        let mut lines: Vec<CheckLine> = found.into_iter().filter_map(line).collect();
+        lines.sort_by_cached_key(|line| {
+            (line.accepted_by.is_some(), line.final_at.clone(), fold_case(&line.site), line.kind)
+        });
+        Ok(lines)
+    }
+
+    fn missing_finding(&self, row: MissingRow) -> BillingFinding {
+        let day = |at_ms| {
+            crate::billing::period::local(Millis(uint(at_ms)), &self.zone).strftime("%-d %b %Y").to_string()
+        };
+        let what = match row.last_ms() {
+            Some(at_ms) => {
+                format!("The last meter is of {}. Pages since then go on a later bill.", day(at_ms))
+            }
+            None => "No meter was typed in yet. Pages count from the first one on.".to_owned(),
+        };
+        BillingFinding {
+            title: row.title(),
+            site: row.site,
+            device: row.id,
+            serial: row.serial,
+            equipment_id: row.equipment_id,
+            kind: CheckKind::Missing,
+            what,
+            is_site_case: false,
+        }
+    }
+
+    /// Resets, jumps and duplicates.
+    async fn usage_findings(&self, report: &UsageReport) -> Result<Vec<BillingFinding>, AdminStoreError> {
+        let shared: Vec<String> =
+            sqlx::query_scalar(self.scoped(SHARED_SERIALS_SQL)).fetch_all(&self.read).await?;
+        let shared: BTreeSet<String> = shared.iter().map(|serial| fold_case(serial)).collect();
+        let mut cases = BTreeMap::<i64, BTreeSet<String>>::new();
+        for of in &report.sites {
+            let reported = self.site_status(of.site.key).await?.and_then(|status| status.report);
+            let devices =
+                reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
+            cases.insert(of.site.key, devices.collect());
+        }
+        let mut found = Vec::new();
+        let each = |line: UsageLine| {
+            let is_case = cases.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
+            let is_shared =
+                !shared.is_empty() && line.serial.as_ref().is_some_and(|it| shared.contains(&fold_case(it)));
+            let duplicate = match (is_case, is_shared) {
+                (true, _) => Some(
+                    "Its site cannot tell whether this is one printer or two. Its pages may be billed twice.",
+                ),
+                (false, true) => {
+                    Some("A device at another site has the same serial number. Both are billed.")
+                }
+                (false, false) => None,
+            };
+            let duplicate = duplicate.map(|what| (CheckKind::Duplicate, what.to_owned()));
+            found.extend(counter_finding(&line).into_iter().chain(duplicate).map(|(kind, what)| {
+                BillingFinding {
+                    site: line.key,
+                    device: line.id.clone(),
+                    title: line.title(),
+                    serial: line.serial.clone(),
+                    equipment_id: line.equipment_id.clone(),
+                    kind,
+                    what,
+                    is_site_case: is_case,
+                }
+            }));
+            Ok::<(), AdminStoreError>(())
+        };
+        report.each(each).await?;
+        Ok(found)
+    }
+
+    /// Records that a user has seen a finding, and that the device is billed as it stands; or takes that back.
+    ///
+    /// # Errors
+    /// [`ActionError::NotFound`] for an unknown site or device.
+    pub async fn accept_check(&self, acceptance: &CheckAcceptance) -> Result<(), ActionError> {
+        let device = self.metered_device(&acceptance.site, &acceptance.device).await?;
+        let kind = acceptance.kind.word();
+        let mut tx = self.begin().await?;
+        lock_billed_site(&mut tx, &device.site).await?;
+        let delete = sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND device = $2 AND kind = $3");
+        delete.bind(device.site.key).bind(&device.id).bind(kind).execute(&mut *tx).await?;
+        if !acceptance.undo {
+            let insert = sqlx::query(
+                "INSERT INTO accepted_checks (site, device, kind, accepted_by) VALUES ($1, $2, $3, $4)",
+            );
+            insert
+                .bind(device.site.key)
+                .bind(&device.id)
+                .bind(kind)
+                .bind(strip_nul(self.actor()))
+                .execute(&mut *tx)
+                .await?;
+        }
+        let action = if acceptance.undo { "check.reopen" } else { "check.accept" };
+        self.audit_site_in(&mut tx, device.site.key, action, &format!("device {}: {kind}", device.id))
+            .await?;
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(())
+    }
+}
+
+/// A [`CheckLine`] without what its site's period adds.
+struct BillingFinding {
+    site: i64,
+    device: String,
+    title: String,
+    serial: Option<String>,
+    equipment_id: Option<String>,
+    kind: CheckKind,
+    what: String,
+    is_site_case: bool,
+}
+
+/// What is unusual about a line's counters.
+fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
+    let (start, end, used) = (line.start.counters.total?, line.end.counters.total?, line.used.total?);
+    let unbilled = end.saturating_sub(start).saturating_sub(used);
+    let (from, to, billed) = (grouped(&start), grouped(&end), grouped(&used));
+    let is_same_unit = line.start.counters.unit == line.end.counters.unit;
+    Some(match line.expected_total {
+        _ if line.resets > 0 && unbilled > 0 && is_same_unit => (
+            CheckKind::Jump,
+            format!(
+                "The total went from {from} to {to}. {} of these pages are not billed: the device is unlikely to \
+                 have printed them.",
+                grouped(&unbilled)
+            ),
+        ),
+        _ if line.resets > 0 => (
+            CheckKind::Reset,
+            format!(
+                "A counter started over. The total went from {from} to {to}, and {billed} pages are billed."
+            ),
+        ),
+        _ if line.start.typed && end < start => (
+            CheckKind::Jump,
+            format!("The total is {to}, below the typed {from}. Nothing is billed until it has passed that."),
+        ),
+        Some(expected) if is_unusual(used, expected) => (
+            CheckKind::Jump,
+            format!("{billed} pages are billed, where about {} would be usual.", grouped(&expected)),
+        ),
+        _ => return None,
+    })
+}

@@ -1,0 +1,219 @@
+//! Manual devices: those that no site reports, which a user adds by serial number and types meters for.
+//!
+//! When the site later reports a device with that serial number, it adopts the manual one's typed meters, billed
+//! usage and equipment record. Until then each is billed from its own first meter, so no page counts twice.
+
+use quire_proto::id::Millis;
+use quire_proto::input::normalize_name;
+use serde::{Deserialize, Serialize};
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use crate::billing::typed_meters::{self, lock_billed_site};
+use crate::billing::{bills, schedule};
+use crate::store::database::fold_case;
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
+
+/// The beginning of a manual device's id. The ids that sites give have no hyphen.
+const ID_PREFIX: &str = "manual-";
+const MAX_TEXT_CHARS: usize = 64;
+
+pub(crate) fn is_manual(id: &str) -> bool {
+    id.starts_with(ID_PREFIX)
+}
+
+/// A device to add.
+#[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub struct NewManualDevice {
+    /// The site's name
+    pub site: String,
+    /// The serial number, as the device itself would report it
+    pub serial: String,
+    /// Make and model
+    #[arg(long, value_name = "TEXT")]
+    pub model: Option<String>,
+    /// Its number in the accounting system
+    #[arg(long, value_name = "TEXT")]
+    pub equipment_id: Option<String>,
+}
+
+/// A device that no site reports.
+#[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct ManualDeviceLine {
+    pub customer: String,
+    pub site: String,
+    pub device: String,
+    pub serial: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    /// The day of its latest typed meter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_typed: Option<String>,
+}
+
+/// One trimmed line of text; `None` if it is empty.
+fn checked_text(what: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
+    let text = normalize_name(text.unwrap_or_default());
+    if text.chars().count() > MAX_TEXT_CHARS || text.contains(char::is_control) {
+        return Err(ActionError::Invalid(format!(
+            "{what} is one line of at most {MAX_TEXT_CHARS} characters"
+        )));
+    }
+    Ok(Some(text).filter(|text| !text.is_empty()))
+}
+
+impl AdminStore {
+    /// The manual devices in scope that are not removed: all, or those of one site.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn manual_devices(&self, site: Option<&str>) -> Result<Vec<ManualDeviceLine>, AdminStoreError> {
+        let rows = sqlx::query_as(self.scoped(
+            "SELECT c.name AS customer, s.name AS site, m.id AS device, m.serial, m.model, e.equipment_id,
+                    (SELECT max(day) FROM typed_meters t WHERE t.site = m.site AND t.device = m.id) AS last_typed
+             FROM manual_devices m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
+             LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
+             WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL AND ($1 IS NULL OR s.folded = $1)
+             ORDER BY s.folded, m.folded",
+        ));
+        Ok(rows.bind(site.map(fold_case)).fetch_all(&self.read).await?)
+    }
+
+    /// Adds a device by its serial number. For a serial number that was added before, it updates that device, and
+    /// takes back its removal. The site need not be enrolled.
+    ///
+    /// # Errors
+    /// [`ActionError::Conflict`] if the site reports a device with that serial number.
+    pub async fn add_manual_device(
+        &self,
+        new: &NewManualDevice,
+        now: Millis,
+    ) -> Result<ManualDeviceLine, ActionError> {
+        let site = self.billed_site(&new.site).await?;
+        let serial = checked_text("a serial number", Some(&new.serial))?;
+        let serial =
+            serial.ok_or_else(|| ActionError::Invalid("type in the device's serial number".to_owned()))?;
+        let model = checked_text("a model", new.model.as_deref())?;
+        let equipment_id = checked_text("an equipment ID", new.equipment_id.as_deref())?;
+        let mut tx = self.begin().await?;
+        lock_billed_site(&mut tx, &site).await?;
+        let known = sqlx::query_scalar(
+            "SELECT id FROM device_list WHERE site = $1 AND serial = $2
+             UNION ALL SELECT id FROM manual_devices WHERE site = $1 AND folded = $2",
+        );
+        let mut known: Vec<String> =
+            known.bind(site.key).bind(fold_case(&serial)).fetch_all(&mut *tx).await?;
+        if !known.iter().all(|id| is_manual(id)) {
+            let why = format!(
+                "`{}` already reports a device `{serial}`: type in the meters of that one",
+                site.name
+            );
+            return Err(ActionError::Conflict(why));
+        }
+        let fresh = format!("{ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
+        let id = known.pop().unwrap_or(fresh);
+        let put = sqlx::query(
+            "INSERT INTO manual_devices (site, id, serial, folded, model) VALUES ($1, $2, $3, $4, $5)
+             ON CONFLICT (site, id) DO UPDATE SET serial = excluded.serial, retired_at_ms = 0,
+                 model = coalesce(excluded.model, manual_devices.model)",
+        );
+        put.bind(site.key)
+            .bind(&id)
+            .bind(&serial)
+            .bind(fold_case(&serial))
+            .bind(model)
+            .execute(&mut *tx)
+            .await?;
+        if let Some(equipment_id) = equipment_id {
+            let put = sqlx::query(
+                "INSERT INTO equipment (site, device, equipment_id, search) VALUES ($1, $2, $3, $4)
+                 ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
+            );
+            put.bind(site.key)
+                .bind(&id)
+                .bind(&equipment_id)
+                .bind(fold_case(&equipment_id))
+                .execute(&mut *tx)
+                .await?;
+        }
+        schedule::begin_billing(&mut tx, site.key, now, &self.zone).await?;
+        self.audit_site_in(&mut tx, site.key, "device.add", &format!("device {id}, serial {serial}")).await?;
+        tx.commit().await?;
+        self.notify_changed();
+        let added = self.manual_devices(Some(&site.name)).await?.into_iter().find(|line| line.device == id);
+        added.ok_or_else(|| ActionError::NotFound("the device was removed meanwhile".to_owned()))
+    }
+
+    /// Removes a manual device. Its typed meters are still billed; later periods do not list it.
+    ///
+    /// # Errors
+    /// [`ActionError`] for a device that is unknown, or that its site reports.
+    pub async fn remove_manual_device(
+        &self,
+        site: &str,
+        device: &str,
+        now: Millis,
+    ) -> Result<(), ActionError> {
+        let device = self.metered_device(site, device).await?;
+        if !is_manual(&device.id) {
+            let why = "its site reports this device: mark it as not managed instead";
+            return Err(ActionError::Invalid(why.to_owned()));
+        }
+        let mut tx = self.begin().await?;
+        lock_billed_site(&mut tx, &device.site).await?;
+        let retire = sqlx::query("UPDATE manual_devices SET retired_at_ms = $1 WHERE site = $2 AND id = $3");
+        retire.bind(int(now.0)?).bind(device.site.key).bind(&device.id).execute(&mut *tx).await?;
+        self.audit_site_in(&mut tx, device.site.key, "device.remove", &format!("device {}", device.id))
+            .await?;
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(())
+    }
+
+    /// Joins each manual device with the one device of its site that reports its serial number.
+    pub(super) async fn adopt_manual_devices(&self) -> Result<(), AdminStoreError> {
+        let found: Vec<(i64, String, String)> = sqlx::query_as(
+            "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
+             JOIN device_list l ON l.site = m.site AND l.serial = m.folded
+             WHERE s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
+        )
+        .fetch_all(&self.read)
+        .await?;
+        for (site, manual, reported) in found {
+            let mut tx = self.begin().await?;
+            if adopt(&mut tx, site, (&manual, &reported)).await? {
+                let detail = format!("device {manual} is reported as device {reported}");
+                self.acting_as("Web Admin").audit_site_in(&mut tx, site, "device.adopt", &detail).await?;
+                tx.commit().await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// False if either device is gone meanwhile.
+async fn adopt(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (manual, reported): (&str, &str),
+) -> Result<bool, sqlx::Error> {
+    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
+    lock.bind(site).execute(&mut **tx).await?;
+    let run =
+        |sql: &'static str| sqlx::query(sql).bind(site).bind(manual.to_owned()).bind(reported.to_owned());
+    let delete = run("DELETE FROM manual_devices WHERE site = $1 AND id = $2
+                      AND EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)");
+    if delete.execute(&mut **tx).await?.rows_affected() == 0 {
+        return Ok(false);
+    }
+    typed_meters::hand_over(tx, site, (manual, reported)).await?;
+    bills::add_billed(tx, site, (manual, reported)).await?;
+    let equipment = run("UPDATE equipment SET device = $3 WHERE site = $1 AND device = $2
+                         AND NOT EXISTS (SELECT 1 FROM equipment k WHERE k.site = $1 AND k.device = $3)");
+    equipment.execute(&mut **tx).await?;
+    Ok(true)
+}

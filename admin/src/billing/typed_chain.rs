@@ -1,0 +1,235 @@
+//! Tallies of typed meters. A typed meter counts on from the device's last reading before it.
+//!
+//! Typed meters are kept apart from readings, and change no stored tally. The device's next reading counts on from
+//! the same earlier one, so it includes the typed pages and does not add to them. Only where readings cannot show
+//! those pages (before the first one, and across a counter reset) are they added to all later tallies.
+//!
+//! Invariant: no page is counted twice. A typed meter counts no more than the next reading shows, and what was
+//! billed beyond that is a credit (`bills`).
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use quire_proto::store::{Stand, Tally};
+use sqlx::AnyConnection;
+
+use crate::billing::report::UsageDbRow;
+use crate::billing::schedule::SiteBilling;
+use crate::billing::tally::{self, TOTAL, stand_of, stand_or_insert, tally_sql};
+use crate::billing::units;
+use crate::store::uint;
+
+/// The typed meters of site `$1`, of device `$2` or of all if that is empty. Each has the tally of the reading
+/// before it, and of the two after it: the second one confirms a reset.
+const TYPED_SQL: &str = concat!(
+    "SELECT m.device, m.at_ms, m.total, m.mono, m.color, m.restarted, ",
+    tally_sql!("<= m.at_ms", "DESC", "m.device", "s.cluster_id AND +o.customer = s.customer"),
+    " AS earlier, ",
+    tally_sql!("> m.at_ms", "ASC", "m.device", "s.cluster_id AND +o.customer = s.customer"),
+    " AS later, ",
+    tally_sql!(
+        "> (SELECT min((SELECT min(n.at_ms) FROM readings n WHERE n.site = p.key AND n.device = m.device
+             AND n.at_ms > m.at_ms)) FROM sites p WHERE p.cluster_id = s.cluster_id)",
+        "ASC",
+        "m.device",
+        "s.cluster_id AND +o.customer = s.customer"
+    ),
+    " AS confirming FROM typed_meters m JOIN sites s ON s.key = m.site
+     WHERE m.site = $1 AND ($2 = '' OR m.device = $2) ORDER BY m.device, m.at_ms"
+);
+
+/// The devices of site `$3` that no site reports, for a period that begins at `$1`. `$2` is the site's `ended_ms`.
+const MANUAL_SQL: &str = "SELECT m.id, m.serial, CAST(NULL AS TEXT) AS vendor, m.model, CAST(NULL AS TEXT) AS name,
+        CAST(NULL AS TEXT) AS location, CAST(NULL AS TEXT) AS asset, e.equipment_id, coalesce(e.managed, 1) AS managed,
+        CAST(NULL AS BIGINT) AS first_seen_ms, b.typed AS start_typed, CAST(0 AS BIGINT) AS end_typed,
+        b.tally AS start_tally, b.tally AS end_tally
+     FROM manual_devices m LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
+     LEFT JOIN billed b ON b.site = m.site AND b.device = m.id AND $1 = $2
+     WHERE m.site = $3 AND (m.retired_at_ms = 0 OR m.retired_at_ms > $1)";
+
+#[derive(sqlx::FromRow)]
+struct TypedRow {
+    device: String,
+    at_ms: i64,
+    total: i64,
+    mono: Option<i64>,
+    color: Option<i64>,
+    restarted: i64,
+    earlier: Option<Vec<u8>>,
+    later: Option<Vec<u8>>,
+    confirming: Option<Vec<u8>>,
+}
+
+/// A tally, and whether it is of a typed meter.
+pub(super) type MarkedTally = (Tally, bool);
+
+/// The typed meters of one device as tallies.
+#[derive(Debug, Default)]
+pub(super) struct TypedChain {
+    /// In time order.
+    pub(super) tallies: Vec<Tally>,
+    /// Usage that the readings from its time on do not show.
+    offsets: Vec<Tally>,
+}
+
+impl TypedChain {
+    /// The chains of a site's devices: of all, or of one.
+    pub(super) async fn load(
+        connection: &mut AnyConnection,
+        site: i64,
+        device: Option<&str>,
+    ) -> Result<BTreeMap<String, TypedChain>, sqlx::Error> {
+        let rows = sqlx::query_as(TYPED_SQL).bind(site).bind(device.unwrap_or_default().to_owned());
+        let rows: Vec<TypedRow> = rows.fetch_all(connection).await?;
+        let mut chains = BTreeMap::<String, TypedChain>::new();
+        for gap in rows.chunk_by(|one, next| one.device == next.device && one.earlier == next.earlier) {
+            chains.entry(gap[0].device.clone()).or_default().add_gap(gap);
+        }
+        Ok(chains)
+    }
+
+    /// Adds the meters that were typed between two readings. `gap` is not empty.
+    fn add_gap(&mut self, gap: &[TypedRow]) {
+        let [earlier, later, confirming] =
+            [&gap[0].earlier, &gap[0].later, &gap[0].confirming].map(|it| it.as_deref().map(tally::decode));
+        let mut base = earlier.clone().unwrap_or_default();
+        let (mut last, mut tallies) = (base.clone(), Vec::new());
+        for row in gap {
+            let values = [Some(row.total), row.mono, row.color].map(|value| value.map(uint));
+            if row.restarted == 1 {
+                base = restart(&last, values);
+            }
+            last = count_on(&mut base, values, uint(row.at_ms));
+            tallies.push(last.clone());
+        }
+        let total = |tally: &Tally| stand_of(tally, TOTAL).map_or((0, 0), |total| (total.epoch, total.value));
+        // The most that the typed meters may count, and the reading whose tally is raised to that.
+        let (most, raised) = match (&earlier, &later, &confirming) {
+            (_, None, _) => (last, None),
+            (None, Some(first), second) => {
+                // A device that is starting may report 0.
+                let first = second.as_ref().filter(|_| total(first).1 == 0).unwrap_or(first);
+                let shown = tally::lifetime_totals(first);
+                let continues = total(first).1 >= total(&base).1;
+                let values = [shown.total, shown.mono, shown.color];
+                (if continues { count_on(&mut base, values, 0) } else { last }, Some(first))
+            }
+            (Some(earlier), Some(first), Some(second))
+                if total(second).0 > total(earlier).0
+                    && (total(second).1 < total(earlier).1 || gap.iter().any(|row| row.restarted == 1)) =>
+            {
+                (last, Some(first))
+            }
+            (Some(_), Some(first), _) => (first.clone(), None),
+        };
+        for mut typed in tallies {
+            for stand in &mut typed.stands {
+                stand.used =
+                    stand.used.min(stand_of(&most, stand.counter).map_or(u64::MAX, |most| most.used));
+            }
+            self.tallies.push(self.with_offsets(typed));
+        }
+        if let Some(raised) = raised {
+            let mut offset = Tally { at_ms: later.as_ref().map_or(0, |later| later.at_ms), ..most };
+            tally::deduct_from(&mut raised.clone(), &mut offset);
+            self.offsets.push(offset);
+        }
+    }
+
+    fn with_offsets(&self, mut tally: Tally) -> Tally {
+        let at_ms = tally.at_ms;
+        for offset in self.offsets.iter().filter(|offset| offset.at_ms <= at_ms) {
+            tally::add_used(&mut tally, offset);
+        }
+        tally
+    }
+
+    /// The latest tally up to `at_ms`, of the typed ones and that of a reading.
+    pub(super) fn at(&self, at_ms: u64, read: Option<Tally>) -> Option<MarkedTally> {
+        let read = read.filter(|read| read.at_ms <= at_ms).map(|read| (self.with_offsets(read), false));
+        let typed =
+            self.tallies.iter().rfind(|typed| typed.at_ms <= at_ms).map(|typed| (typed.clone(), true));
+        read.into_iter().chain(typed).max_by_key(|(tally, _)| tally.at_ms)
+    }
+
+    /// The earliest tally after `at_ms`, in the same way.
+    pub(super) fn after(&self, at_ms: u64, read: Option<Tally>) -> Option<MarkedTally> {
+        let read = read.map(|read| (self.with_offsets(read), false));
+        let typed = self.tallies.iter().find(|typed| typed.at_ms > at_ms).map(|typed| (typed.clone(), true));
+        read.into_iter().chain(typed).min_by_key(|(tally, _)| tally.at_ms)
+    }
+}
+
+/// The tally at which total, mono and colour show `values`. A counter that `base` lacks begins there.
+fn count_on(base: &mut Tally, values: [Option<u64>; 3], at_ms: u64) -> Tally {
+    let known = || (0..).zip(values).filter_map(|(counter, value)| Some((counter, value?)));
+    for (counter, value) in known() {
+        stand_or_insert(base, &Stand { counter, value, epoch: 1, ..Stand::default() });
+    }
+    let mut tally = Tally { at_ms, ..base.clone() };
+    for (counter, value) in known() {
+        let stand = stand_or_insert(&mut tally, &Stand { counter, ..Stand::default() });
+        (stand.used, stand.value) = (stand.used.saturating_add(value.saturating_sub(stand.value)), value);
+    }
+    units::book_typed(&mut tally, base);
+    tally
+}
+
+/// The usage of `last`, with counters that begin a new epoch at `values`.
+fn restart(last: &Tally, values: [Option<u64>; 3]) -> Tally {
+    let mut tally = last.clone();
+    for stand in &mut tally.stands {
+        if let Some(Some(value)) = values.get(stand.counter as usize) {
+            (stand.value, stand.epoch, stand.wraps) = (*value, stand.epoch.saturating_add(1), 0);
+        }
+    }
+    tally
+}
+
+/// The typed meters of a site, for one period.
+#[derive(Debug, Default)]
+pub(super) struct TypedSite {
+    chains: BTreeMap<String, TypedChain>,
+    /// Rows of the devices that no site reports.
+    pub(super) manual: Vec<UsageDbRow>,
+    since_ms: u64,
+    until_ms: u64,
+}
+
+impl TypedSite {
+    pub(super) async fn load(
+        connection: &mut AnyConnection,
+        site: &SiteBilling,
+        (from_ms, until_ms): (i64, i64),
+    ) -> Result<TypedSite, sqlx::Error> {
+        let chains = TypedChain::load(connection, site.key, None).await?;
+        let mut manual = Vec::new();
+        if site.revoked_at_ms.is_none_or(|revoked| revoked > from_ms) {
+            let rows = sqlx::query_as(MANUAL_SQL).bind(from_ms).bind(site.ended_ms.unwrap_or(-1));
+            manual = rows.bind(site.key).fetch_all(connection).await?;
+        }
+        manual.iter_mut().for_each(|row: &mut UsageDbRow| row.end_tally = None);
+        Ok(TypedSite {
+            chains,
+            manual,
+            since_ms: uint(site.unbilled_since(from_ms)),
+            until_ms: uint(until_ms),
+        })
+    }
+
+    /// Replaces the tallies of a device's readings where its typed meters apply.
+    pub(super) fn apply(&self, row: &mut UsageDbRow) {
+        let Some(chain) = self.chains.get(&row.id) else { return };
+        if row.start_typed.is_none() {
+            let read = row.start_tally.as_deref().map(tally::decode);
+            let start = chain.at(self.since_ms, read.clone()).or_else(|| chain.after(self.since_ms, read));
+            row.start_typed = start.as_ref().map(|(_, typed)| i64::from(*typed));
+            row.start_tally = start.map(|(tally, _)| tally.encode_to_vec());
+        }
+        let end = chain.at(self.until_ms, row.end_tally.as_deref().map(tally::decode));
+        row.end_typed = i64::from(end.as_ref().is_some_and(|(_, typed)| *typed));
+        row.end_tally = end.map(|(tally, _)| tally.encode_to_vec());
+        let first_typed = chain.tallies.first().and_then(|first| i64::try_from(first.at_ms).ok());
+        row.first_seen_ms = row.first_seen_ms.into_iter().chain(first_typed).min();
+    }
+}

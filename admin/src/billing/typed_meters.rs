@@ -1,0 +1,400 @@
+//! Meters that users type in for devices that cannot be read: storing, correcting, removing and listing them.
+//!
+//! A device has one typed meter a day, so typing that day again corrects it. It is dated at noon, which lies in the
+//! same period in nearly every time zone, or at the present time on the present day.
+//!
+//! Invariant: a typed meter never changes once a period that includes it is final.
+
+use jiff::civil::Date;
+use quire_proto::id::Millis;
+use quire_proto::input::{DateInput, parse_date};
+use serde::{Deserialize, Serialize};
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use crate::billing::period::{self, DAY_MS};
+use crate::billing::schedule::SiteBilling;
+use crate::billing::tally;
+use crate::billing::typed_chain::{MarkedTally, TypedChain};
+pub(crate) use crate::billing::typed_input::parse_count;
+use crate::billing::typed_input::{TypedCounts, TypedNeighbours, complete, counts_of};
+use crate::billing::usage::{CounterSnapshot, device_title};
+use crate::console::listing::format_time;
+use crate::store::database::{fold_case, strip_nul};
+use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+
+/// The pages a day that are expected of a device whose rate is not known.
+const DEFAULT_PAGES_PER_DAY: u64 = 300;
+
+/// Lifetime counters as a user read them at the machine.
+#[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub struct NewTypedMeter {
+    /// The site's name
+    pub site: String,
+    /// The device's id or serial number
+    pub device: String,
+    /// The day of the reading [default: today, or the last day of the open period if that has ended]
+    #[arg(long, value_name = "DAY")]
+    pub date: Option<String>,
+    /// The total meter; two of the three meters are enough
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub total: Option<u64>,
+    /// The monochrome meter
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub mono: Option<u64>,
+    /// The colour meter
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub color: Option<u64>,
+    /// The counters were reset or replaced: count on from these values
+    #[arg(long)]
+    #[serde(default)]
+    pub restarted: bool,
+    /// Store it although it looks like a typo
+    #[arg(long)]
+    #[serde(default)]
+    pub confirm: bool,
+}
+
+/// A typed meter.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "docs/billing.md describes the keys")]
+pub struct TypedMeterLine {
+    pub customer: String,
+    pub site: String,
+    pub device: String,
+    /// Make and model.
+    pub title: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    /// The day of the reading.
+    pub date: String,
+    pub total: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mono: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub color: Option<u64>,
+    pub restarted: bool,
+    /// Its period is final, and it cannot be changed.
+    #[serde(rename = "final")]
+    pub is_final: bool,
+    pub by: String,
+    #[schema(format = DateTime)]
+    pub typed_at: String,
+}
+
+#[derive(sqlx::FromRow)]
+struct TypedMeterRow {
+    customer: String,
+    site: String,
+    device: String,
+    vendor: Option<String>,
+    model: Option<String>,
+    serial: Option<String>,
+    day: String,
+    total: i64,
+    mono: Option<i64>,
+    color: Option<i64>,
+    restarted: i64,
+    locked: i64,
+    typed_by: String,
+    typed_at_ms: i64,
+}
+
+/// A device for which meters can be typed.
+#[derive(Debug)]
+pub(crate) struct MeteredDevice {
+    pub(crate) site: SiteBilling,
+    pub(crate) id: String,
+    pub(crate) title: String,
+    pub(crate) serial: Option<String>,
+    first_seen_ms: Option<i64>,
+}
+
+impl AdminStore {
+    /// The latest registration of a site in scope.
+    pub(crate) async fn billed_site(&self, name: &str) -> Result<SiteBilling, ActionError> {
+        let (sites, folded) =
+            (self.site_billing(&mut *self.read.acquire().await?, None).await?, fold_case(name));
+        sites.into_iter().rfind(|site| site.folded == folded).ok_or_else(|| ActionError::no_site(name))
+    }
+
+    /// A reported or manual device of a site in scope, by its id or else by its serial number.
+    pub(crate) async fn metered_device(
+        &self,
+        site: &str,
+        device: &str,
+    ) -> Result<MeteredDevice, ActionError> {
+        type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>);
+        let site = self.billed_site(site).await?;
+        let rows = sqlx::query_as(
+            "SELECT id, vendor, model, serial, first_seen_ms FROM devices
+             WHERE site = $1 AND (id = $2 OR lower(serial) = $3)
+             UNION ALL SELECT id, NULL, model, serial, NULL FROM manual_devices
+             WHERE site = $1 AND (id = $2 OR folded = $3)",
+        );
+        let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
+        let mut rows: Vec<Row> = rows.fetch_all(&self.read).await?;
+        if rows.iter().any(|row| row.0 == device) {
+            rows.retain(|row| row.0 == device);
+        }
+        let name = &site.name;
+        if rows.len() > 1 {
+            let why =
+                format!("several devices of `{name}` have the serial number `{device}`: name one by its id");
+            return Err(ActionError::Invalid(why));
+        }
+        let missing = || {
+            ActionError::NotFound(format!("`{name}` has no device with the id or serial number `{device}`"))
+        };
+        let (id, vendor, model, serial, first_seen_ms) = rows.pop().ok_or_else(missing)?;
+        let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&id));
+        Ok(MeteredDevice { site, id, title, serial, first_seen_ms })
+    }
+
+    /// Today, or the last day of the site's open period if that has ended and will soon be final.
+    pub(crate) fn default_meter_day(&self, site: &SiteBilling, now: Millis) -> Date {
+        let today = period::local(now, &self.zone).date();
+        let closing =
+            site.open_period(&self.zone).filter(|open| now.0 < open.final_at(&self.zone).0 + DAY_MS);
+        closing.map_or(today, |open| open.last_day(&self.zone).min(today))
+    }
+
+    /// A device's latest meters, read or typed.
+    pub(crate) async fn latest_meters(
+        &self,
+        device: &MeteredDevice,
+    ) -> Result<Option<CounterSnapshot>, AdminStoreError> {
+        let mut tx = self.read.begin().await?;
+        let (previous, _, _) = surroundings(&mut tx, device, i64::MAX).await?;
+        Ok(previous.map(|(tally, typed)| CounterSnapshot {
+            at: Millis(tally.at_ms).rfc3339(),
+            counters: tally::lifetime_totals(&tally),
+            typed,
+        }))
+    }
+
+    /// Stores a typed meter, in place of one of the same day.
+    ///
+    /// # Errors
+    /// [`ActionError::Conflict`] if it looks like a typo and is not confirmed; [`ActionError::Invalid`] if it is
+    /// incomplete, or dated in the future or in a final period.
+    pub async fn type_meter(&self, new: &NewTypedMeter, now: Millis) -> Result<TypedMeterLine, ActionError> {
+        let device = self.metered_device(&new.site, &new.device).await?;
+        let day = match new.date.as_deref().map(str::trim).filter(|date| !date.is_empty()) {
+            Some(date) => self.parse_day(date, now)?,
+            None => self.default_meter_day(&device.site, now),
+        };
+        let at_ms = match day.cmp(&period::local(now, &self.zone).date()) {
+            std::cmp::Ordering::Less => period::midnight(day, &self.zone).0 + DAY_MS / 2,
+            std::cmp::Ordering::Equal => now.0,
+            std::cmp::Ordering::Greater => {
+                return Err(ActionError::Invalid(format!("{day} is in the future")));
+            }
+        };
+        let mut tx = self.begin().await?;
+        let ended_ms = lock_billed_site(&mut tx, &device.site).await?;
+        let billed = sqlx::query_scalar("SELECT count(*) FROM billed WHERE site = $1 AND device = $2");
+        let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut *tx).await?;
+        if billed > 0 && int(at_ms)? <= ended_ms {
+            let first = period::local(Millis(uint(ended_ms)), &self.zone).strftime("%-d %B %Y").to_string();
+            return Err(ActionError::Invalid(format!(
+                "the period of {day} is final: choose {first} or a later day"
+            )));
+        }
+        let was = delete_meter(&mut tx, &device, day).await?;
+        let counts = checked_counts(&mut tx, &device, new, at_ms).await?;
+        let mut insert = sqlx::query(
+            "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms)
+             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",
+        );
+        insert = insert.bind(device.site.key).bind(&device.id).bind(day.to_string()).bind(int(at_ms)?);
+        for count in counts {
+            insert = insert.bind(count.map(int).transpose()?);
+        }
+        let insert = insert.bind(i64::from(new.restarted)).bind(strip_nul(self.actor())).bind(int(now.0)?);
+        insert.execute(&mut *tx).await?;
+        let named = ["total", "mono", "colour"].into_iter().zip(counts);
+        let mut parts: Vec<String> =
+            named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
+        parts.extend(new.restarted.then(|| "counters restarted".to_owned()));
+        parts.extend(new.confirm.then(|| "confirmed".to_owned()));
+        parts.extend(was.map(|total| format!("total was {total}")));
+        let detail = format!("device {} on {day}: {}", device.id, parts.join(", "));
+        self.audit_site_in(&mut tx, device.site.key, "meter.type", &detail).await?;
+        tx.commit().await?;
+        self.notify_changed();
+        let stored = self.typed_meters(Some(&device.site.name), Some(&device.id)).await?;
+        let stored = stored.into_iter().find(|line| line.date == day.to_string());
+        stored.ok_or_else(|| ActionError::NotFound("the meter was removed meanwhile".to_owned()))
+    }
+
+    /// Removes a typed meter whose period is not final.
+    ///
+    /// # Errors
+    /// [`ActionError`] if there is none on that day, or its period is final.
+    pub async fn remove_typed_meter(
+        &self,
+        site: &str,
+        device: &str,
+        date: &str,
+        now: Millis,
+    ) -> Result<(), ActionError> {
+        let device = self.metered_device(site, device).await?;
+        let day = self.parse_day(date, now)?;
+        let mut tx = self.begin().await?;
+        lock_billed_site(&mut tx, &device.site).await?;
+        let total = delete_meter(&mut tx, &device, day).await?;
+        let total =
+            total.ok_or_else(|| ActionError::NotFound(format!("the device has no typed meter of {day}")))?;
+        let detail = format!("device {} on {day}: total was {total}", device.id);
+        self.audit_site_in(&mut tx, device.site.key, "meter.remove", &detail).await?;
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(())
+    }
+
+    fn parse_day(&self, text: &str, now: Millis) -> Result<Date, ActionError> {
+        match parse_date(text).map_err(ActionError::Invalid)? {
+            DateInput::Month(_) => {
+                Err(ActionError::Invalid(format!("`{text}` is a month: name a day, as in 2026-12-31")))
+            }
+            date => Ok(period::local(date.start(&self.zone, now), &self.zone).date()),
+        }
+    }
+
+    /// The typed meters in scope, latest first: all, or those of one site or of one device id.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn typed_meters(
+        &self,
+        site: Option<&str>,
+        device: Option<&str>,
+    ) -> Result<Vec<TypedMeterLine>, AdminStoreError> {
+        let rows = sqlx::query_as(self.scoped(
+            "SELECT c.name AS customer, s.name AS site, m.device, d.vendor, coalesce(d.model, a.model) AS model,
+                    coalesce(d.serial, a.serial) AS serial, m.day, m.total, m.mono, m.color, m.restarted, m.locked,
+                    m.typed_by, m.typed_at_ms
+             FROM typed_meters m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
+             LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
+             LEFT JOIN manual_devices a ON a.site = m.site AND a.id = m.device
+             WHERE ($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR m.device = $2)
+             ORDER BY m.at_ms DESC, m.site, m.device",
+        ));
+        let rows: Vec<TypedMeterRow> =
+            rows.bind(site.map(fold_case)).bind(device.map(strip_nul)).fetch_all(&self.read).await?;
+        let line = |row: TypedMeterRow| TypedMeterLine {
+            title: device_title(
+                row.vendor.as_deref(),
+                row.model.as_deref(),
+                row.serial.as_ref().unwrap_or(&row.device),
+            ),
+            customer: row.customer,
+            site: row.site,
+            device: row.device,
+            serial: row.serial,
+            date: row.day,
+            total: uint(row.total),
+            mono: row.mono.map(uint),
+            color: row.color.map(uint),
+            restarted: row.restarted == 1,
+            is_final: row.locked == 1,
+            by: row.typed_by,
+            typed_at: format_time(row.typed_at_ms),
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+}
+
+/// Locks out other writers for a site that is not revoked, and returns the end of its last final period.
+pub(super) async fn lock_billed_site(
+    tx: &mut Transaction<'_, Any>,
+    site: &SiteBilling,
+) -> Result<i64, ActionError> {
+    let lock = sqlx::query_scalar(
+        "UPDATE sites SET reading_count = reading_count WHERE key = $1 AND revoked_at_ms IS NULL
+         RETURNING coalesce(ended_ms, 0)",
+    );
+    let revoked = || ActionError::Invalid(format!("the site `{}` is revoked: add it again first", site.name));
+    lock.bind(site.key).fetch_optional(&mut **tx).await?.ok_or_else(revoked)
+}
+
+/// Deletes a day's typed meter, and returns its total.
+async fn delete_meter(
+    tx: &mut Transaction<'_, Any>,
+    device: &MeteredDevice,
+    day: Date,
+) -> Result<Option<i64>, ActionError> {
+    let delete = sqlx::query_as(
+        "DELETE FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 RETURNING total, locked",
+    );
+    let delete = delete.bind(device.site.key).bind(&device.id).bind(day.to_string());
+    match delete.fetch_optional(&mut **tx).await? {
+        Some((_, 1_i64)) => Err(ActionError::Invalid(format!(
+            "the meter of {day} is in a final period: type in a later one, and the next bill makes up the difference"
+        ))),
+        deleted => Ok(deleted.map(|(total, _)| total)),
+    }
+}
+
+/// A device's meters before and after a time, and the time of its first one.
+async fn surroundings(
+    tx: &mut Transaction<'_, Any>,
+    device: &MeteredDevice,
+    at_ms: i64,
+) -> Result<(Option<MarkedTally>, Option<MarkedTally>, u64), sqlx::Error> {
+    let (before, after) = tally::neighbours(tx, device.site.key, &device.id, at_ms).await?;
+    let chain =
+        TypedChain::load(tx, device.site.key, Some(&device.id)).await?.remove(&device.id).unwrap_or_default();
+    let first =
+        chain.tallies.first().map(|first| first.at_ms).into_iter().chain(device.first_seen_ms.map(uint));
+    Ok((chain.at(uint(at_ms), before), chain.after(uint(at_ms), after), first.min().unwrap_or(0)))
+}
+
+/// Completes the typed counts, and refuses what looks like a typo unless it is confirmed.
+async fn checked_counts(
+    tx: &mut Transaction<'_, Any>,
+    device: &MeteredDevice,
+    new: &NewTypedMeter,
+    at_ms: u64,
+) -> Result<TypedCounts, ActionError> {
+    let (previous, next, first_ms) = surroundings(tx, device, int(at_ms)?).await?;
+    let previous = previous.filter(|_| !new.restarted);
+    let shown = |it: &Option<MarkedTally>| {
+        it.as_ref().map_or([None; 3], |it| counts_of(&tally::lifetime_totals(&it.0)))
+    };
+    let expected = previous.as_ref().map_or(0, |(previous, _)| {
+        let days = at_ms.saturating_sub(previous.at_ms).div_ceil(DAY_MS);
+        tally::expected_pages(previous, first_ms, at_ms).unwrap_or(days * DEFAULT_PAGES_PER_DAY)
+    });
+    let around = TypedNeighbours { previous: shown(&previous), next: shown(&next), expected };
+    let counts = complete([new.total, new.mono, new.color], around.previous)?;
+    match around.doubt(counts).filter(|_| !new.confirm) {
+        Some(doubt) => {
+            Err(ActionError::Conflict(format!("{doubt}: correct it, or confirm that it is right")))
+        }
+        None => Ok(counts),
+    }
+}
+
+/// Gives the typed meters of a device that no longer exists to the one that took its place. That one's own meter of
+/// the same day stays.
+pub(super) async fn hand_over(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (from, to): (&str, &str),
+) -> Result<(), sqlx::Error> {
+    let gone =
+        "site = $1 AND device = $2 AND NOT EXISTS (SELECT 1 FROM devices d WHERE d.site = $1 AND d.id = $2)";
+    let days = "SELECT k.day FROM typed_meters k WHERE k.site = $1 AND k.device = $3";
+    for sql in [
+        format!("DELETE FROM typed_meters WHERE {gone} AND day IN ({days})"),
+        format!("UPDATE typed_meters SET device = $3 WHERE {gone}"),
+    ] {
+        let statement =
+            sqlx::query(sqlx::AssertSqlSafe(sql)).bind(site).bind(from.to_owned()).bind(to.to_owned());
+        statement.execute(&mut **tx).await?;
+    }
+    Ok(())
+}

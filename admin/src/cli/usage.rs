@@ -1,0 +1,121 @@
+//! The command `usage`.
+
+use std::io;
+
+use clap::error::ErrorKind;
+use clap::{Args, CommandFactory as _};
+
+use super::columns::{self, SUMS, USAGE};
+use super::export::{UsageOutput, UsageOutputOptions};
+use super::print::{ListingFormat, ListingWriter};
+use super::{Cli, Zone, buffered, print, print_line};
+use crate::billing::period::{Month, Period, PeriodBound};
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset};
+use crate::billing::usage::UsageTotals;
+use crate::clock;
+use crate::store::{ActionError, AdminStore};
+
+#[derive(Args, Debug)]
+pub(super) struct UsageOptions {
+    /// Each customer's billing period whose last day lies in this month, such as 2026-12 [default: the last whole month]
+    #[arg(long, conflicts_with_all = ["from", "to"])]
+    month: Option<Month>,
+    /// When another period begins: 2026-12-01 or 2026-12-01T08:00:00Z [default: a month before it ends]
+    #[arg(long, value_name = "TIME")]
+    from: Option<PeriodBound>,
+    /// When it ends [default: a month after it begins]
+    #[arg(long, value_name = "TIME")]
+    to: Option<PeriodBound>,
+    /// Of this site alone
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
+    /// Only what is billed to this customer
+    #[arg(long, value_name = "NAME")]
+    customer: Option<String>,
+    /// Only managed devices, or only the others
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, default_missing_value = "yes", hide_possible_values = true,
+          value_parser = clap::builder::BoolishValueParser::new())]
+    managed: Option<bool>,
+    /// Only devices of this kind
+    #[arg(long, value_enum)]
+    only: Option<UsageSubset>,
+    /// Only devices that match these words
+    #[arg(long, value_name = "WORDS")]
+    search: Option<String>,
+    /// Print only the sums of each site, as a table, JSON or CSV
+    #[arg(long)]
+    sums: bool,
+    #[command(flatten)]
+    zone: Zone,
+    #[command(flatten)]
+    output: UsageOutputOptions,
+}
+
+/// Exits as for a wrong option.
+fn refuse(why: impl std::fmt::Display) -> ! {
+    Cli::command().error(ErrorKind::ValueValidation, why).exit()
+}
+
+pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow::Result<()> {
+    store.zone = options.zone.time_zone.clone();
+    let output = options.output.choose(options.sums).unwrap_or_else(|why| refuse(why));
+    let report = report(&store, options).await?;
+    let lines = match output {
+        UsageOutput::Listing(format) if options.sums => return print(format, SUMS, &report.sums().await?),
+        UsageOutput::Listing(format) => list(&report, format).await?,
+        UsageOutput::File(format) => options.output.write(&store, &report, format).await?,
+    };
+    if lines == 0 {
+        print_line(io::stderr(), "no device had been read by then: pages count from a device's first reading on");
+    }
+    Ok(())
+}
+
+/// Resolves the options, and says on stderr which periods they mean and whether those are final.
+async fn report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<UsageReport> {
+    let (zone, now) = (&store.zone, clock::now());
+    let month = options.month.unwrap_or_else(|| Month::last_complete(zone, now));
+    let exact = options.from.or(options.to).map(|_| Period::between(options.from, options.to, zone, now));
+    let exact = exact.transpose().unwrap_or_else(|why| refuse(why));
+    let query = UsageQuery {
+        period: exact.map_or(UsagePeriod::Month(month), UsagePeriod::Exact),
+        site: options.site.clone(),
+        customer: options.customer.clone(),
+        managed: options.managed,
+        text: options.search.clone().unwrap_or_default(),
+        only: options.only,
+    };
+    let report = match store.usage_report(&query, now).await {
+        Err(ActionError::Invalid(why)) => refuse(why),
+        report => report?,
+    };
+    let mut periods: Vec<(Period, bool)> = report.billed_sites().map(|of| (of.period, of.is_final)).collect();
+    periods.sort_by_key(|(period, is_final)| (period.to, period.from, *is_final));
+    periods.dedup();
+    if periods.is_empty() {
+        periods.push((exact.unwrap_or_else(|| month.period(zone)), false));
+    }
+    for (period, is_final) in periods {
+        let standing = if is_final { "final" } else { "not final: this can still change" };
+        print_line(io::stderr(), &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()));
+    }
+    Ok(report)
+}
+
+/// Prints the lines, in a table followed by their sums. Returns how many there are.
+async fn list(report: &UsageReport, format: ListingFormat) -> anyhow::Result<u64> {
+    let mut printer = ListingWriter::new(format, columns::for_format(USAGE, format), buffered())?;
+    let mut sums = UsageTotals::default();
+    let each = |line| {
+        sums.add(&line);
+        printer.line(&line)
+    };
+    report.each(each).await?;
+    printer.finish()?;
+    let lines = sums.all.devices;
+    if lines > 0 && format == ListingFormat::Table {
+        print_line(io::stdout(), "");
+        print(format, SUMS, &sums.lines())?;
+    }
+    Ok(lines)
+}

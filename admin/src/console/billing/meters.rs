@@ -1,0 +1,224 @@
+//! The pages of typed meters and manual devices: their lists, and the forms that add and remove them.
+
+use askama::Template;
+use axum::extract::{Form, Path, Query};
+use jiff::tz::TimeZone;
+use quire_web::Notice;
+use serde::Deserialize;
+
+use super::{count_text, day_text, given, local_time, meters_href, own_href};
+use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice, is_manual};
+use crate::billing::typed_meters::{MeteredDevice, NewTypedMeter, TypedMeterLine, parse_count};
+use crate::billing::usage::CounterSnapshot;
+use crate::cli::billing::{MANUAL_DEVICE_COLUMNS, TYPED_METER_COLUMNS};
+use crate::clock;
+use crate::console::jobs::return_href;
+use crate::console::manage::{FormResult, refuse_at, render, render_again};
+use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::store::ActionError;
+
+const METER_HEADS: &[TableColumn] = &[
+    ("title", "Device", ""),
+    ("customer", "Customer", "extra"),
+    ("date", "Date", ""),
+    ("total", "Total", "number"),
+    ("mono", "Mono", "number extra"),
+    ("color", "Colour", "number extra"),
+    ("by", "Typed by", "extra"),
+];
+const DEVICE_HEADS: &[TableColumn] = &[
+    ("serial", "Device", ""),
+    ("customer", "Customer", ""),
+    ("equipment_id", "Equipment ID", "extra"),
+    ("last_typed", "Last meter", ""),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/usage/meters", RouteAccess::Viewer, list_meters)
+        .get("/usage/devices", RouteAccess::Viewer, list_devices)
+        .post("/usage/devices", RouteAccess::Operator, add_device)
+        .get("/sites/{site}/devices/{device}/meters", RouteAccess::Viewer, show)
+        .post("/sites/{site}/devices/{device}/meters", RouteAccess::Operator, save)
+        .post("/sites/{site}/devices/{device}/meters/remove", RouteAccess::Operator, remove_meter)
+        .post("/sites/{site}/devices/{device}/remove", RouteAccess::Operator, remove_device)
+}
+
+#[derive(Template)]
+#[template(path = "billing/meters.html")]
+struct TypedMetersPage {
+    frame: PageFrame,
+    table: TableView<TypedMeterLine>,
+}
+
+async fn list_meters(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let table = TableView::new(caller.store.typed_meters(None, None).await?, query, METER_HEADS);
+    let page = TypedMetersPage { frame: caller.frame(), table };
+    page.table.export("typed-meters", TYPED_METER_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}
+
+#[derive(Template)]
+#[template(path = "billing/devices.html")]
+struct ManualDevicesPage {
+    frame: PageFrame,
+    table: TableView<ManualDeviceLine>,
+    sites: Vec<(String, String)>,
+    typed: NewManualDevice,
+    problem: String,
+}
+
+async fn devices_page(caller: &AdminCaller, query: TableQuery) -> Result<ManualDevicesPage, PageError> {
+    let table = TableView::new(caller.store.manual_devices(None).await?, query, DEVICE_HEADS);
+    let sites = caller.store.sites(clock::now()).await?.into_iter().filter(|site| site.state != "revoked");
+    let sites = sites.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer))).collect();
+    Ok(ManualDevicesPage {
+        frame: caller.frame(),
+        table,
+        sites,
+        typed: NewManualDevice::default(),
+        problem: String::new(),
+    })
+}
+
+async fn list_devices(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
+    let page = devices_page(&caller, query).await?;
+    page.table.export("manual-devices", MANUAL_DEVICE_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}
+
+async fn add_device(caller: AdminCaller, Form(typed): Form<NewManualDevice>) -> FormResult {
+    match caller.store.add_manual_device(&typed, clock::now()).await {
+        Ok(line) => {
+            let done = format!("Added {}. Type in the meters from which its pages count.", line.serial);
+            Ok(Notice::success(done).redirect(&meters_href(&line.site, &line.device)))
+        }
+        Err(error) => {
+            let page = devices_page(&caller, TableQuery::default()).await?;
+            render_again(error, |problem| ManualDevicesPage { typed, problem, ..page })
+        }
+    }
+}
+
+/// The form as it was typed. As a query, `date` chooses a meter to correct.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct MeterForm {
+    date: String,
+    total: String,
+    mono: String,
+    color: String,
+    restarted: bool,
+    confirm: bool,
+    /// The page to return to.
+    back: String,
+}
+
+#[derive(Template)]
+#[template(path = "billing/meter_form.html")]
+struct MeterFormPage {
+    frame: PageFrame,
+    zone: TimeZone,
+    device: MeteredDevice,
+    href: String,
+    latest: Option<CounterSnapshot>,
+    meters: Vec<TypedMeterLine>,
+    typed: MeterForm,
+    problem: String,
+    /// The meter looks like a typo, and can be confirmed.
+    is_doubted: bool,
+}
+
+async fn form_page(
+    caller: &AdminCaller,
+    (site, device): &(String, String),
+    typed: MeterForm,
+) -> Result<MeterFormPage, PageError> {
+    let store = &caller.store;
+    let device = store.metered_device(site, device).await?;
+    Ok(MeterFormPage {
+        frame: caller.frame(),
+        zone: store.zone.clone(),
+        href: meters_href(&device.site.name, &device.id),
+        latest: store.latest_meters(&device).await?,
+        meters: store.typed_meters(Some(&device.site.name), Some(&device.id)).await?,
+        device,
+        typed,
+        problem: String::new(),
+        is_doubted: false,
+    })
+}
+
+async fn show(
+    caller: AdminCaller,
+    Path(names): Path<(String, String)>,
+    Query(asked): Query<MeterForm>,
+) -> FormResult {
+    let mut page = form_page(&caller, &names, MeterForm { back: asked.back, ..MeterForm::default() }).await?;
+    let form = &mut page.typed;
+    form.date = caller.store.default_meter_day(&page.device.site, clock::now()).to_string();
+    if let Some(line) = page.meters.iter().find(|line| line.date == asked.date) {
+        (form.date, form.restarted) = (asked.date, line.restarted);
+        [form.total, form.mono, form.color] =
+            [Some(line.total), line.mono, line.color].each_ref().map(count_text);
+    }
+    render(&page)
+}
+
+async fn save(
+    caller: AdminCaller,
+    Path(names): Path<(String, String)>,
+    Form(typed): Form<MeterForm>,
+) -> FormResult {
+    let count = |text: &str| {
+        given(text.trim()).map(|text| parse_count(&text)).transpose().map_err(ActionError::Invalid)
+    };
+    let stored = async {
+        let new = NewTypedMeter {
+            site: names.0.clone(),
+            device: names.1.clone(),
+            date: given(&typed.date),
+            total: count(&typed.total)?,
+            mono: count(&typed.mono)?,
+            color: count(&typed.color)?,
+            restarted: typed.restarted,
+            confirm: typed.confirm,
+        };
+        caller.store.type_meter(&new, clock::now()).await
+    };
+    match stored.await {
+        Ok(line) => {
+            let (total, day, own) = (
+                quire_web::grouped(&line.total),
+                day_text(&line.date),
+                meters_href(&line.site, &line.device),
+            );
+            let done =
+                format!("Saved the meters of {}: total {total} on {day}.", line.serial.unwrap_or(line.title));
+            Ok(Notice::success(done).redirect(return_href(&typed.back).unwrap_or(&own)))
+        }
+        Err(error) => {
+            let is_doubted = matches!(error, ActionError::Conflict(_));
+            let page = form_page(&caller, &names, typed).await?;
+            render_again(error, |problem| MeterFormPage { problem, is_doubted, ..page })
+        }
+    }
+}
+
+async fn remove_meter(
+    caller: AdminCaller,
+    Path((site, device)): Path<(String, String)>,
+    Form(form): Form<MeterForm>,
+) -> FormResult {
+    match caller.store.remove_typed_meter(&site, &device, &form.date, clock::now()).await {
+        Ok(()) => Ok(Notice::success("Removed the typed meter.").redirect(&meters_href(&site, &device))),
+        Err(error) => refuse_at(&meters_href(&site, &device), error),
+    }
+}
+
+async fn remove_device(caller: AdminCaller, Path((site, device)): Path<(String, String)>) -> FormResult {
+    match caller.store.remove_manual_device(&site, &device, clock::now()).await {
+        Ok(()) => Ok(Notice::success("Removed the device. Its typed meters are still billed.")
+            .redirect("/usage/devices")),
+        Err(error) => refuse_at(&meters_href(&site, &device), error),
+    }
+}

@@ -1,0 +1,135 @@
+//! The pages and the API of billing.
+//!
+//! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
+//! devices, and `periods` each customer's schedule. `api` has the same in JSON.
+
+mod api;
+mod checks;
+mod meters;
+mod periods;
+mod usage;
+
+use jiff::tz::TimeZone;
+use serde::Deserialize;
+
+use crate::billing::manual_devices::is_manual;
+use crate::billing::period::{Month, Period, PeriodBound};
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageSubset};
+use crate::clock;
+use crate::console::RouteTable;
+use crate::console::pages::{device_href, percent_encode};
+use crate::store::{ActionError, AdminStore, AdminStoreError};
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .merge(usage::routes())
+        .merge(checks::routes())
+        .merge(meters::routes())
+        .merge(periods::routes())
+        .merge(api::routes())
+}
+
+/// The query keys that select usage. An empty one is not given.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct UsageParams {
+    pub(crate) month: String,
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) site: String,
+    pub(crate) customer: String,
+    pub(crate) managed: String,
+    pub(crate) q: String,
+    pub(crate) only: String,
+}
+
+fn given(text: &str) -> Option<String> {
+    Some(text.to_owned()).filter(|text| !text.is_empty())
+}
+
+impl UsageParams {
+    /// The month that was asked for, or else the last whole one.
+    pub(crate) fn month(&self, store: &AdminStore) -> Result<Month, ActionError> {
+        match self.month.as_str() {
+            "" => Ok(Month::last_complete(&store.zone, clock::now())),
+            month => month.parse().map_err(ActionError::Invalid),
+        }
+    }
+
+    pub(crate) fn query(&self, store: &AdminStore) -> Result<UsageQuery, ActionError> {
+        let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
+        let bound = |text: &str| given(text).map(|text| text.parse::<PeriodBound>()).transpose();
+        let (from, to) = (
+            bound(&self.from).map_err(ActionError::Invalid)?,
+            bound(&self.to).map_err(ActionError::Invalid)?,
+        );
+        let period = match from.or(to) {
+            None => UsagePeriod::Month(self.month(store)?),
+            Some(_) if !self.month.is_empty() => return invalid("give either `month`, or `from` and `to`"),
+            Some(_) => UsagePeriod::Exact(
+                Period::between(from, to, &store.zone, clock::now()).map_err(ActionError::Invalid)?,
+            ),
+        };
+        let managed = match self.managed.as_str() {
+            "" => None,
+            "yes" | "true" => Some(true),
+            "no" | "false" => Some(false),
+            _ => return invalid("`managed` is `yes` or `no`"),
+        };
+        let Ok(only) =
+            given(&self.only).map(|only| <UsageSubset as clap::ValueEnum>::from_str(&only, true)).transpose()
+        else {
+            return invalid("`only` is `unclassified`, `typed` or `silent`");
+        };
+        Ok(UsageQuery {
+            period,
+            site: given(&self.site),
+            customer: given(&self.customer),
+            managed,
+            text: self.q.clone(),
+            only,
+        })
+    }
+
+    /// As a query string, without `?`.
+    fn encoded(&self) -> String {
+        let UsageParams { month, from, to, site, customer, managed, q, only } = self;
+        let keys = ["month", "from", "to", "site", "customer", "managed", "q", "only"];
+        let pairs = keys.into_iter().zip([month, from, to, site, customer, managed, q, only]);
+        let pairs = pairs.filter(|(_, value)| !value.is_empty());
+        pairs.map(|(key, value)| format!("{key}={}", percent_encode(value))).collect::<Vec<_>>().join("&")
+    }
+}
+
+/// Value and label of "all" and of each customer in scope.
+async fn customer_choices(store: &AdminStore) -> Result<Vec<(String, String)>, AdminStoreError> {
+    let customers = store.customers().await?.into_iter().map(|line| (line.name.clone(), line.name));
+    Ok([(String::new(), "All customers".to_owned())].into_iter().chain(customers).collect())
+}
+
+/// The page on which a device's meters are typed in.
+fn meters_href(site: &str, device: &str) -> String {
+    format!("{}/meters", device_href(site, device))
+}
+
+/// A device's own page. That of a manual device is the one with its typed meters.
+fn own_href(site: &str, device: &str) -> String {
+    if is_manual(device) { meters_href(site, device) } else { device_href(site, device) }
+}
+
+/// An RFC 3339 time as a bill has it: `30 Nov 2026, 23:58`, or only its day.
+fn local_time(at: &str, zone: &TimeZone, only_day: &bool) -> String {
+    let format = if *only_day { "%-d %b %Y" } else { "%-d %b %Y, %H:%M" };
+    let zoned = at.parse::<jiff::Timestamp>().map(|at| at.to_zoned(zone.clone()));
+    zoned.map(|at| at.strftime(format).to_string()).unwrap_or_default()
+}
+
+/// `2026-11-30` as `30 Nov 2026`.
+fn day_text(day: &str) -> String {
+    day.parse::<jiff::civil::Date>().map(|day| day.strftime("%-d %b %Y").to_string()).unwrap_or_default()
+}
+
+/// A count with its thousands apart; empty if it is not known.
+fn count_text(count: &Option<u64>) -> String {
+    count.as_ref().map(quire_web::grouped).unwrap_or_default()
+}

@@ -1,0 +1,321 @@
+//! The usage page: a period's sums, its unclassified pages by reason, its sites, and one page of its devices.
+//!
+//! One pass over the report computes all of them. It keeps only the devices next to the page's position in the order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use askama::Template;
+use axum::extract::Query;
+use jiff::tz::TimeZone;
+use quire_web::JsonRow;
+use serde::{Deserialize, Serialize};
+
+use super::{UsageParams, count_text, customer_choices, local_time, own_href};
+use crate::billing::period::Month;
+use crate::billing::report::UsagePeriod;
+use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
+use crate::clock;
+use crate::console::manage::{FormResult, render};
+use crate::console::pages::{percent_encode, site_href};
+use crate::console::table::{TableColumn, TableHead, natural_key};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::store::database::fold_case;
+use crate::store::{ActionError, AdminStoreError};
+
+const ROWS_PER_PAGE: usize = 100;
+/// More sites are folded away, so that the devices stay in sight.
+const MAX_SITES_UNFOLDED: usize = 8;
+/// A sort key travels in the links to other pages.
+const MAX_KEY_CHARS: usize = 100;
+
+const COLUMNS: &[TableColumn] = &[
+    ("title", "Device", ""),
+    ("customer", "Customer", "extra"),
+    ("equipment_id", "Equipment ID", "extra"),
+    ("total", "Pages", "number"),
+    ("mono", "Mono", "number extra"),
+    ("color", "Colour", "number extra"),
+    ("unclassified", "Unclassified", "number extra"),
+    ("start", "Start meter", "number extra"),
+    ("end", "End meter", "number"),
+];
+const MANAGED: [(&str, &str); 3] = [("", "All"), ("yes", "Managed"), ("no", "Not managed")];
+const SUBSETS: [(&str, &str); 4] = [
+    ("", "All devices"),
+    ("unclassified", "Unclassified"),
+    ("typed", "Typed meters"),
+    ("silent", "Not read"),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default().get("/usage", RouteAccess::Viewer, show)
+}
+
+/// The order of the devices, and the position in it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct UsagePaging {
+    sort: String,
+    desc: bool,
+    /// The [`UsageSortKey`] of the last row of the page before, as JSON.
+    after: String,
+    /// That of the first row of the page after.
+    before: String,
+}
+
+/// A number or a text, then the site's key and the id, which make it unique.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct UsageSortKey(i64, String, i64, String);
+
+/// A key in the form that is compared.
+type UsageOrder = (i64, Vec<(u8, usize, Vec<u8>)>, i64, String);
+
+impl UsageSortKey {
+    fn of(line: &UsageLine, column: &str) -> Self {
+        let number = |count: Option<u64>| count.map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
+        let (number, text) = match column {
+            "title" => (0, line.title()),
+            "customer" => (0, format!("{} {}", line.customer.as_deref().unwrap_or_default(), line.site)),
+            "equipment_id" => (0, line.equipment_id.clone().unwrap_or_default()),
+            "mono" => (number(line.used.mono), String::new()),
+            "color" => (number(line.used.color), String::new()),
+            "unclassified" => (line.used.unclassified.unwrap_or(0), String::new()),
+            "start" => (number(line.start.counters.total), String::new()),
+            "end" => (number(line.end.counters.total), String::new()),
+            _ => (number(line.used.total), String::new()),
+        };
+        UsageSortKey(number, text.chars().take(MAX_KEY_CHARS).collect(), line.key, line.id.clone())
+    }
+
+    fn order(self) -> UsageOrder {
+        (self.0, natural_key(&fold_case(&self.1)), self.2, self.3)
+    }
+}
+
+/// The lines that are nearest to a position, on one side of it.
+struct UsageWindow {
+    column: String,
+    position: Option<UsageOrder>,
+    /// The lines are above the position.
+    is_rising: bool,
+    nearest: BTreeMap<UsageOrder, UsageLine>,
+    /// Lines on the other side, including that at the position.
+    skipped: u64,
+}
+
+impl UsageWindow {
+    fn offer(&mut self, line: UsageLine) {
+        let order = UsageSortKey::of(&line, &self.column).order();
+        if self.position.as_ref().is_some_and(|at| order == *at || (order < *at) == self.is_rising) {
+            self.skipped += 1;
+            return;
+        }
+        self.nearest.insert(order, line);
+        if self.nearest.len() > ROWS_PER_PAGE {
+            let _ = if self.is_rising { self.nearest.pop_last() } else { self.nearest.pop_first() };
+        }
+    }
+}
+
+struct SiteUsageOnPage {
+    row: JsonRow,
+    unclassified: String,
+    href: String,
+    standing: String,
+}
+
+#[derive(Template)]
+#[template(path = "billing/usage.html")]
+struct UsagePage {
+    frame: PageFrame,
+    params: UsageParams,
+    paging: UsagePaging,
+    month: Month,
+    zone: TimeZone,
+    customers: Vec<(String, String)>,
+    begun: bool,
+    /// The days of the periods, and whether they are final.
+    standing: String,
+    /// Quarterly customers, and others without a period that ends in the month.
+    absent: Vec<String>,
+    all: SiteUsage,
+    /// Devices and their unclassified pages.
+    reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
+    sites: Vec<SiteUsageOnPage>,
+    devices: Vec<UsageLine>,
+    /// Devices on earlier pages.
+    offset: u64,
+}
+
+/// A count that may be negative.
+fn signed_text(count: &Option<i64>) -> String {
+    let text = |count: i64| {
+        format!("{}{}", if count < 0 { "−" } else { "" }, quire_web::grouped(&count.unsigned_abs()))
+    };
+    count.map(text).unwrap_or_default()
+}
+
+impl UsagePage {
+    fn href_with(&self, change: impl FnOnce(&mut UsageParams)) -> String {
+        let mut params = self.params.clone();
+        change(&mut params);
+        format!("/usage?{}", params.encoded())
+    }
+
+    fn month_href(&self, step: i32) -> String {
+        self.href_with(|params| {
+            (params.month, params.from, params.to) =
+                (self.month.add_months(step).short(), String::new(), String::new());
+        })
+    }
+
+    fn only_href(&self, only: &str) -> String {
+        self.href_with(|params| only.clone_into(&mut params.only))
+    }
+
+    fn all_sites_href(&self) -> String {
+        self.href_with(|params| params.site.clear())
+    }
+
+    fn is_filtered(&self) -> bool {
+        [&self.params.q, &self.params.only, &self.params.managed].iter().any(|value| !value.is_empty())
+    }
+
+    fn unfiltered_href(&self) -> String {
+        self.href_with(|params| {
+            [&mut params.q, &mut params.only, &mut params.managed].into_iter().for_each(String::clear)
+        })
+    }
+
+    fn sorted_href(&self, column: &str, desc: bool) -> String {
+        format!("/usage?{}&sort={column}&desc={desc}", self.params.encoded())
+    }
+
+    fn heads(&self) -> Vec<TableHead> {
+        let head = |&(key, label, class): &TableColumn| {
+            let (is_sorted, desc) = (key == self.paging.sort, self.paging.desc);
+            let href = self.sorted_href(key, if is_sorted { !desc } else { class.starts_with("number") });
+            let direction = if desc { "descending" } else { "ascending" };
+            TableHead {
+                label,
+                class,
+                href: format!("{href}#devices"),
+                sorted: if is_sorted { direction } else { "none" },
+            }
+        };
+        COLUMNS.iter().map(head).collect()
+    }
+
+    fn page_href(&self, side: &str, line: &UsageLine) -> String {
+        let key = serde_json::to_string(&UsageSortKey::of(line, &self.paging.sort)).unwrap_or_default();
+        format!(
+            "{}&{side}={}#devices",
+            self.sorted_href(&self.paging.sort, self.paging.desc),
+            percent_encode(&key)
+        )
+    }
+
+    fn shown_through(&self) -> u64 {
+        self.offset + self.devices.len() as u64
+    }
+
+    fn previous_href(&self) -> Option<String> {
+        self.devices.first().filter(|_| self.offset > 0).map(|line| self.page_href("before", line))
+    }
+
+    fn next_href(&self) -> Option<String> {
+        self.devices
+            .last()
+            .filter(|_| self.shown_through() < self.all.devices)
+            .map(|line| self.page_href("after", line))
+    }
+}
+
+async fn show(
+    caller: AdminCaller,
+    Query(mut params): Query<UsageParams>,
+    Query(mut paging): Query<UsagePaging>,
+) -> FormResult {
+    let (store, now) = (&caller.store, clock::now());
+    let (query, zone) = (params.query(store)?, &store.zone);
+    let (month, period) = match query.period {
+        UsagePeriod::Exact(period) => (Month::of_period_end(period.to, zone), period),
+        _ => {
+            let month = params.month(store)?;
+            params.month = month.short();
+            (month, month.period(zone))
+        }
+    };
+    if !COLUMNS.iter().any(|column| column.0 == paging.sort) {
+        (paging.sort, paging.desc) = ("total".to_owned(), true);
+    }
+    let is_backwards = !paging.before.is_empty();
+    let position = serde_json::from_str(if is_backwards { &paging.before } else { &paging.after });
+    let mut window = UsageWindow {
+        column: paging.sort.clone(),
+        position: position.ok().map(UsageSortKey::order),
+        is_rising: paging.desc == is_backwards,
+        nearest: BTreeMap::new(),
+        skipped: 0,
+    };
+    let report = match store.usage_report(&query, now).await {
+        Err(ActionError::Invalid(_)) => None,
+        report => Some(report?),
+    };
+    let (mut sums, mut reasons) = (UsageTotals::default(), BTreeMap::<_, (u64, i64)>::new());
+    let each = |line: UsageLine| {
+        sums.add(&line);
+        if let Some(reason) = line.unclassified_reason {
+            let (devices, pages) = reasons.entry(reason).or_default();
+            (*devices, *pages) = (*devices + 1, pages.saturating_add(line.unclassified_impressions()));
+        }
+        window.offer(line);
+        Ok::<(), AdminStoreError>(())
+    };
+    if let Some(report) = &report {
+        report.each(each).await?;
+    }
+    let mut devices: Vec<UsageLine> = window.nearest.into_values().collect();
+    if paging.desc {
+        devices.reverse();
+    }
+    let listed = report.iter().flat_map(|report| &report.sites);
+    let standings: BTreeMap<&str, String> =
+        listed.clone().map(|of| (of.site.folded.as_str(), of.standing(now, zone))).collect();
+    let on_page = |(folded, sum): (&String, &SiteUsage)| SiteUsageOnPage {
+        row: JsonRow::of(sum),
+        unclassified: signed_text(&sum.used.unclassified),
+        href: format!("/usage?{}", UsageParams { site: sum.site.clone(), ..params.clone() }.encoded()),
+        standing: standings.get(folded.as_str()).cloned().unwrap_or_default(),
+    };
+    let present: BTreeSet<&str> = listed.filter_map(|of| of.customer.as_deref()).collect();
+    let mut schedules = store.billing_schedules(now).await?;
+    schedules.retain(|line| {
+        query.site.is_none()
+            && query.customer.as_ref().is_none_or(|it| fold_case(it) == fold_case(&line.customer))
+    });
+    schedules.retain(|line| {
+        line.period == crate::billing::schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
+    });
+    let unlisted = format!("{}, not final", period.days(zone));
+    render(&UsagePage {
+        frame: caller.frame(),
+        month,
+        zone: zone.clone(),
+        customers: customer_choices(store).await?,
+        begun: report.is_some(),
+        standing: report.as_ref().and_then(|report| report.standing(now)).unwrap_or(unlisted),
+        absent: schedules.into_iter().map(|line| line.customer).collect(),
+        sites: sums.sites.iter().map(on_page).collect(),
+        offset: if is_backwards {
+            sums.all.devices - window.skipped - devices.len() as u64
+        } else {
+            window.skipped
+        },
+        all: sums.all,
+        reasons,
+        devices,
+        params,
+        paging,
+    })
+}
