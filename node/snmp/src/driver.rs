@@ -27,6 +27,7 @@ use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
     AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Stats, Sweep, SweepEvent,
+    SweepPasses,
 };
 
 /// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
@@ -66,7 +67,7 @@ enum Command {
         exchange: Option<Box<Exchange>>,
         reply: Reply,
     },
-    Sweep(Box<(Sweep, mpsc::Sender<SweepEvent>)>),
+    Sweep(Box<(Sweep, SweepPasses, mpsc::Sender<SweepEvent>)>),
     Interval(Duration),
     ExternalPacket,
     PathStats(oneshot::Sender<Vec<(IpNet, PathStats)>>),
@@ -122,10 +123,15 @@ impl Snmp {
         result.map(|told| told.map_or(Err(SnmpError::Closed), |told| *told))
     }
 
-    /// Asks very many addresses the same. Dropping the receiver ends the sweep; not reading it holds it up.
+    /// Asks many addresses the same, in a single pass.
     pub fn sweep(&self, sweep: Sweep) -> mpsc::Receiver<SweepEvent> {
+        self.sweep_in_passes(sweep, SweepPasses::default())
+    }
+
+    /// Asks very many addresses the same. Dropping the receiver ends the sweep; not reading it holds it up.
+    pub fn sweep_in_passes(&self, sweep: Sweep, passes: SweepPasses) -> mpsc::Receiver<SweepEvent> {
         let (events, receiver) = mpsc::channel(SWEEP_CHANNEL_CAPACITY);
-        self.command(Command::Sweep(Box::new((sweep, events))));
+        self.command(Command::Sweep(Box::new((sweep, passes, events))));
         receiver
     }
 
@@ -145,6 +151,11 @@ impl Snmp {
     /// between two such packets.
     pub fn count_external_packet(&self) -> Duration {
         self.command(Command::ExternalPacket);
+        self.interval()
+    }
+
+    /// The time between two packets; zero without a ceiling.
+    pub fn interval(&self) -> Duration {
         Duration::from_nanos(self.0.interval.load(Ordering::Relaxed))
     }
 
@@ -311,8 +322,8 @@ impl Driver {
                 self.core.request_encoded(ticket, peer, exchange);
             }
             Command::Sweep(sweep) => {
-                let (sweep, events) = *sweep;
-                self.sweeps.push((self.core.sweep(sweep), events));
+                let (sweep, passes, events) = *sweep;
+                self.sweeps.push((self.core.sweep_in_passes(sweep, &passes), events));
             }
             Command::Exclude(prefixes) => self.core.exclude(prefixes),
             Command::Interval(interval) => self.core.set_interval(interval, Instant::now()),

@@ -26,7 +26,9 @@ use crate::rate::path_stats::{PathSample, PathStats, PathTable};
 use crate::stats::SharedStats;
 use crate::sweep::{ActiveSweep, ProbeKind};
 use crate::timer_wheel::{SlotRef, TimerWheel};
-use crate::{AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent};
+use crate::{
+    AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent, SweepPasses,
+};
 
 /// Requests that may wait for one peer. A device answers tens a second, so this is about a second's worth.
 const MAX_QUEUED_PER_PEER: usize = 32;
@@ -35,8 +37,10 @@ const MAX_QUEUED_PER_PEER: usize = 32;
 pub(crate) enum IcmpError {
     /// The host is there and nobody listens.
     ClosedPort,
-    /// There is no such host or network, as far as a router or this machine knows.
+    /// There is no such host, as far as a router or this machine knows.
     NoHost,
+    /// A router has no route to the host's network (RFC 1812 section 5.2.7.1 codes 0 and 6; RFC 4443 code 0).
+    NoNetwork,
     /// A router or firewall does not let it through (RFC 1812 section 5.2.7.1 codes 9, 10 and 13; RFC 4443 code 1).
     Prohibited,
 }
@@ -65,7 +69,7 @@ pub(crate) struct EngineCore {
     pub(crate) requests: VecDeque<SlotRef>,
     pub(crate) sweeps: BTreeMap<u32, ActiveSweep>,
     next_sweep: u32,
-    /// The sweep that was last served; they take turns.
+    /// The sweep in a single pass that was last served; those take turns.
     pub(crate) last_served: u32,
     /// Slots that belong to requests, not sweeps.
     pub(crate) request_slots: usize,
@@ -138,10 +142,17 @@ impl EngineCore {
         self.open_slot(peer, SlotWork::Exchange(exchange));
     }
 
-    /// Begins a sweep; its events are taken with `poll_sweep_event`.
+    /// Begins a sweep in a single pass.
+    #[cfg(test)]
     pub(crate) fn sweep(&mut self, sweep: Sweep) -> u32 {
+        self.sweep_in_passes(sweep, &SweepPasses::default())
+    }
+
+    /// Begins a sweep; its events are taken with `poll_sweep_event`.
+    pub(crate) fn sweep_in_passes(&mut self, sweep: Sweep, passes: &SweepPasses) -> u32 {
         self.next_sweep += 1;
-        self.sweeps.insert(self.next_sweep, ActiveSweep::new(sweep, &self.options));
+        let run = ActiveSweep::new(sweep, passes, &self.options, self.limiter.is_unlimited());
+        self.sweeps.insert(self.next_sweep, run);
         self.next_sweep
     }
 
@@ -230,10 +241,21 @@ impl EngineCore {
         if self.table.slot(index).sends == 0 {
             return;
         }
+        if let SlotWork::Probe { sweep, .. } = &self.table.slot(index).work
+            && let Some(run) = self.sweeps.get_mut(sweep)
+        {
+            match icmp {
+                IcmpError::ClosedPort => run.on_closed_port(peer),
+                IcmpError::NoNetwork => run.on_no_network(peer),
+                IcmpError::NoHost | IcmpError::Prohibited => {}
+            }
+        }
         match icmp {
             IcmpError::ClosedPort => {}
             // That says no more than silence: a host that wakes up does not answer its router yet, and routes come back.
-            IcmpError::NoHost => return self.on_congestion(index, CongestionSignal::NoHost, now),
+            IcmpError::NoHost | IcmpError::NoNetwork => {
+                return self.on_congestion(index, CongestionSignal::NoHost, now);
+            }
             IcmpError::Prohibited => self.on_congestion(index, CongestionSignal::Prohibited, now),
         }
         match &self.table.slot(index).work {
@@ -371,11 +393,11 @@ impl EngineCore {
                 true
             }
             SlotWork::Probe { sweep, stage } => {
-                let Some(stage) = self.sweeps.get(sweep).map(|run| &run.stages[usize::from(*stage)]) else {
+                let Some(probe) = self.sweeps.get(sweep).map(|run| run.stages.probe(*stage)) else {
                     self.close_slot(index);
                     return false;
                 };
-                match &stage.probe {
+                match probe {
                     ProbeKind::Community { message, id_at, .. } => {
                         out.clear();
                         out.extend_from_slice(message);
@@ -422,7 +444,7 @@ impl EngineCore {
         let credential = match &slot.work {
             SlotWork::Exchange(exchange) => Some(exchange.credential.clone()),
             SlotWork::Probe { sweep, stage } => {
-                self.sweeps.get(sweep).and_then(|run| match &run.stages[usize::from(*stage)].probe {
+                self.sweeps.get(sweep).and_then(|run| match run.stages.probe(*stage) {
                     ProbeKind::Community { credential, .. } => Some(credential.clone()),
                     ProbeKind::Discover => None,
                 })
@@ -464,6 +486,9 @@ impl EngineCore {
             return;
         };
         self.counters.undecodable.add(u64::from(undecodable));
+        if self.restart_if_out_of_order(index) {
+            return;
+        }
         let peer = self.table.slot(index).peer;
         let engine_id = match **credential {
             Credential::V3(_) => {
@@ -504,6 +529,18 @@ impl EngineCore {
         }
         self.round_trips.get_or_default(peer).sample(rtt);
         rtt
+    }
+
+    /// Records the answer to a probe. True if its address is asked again, from the preferred way on.
+    pub(crate) fn restart_if_out_of_order(&mut self, index: u32) -> bool {
+        let slot = self.table.slot(index);
+        let SlotWork::Probe { sweep, stage } = &mut slot.work else { return false };
+        let Some(start) = self.sweeps.get_mut(sweep).and_then(|run| run.on_answer(slot.peer, *stage)) else {
+            return false;
+        };
+        *stage = start;
+        self.restart_slot(index);
+        true
     }
 
     /// Closes a probe that found nothing, without waiting for an outstanding response.

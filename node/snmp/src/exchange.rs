@@ -338,7 +338,7 @@ impl EngineCore {
                 None => return self.counters.mismatched.add(1),
             },
             SlotWork::Probe { sweep, stage } => {
-                let stage = self.sweeps.get(sweep).map(|run| &run.stages[usize::from(*stage)].probe);
+                let stage = self.sweeps.get(sweep).map(|run| run.stages.probe(*stage));
                 if !matches!(stage, Some(ProbeKind::Discover)) {
                     return self.counters.mismatched.add(1);
                 }
@@ -384,6 +384,9 @@ impl EngineCore {
         let known = self.engines.get_or_default(peer);
         if known.as_ref().is_none_or(|engine| engine.id != sealed.engine_id) {
             *known = Some(Box::new(AuthoritativeEngine::new(sealed.engine_id)));
+        }
+        if self.restart_if_out_of_order(index) {
+            return;
         }
         if let SlotWork::Probe { sweep, .. } = self.table.slot(index).work {
             if let Some(run) = self.sweeps.get_mut(&sweep) {

@@ -1,4 +1,7 @@
-//! Send order: one request in flight to each peer, requests before probes, and round robin between sweeps.
+//! Send order: one request in flight to each peer, requests before probes, and first passes before second ones.
+//!
+//! Sweeps in a single pass, which are mostly small, take turns. The others are served oldest first: sweeps that take
+//! turns all finish sending together, and the rate would go unused while they wait for their last answers.
 //!
 //! If a response arrives after its request was retransmitted, the device still has the duplicate to answer.
 //! The next request waits for that answer. The duplicate may be lost, so it waits at most as long as the
@@ -8,6 +11,7 @@ use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::ops::Bound;
 
+use crate::SweepPass;
 use crate::engine::EngineCore;
 use crate::in_flight::SlotWork;
 use crate::timer_wheel::SlotRef;
@@ -19,16 +23,34 @@ impl EngineCore {
         if request.is_some() {
             return request;
         }
-        let mut id = self.last_served;
-        for _ in 0..self.sweeps.len() {
+        let last = self.last_served;
+        let is_single = |pass| pass == SweepPass::Single;
+        let turn =
+            self.next_of_sweeps(last, is_single, now).or_else(|| self.next_of_sweeps(0, is_single, now));
+        if let Some((id, alarm)) = turn {
+            self.last_served = id;
+            return Some(alarm);
+        }
+        let first = self.next_of_sweeps(0, |pass| matches!(pass, SweepPass::First | SweepPass::Both), now);
+        let next =
+            first.or_else(|| self.next_of_sweeps(0, |pass| matches!(pass, SweepPass::Second { .. }), now));
+        next.map(|(_, alarm)| alarm)
+    }
+
+    /// The next slot of the oldest sweep after `id` that makes a wanted pass and has something to send.
+    fn next_of_sweeps(
+        &mut self,
+        mut id: u32,
+        is_wanted: fn(SweepPass) -> bool,
+        now: u64,
+    ) -> Option<(u32, SlotRef)> {
+        loop {
             let after = (Bound::Excluded(id), Bound::Unbounded);
-            id = *self.sweeps.range(after).next().or_else(|| self.sweeps.first_key_value())?.0;
+            id = *self.sweeps.range(after).find(|(_, run)| is_wanted(run.pass))?.0;
             if let Some(alarm) = self.next_of_sweep(id, now) {
-                self.last_served = id;
-                return Some(alarm);
+                return Some((id, alarm));
             }
         }
-        None
     }
 
     /// The next slot of one sweep, opened for its next address where that is best.
@@ -45,9 +67,9 @@ impl EngineCore {
             if !window_open {
                 return None;
             }
-            let peer = run.next_address()?;
+            let (peer, stage) = run.next_address(now)?;
             // If the peer is busy, the slot waits and the next address is taken: at most `window` times.
-            self.open_slot(peer, SlotWork::Probe { sweep: id, stage: 0 });
+            self.open_slot(peer, SlotWork::Probe { sweep: id, stage });
         }
     }
 
@@ -86,7 +108,9 @@ impl EngineCore {
             self.close_slot(index);
             return;
         };
-        if stage == 0 && (first || retries_on_time(index) || begun && run.pace.is_throttled()) {
+        if run.stages.get(stage).is_first
+            && (first || retries_on_time(index) || begun && run.pace.is_throttled())
+        {
             run.fresh.push_back(alarm);
         } else {
             run.retries.push_back(alarm);

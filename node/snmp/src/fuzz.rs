@@ -239,7 +239,9 @@ impl Harness {
                 self.core.handle_timeout(self.now);
             }
             4 => {
-                let icmp = [IcmpError::ClosedPort, IcmpError::NoHost, IcmpError::Prohibited][dice.below(3)];
+                let icmp =
+                    [IcmpError::ClosedPort, IcmpError::NoHost, IcmpError::NoNetwork, IcmpError::Prohibited]
+                        [dice.below(4)];
                 self.core.handle_icmp(peer(dice.below(8)), icmp, self.now);
             }
             5 => self.echo(dice),
@@ -276,7 +278,11 @@ impl Harness {
         let credentials = (0..dice.below(4)).map(|_| CREDENTIALS[dice.below(CREDENTIALS.len())].clone());
         let credentials = credentials.collect();
         let sweep = Sweep { peers: Box::new((0..count).map(peer)), credentials, oids: oids(dice) };
-        self.sweeps.push(self.core.sweep(sweep));
+        let second = crate::SweepPass::Second { responders: 0 };
+        let pass = [crate::SweepPass::Single, crate::SweepPass::Both, crate::SweepPass::First, second]
+            [dice.below(4)];
+        let passes = crate::SweepPasses { pass, alternate: dice.below(2) == 1, ..Default::default() };
+        self.sweeps.push(self.core.sweep_in_passes(sweep, &passes));
     }
 
     fn transmit(&mut self) {

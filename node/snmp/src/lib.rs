@@ -64,7 +64,7 @@ pub mod sim;
 #[cfg(test)]
 mod sweep_tests;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub struct SnmpOptions {
     pub seed: u64,
     /// Limit on probes in flight, and separately on requests queued or in flight; a further request is
     /// `Busy`. A probe takes about 250 bytes (`engine::tests::a_probe_is_small`). 65,536 of them measured 18
-    /// MB, allocator overhead included (`node/examples/sweep_rate.rs`).
+    /// MB, allocator overhead included.
     pub window: usize,
     /// Whether a sweep asks those that stayed silent for their SNMPv3 engine even without an SNMPv3 credential:
     /// one packet more an address, and a device that wants credentials is reported instead of missed.
@@ -204,6 +204,51 @@ pub struct Sweep {
     pub oids: Vec<Oid>,
 }
 
+/// Which passes a sweep makes.
+///
+/// The first pass sends each address one probe. The second sends the repeats and the other ways of asking to the
+/// silent addresses of each /24 with a sign of life. A silent /24 gets one packet for each other way, and the
+/// repeats only if a device answers one of those. A /24 that a router reports as unreachable gets nothing more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SweepPass {
+    /// Each address gets all repeats and all ways of asking in a row.
+    #[default]
+    Single,
+    /// The first pass over all addresses, then the second.
+    Both,
+    /// Only the first pass. Silent addresses are not finished; [`SweepCounts`] describes them.
+    First,
+    /// Only the second pass, over the addresses that a first one left open. They are all taken at once.
+    Second {
+        /// Addresses that answered the first pass, for the estimate of loss.
+        responders: u32,
+    },
+}
+
+/// How a sweep divides its packets into passes.
+#[derive(Clone, Debug, Default)]
+pub struct SweepPasses {
+    /// Which passes to make.
+    pub pass: SweepPass,
+    /// Hosts that are known to exist. Their /24s do not count as silent.
+    pub live: Vec<IpAddr>,
+    /// No /24 counts as silent or unreachable.
+    pub thorough: bool,
+    /// Ask silent /24s in the other order, which finds the sleeping devices that the usual order misses.
+    pub alternate: bool,
+}
+
+/// The work of a sweep in two passes, for its progress and time left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SweepWork {
+    /// Addresses that have had their first probe.
+    pub probed: u64,
+    /// Packets that are sent or under way, if the addresses stay silent.
+    pub packets_begun: u64,
+    /// Further packets that the probed addresses will get.
+    pub packets_left: u64,
+}
+
 /// What a sweep finds.
 #[derive(Clone, Debug)]
 pub enum SweepEvent {
@@ -222,6 +267,8 @@ pub enum SweepEvent {
         done: u64,
         /// Those finished since the last such event. What was found of them was told before.
         finished: Vec<SocketAddr>,
+        /// Packets so far, and those to come.
+        work: SweepWork,
     },
     /// An SNMPv3 engine is there, and answers to no community.
     NeedsCredentials {
@@ -245,4 +292,10 @@ pub struct SweepCounts {
     pub answered: u64,
     /// Of those, said by ICMP to have nobody listening.
     pub unreachable: u64,
+    /// After [`SweepPass::First`]: the addresses that are left for a second pass.
+    pub open: u64,
+    /// Of their /24s, those that need all repeats.
+    pub populated_networks: u64,
+    /// Of their /24s, those that need no second pass, because a router reports them as unreachable.
+    pub unrouted_networks: u64,
 }

@@ -35,6 +35,8 @@ pub(crate) fn varbind(oid: &str, tag: u8, contents: &[u8]) -> Vec<u8> {
 pub(crate) enum AgentVersion {
     V1,
     V2c,
+    /// Both, as most printers do.
+    V1AndV2c,
     V3(SimUsmEngine),
 }
 
@@ -179,6 +181,8 @@ pub(crate) struct SimAgent {
     pub(crate) version: AgentVersion,
     /// Hears nothing before this.
     pub(crate) awake_at: Duration,
+    /// For an agent that sleeps when it is idle: when it falls asleep. A packet then wakes it within five seconds.
+    pub(crate) asleep_at: Option<Duration>,
     /// Answers come from there instead.
     pub(crate) answers_from: Option<SocketAddr>,
     pub(crate) error_status: u32,
@@ -188,10 +192,22 @@ pub(crate) struct SimAgent {
 
 impl SimAgent {
     pub(crate) fn new(speaks: AgentVersion) -> SimAgent {
-        SimAgent { version: speaks, awake_at: Duration::ZERO, answers_from: None, error_status: 0, ttl: 64 }
+        SimAgent {
+            version: speaks,
+            awake_at: Duration::ZERO,
+            asleep_at: None,
+            answers_from: None,
+            error_status: 0,
+            ttl: 64,
+        }
     }
 
     pub(crate) fn receive(&mut self, datagram: &[u8], now: Duration) -> Option<Vec<u8>> {
+        if let Some(asleep_at) = &mut self.asleep_at
+            && std::mem::replace(asleep_at, now + Duration::from_secs(10)) <= now
+        {
+            self.awake_at = now + Duration::from_secs(5);
+        }
         if now < self.awake_at {
             return None;
         }
@@ -205,7 +221,8 @@ impl SimAgent {
             }
             AgentVersion::V1 if version == 0 => true,
             AgentVersion::V2c if version == 1 => false,
-            AgentVersion::V1 | AgentVersion::V2c => return None,
+            AgentVersion::V1AndV2c if version < 2 => version == 0,
+            AgentVersion::V1 | AgentVersion::V2c | AgentVersion::V1AndV2c => return None,
         };
         let community = message.read_asn_octetstring().unwrap();
         if community != b"public" {
@@ -310,6 +327,8 @@ pub(crate) struct SnmpSim {
     pub(crate) conditions: SimConditions,
     /// Who is behind the bottleneck; `None`: all.
     pub(crate) behind: Option<IpNet>,
+    /// Networks that a router reports as unreachable.
+    pub(crate) unrouted: Vec<IpNet>,
     pub(crate) now: Duration,
     /// Every transmission: when and to whom.
     pub(crate) sent: Vec<(Duration, SocketAddr)>,
@@ -334,6 +353,7 @@ impl SnmpSim {
             devices: HashMap::new(),
             conditions: weather,
             behind: None,
+            unrouted: Vec::new(),
             now: Duration::ZERO,
             sent: Vec::new(),
             last_datagram: Vec::new(),
@@ -394,7 +414,12 @@ impl SnmpSim {
 
     /// Goes to the next moment at which something happens, but not beyond `until`; false when that is reached.
     pub(crate) fn step(&mut self, until: Duration) -> bool {
+        let ended = |core: &EngineCore| core.sweeps.values().filter(|run| run.has_ended()).count();
+        let before = ended(&self.core);
         self.flush();
+        if ended(&self.core) > before {
+            return true;
+        }
         let arrival = self.wire.keys().next().map(|(at, _)| *at);
         let timeout = self.core.poll_timeout().map(|at| at.saturating_duration_since(self.began));
         let Some(at) = arrival.into_iter().chain(timeout).min().filter(|at| *at <= until) else {
@@ -412,7 +437,9 @@ impl SnmpSim {
                 Some(to) => {
                     let now = self.now;
                     let Some(device) = self.devices.get_mut(&to) else {
-                        if self.conditions.routed {
+                        if self.unrouted.iter().any(|network| network.contains(&to.ip())) {
+                            self.core.handle_icmp(to, IcmpError::NoNetwork, self.instant());
+                        } else if self.conditions.routed {
                             self.core.handle_icmp(to, IcmpError::NoHost, self.instant());
                         }
                         continue;

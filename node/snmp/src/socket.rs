@@ -3,7 +3,7 @@
 //! All network system calls of the crate are here. This module parses no datagram and retransmits nothing.
 //!
 //! Packets are sent with `sendmmsg`, [`BATCH`] a call: 4.8 us of CPU a packet, against 5.5 us one by one
-//! (`node/examples/sweep_rate.rs` over loopback, where nearly all of it is kernel time). `sendmmsg` comes
+//! (over loopback, where nearly all of it is kernel time). `sendmmsg` comes
 //! from rustix, because nix's reads uninitialised addresses when the sent packets are counted. ICMP errors
 //! come from the sockets' error queues (IP_RECVERR), where the kernel names the peer that they concern.
 //!
@@ -407,6 +407,8 @@ fn icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
         // RFC 1812 section 5.2.7.1; RFC 4443 section 3.1: prohibited, and failed by a policy.
         (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 9 | 10 | 13) => Some(IcmpError::Prohibited),
         (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 1 | 5) => Some(IcmpError::Prohibited),
+        (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 0 | 6)
+        | (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 0) => Some(IcmpError::NoNetwork),
         _ if errno == Some(libc::ECONNREFUSED) => Some(IcmpError::ClosedPort),
         _ => is_unreachable(errno).then_some(IcmpError::NoHost),
     }

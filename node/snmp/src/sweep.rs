@@ -1,24 +1,32 @@
-//! State of one sweep: its stages, the next address to probe, and the events for the caller.
+//! State of one sweep: the next address to probe, and the events for the caller.
 //!
-//! An address costs one slot in `in_flight`; it has no future or task of its own.
+//! An address in flight costs one slot in `in_flight`; it has no future or task of its own. Between two passes it
+//! costs one bit (`networks`). `stages` says what each pass sends.
+//!
+//! Invariant: no address gets its second pass before every address has had its first probe. The passes overlap all
+//! the same: a network waits only for the answers to its own probes.
+//!
+//! Loss shows only in the second pass, as responders that missed their first probe. Once loss has slowed the sweep
+//! down, silence to a single packet proves nothing, so every open address gets all repeats. Silent networks are
+//! therefore given up last.
+
+mod networks;
+mod stages;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use zeroize::Zeroizing;
-
-use crate::codec::ber::{EncodedPdu, MIN_REQUEST_ID};
-use crate::codec::message;
-use crate::codec::value::SnmpRequest;
 use crate::credential::Credential;
-use crate::in_flight::MAX_RETRIES;
 use crate::rate::aimd::{Aimd, ProbeLoss};
 use crate::rate::pacing::RttEstimator;
 use crate::rate::retransmit;
 use crate::timer_wheel::SlotRef;
-use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent};
+use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses, SweepWork};
+use networks::{HostBitmap, NetworkTable, SweptNetwork};
+pub(crate) use stages::{ProbeKind, StageRole, SweepStage};
+use stages::{Sequence, StageTable};
 
 /// Undelivered events at which no new address is probed. Probes in flight may add theirs, so at most this
 /// plus `SnmpOptions::window` are pending.
@@ -35,8 +43,18 @@ pub(crate) struct ActiveSweep {
     peers: Box<dyn Iterator<Item = SocketAddr> + Send>,
     /// The iterator ended.
     exhausted: bool,
-    /// At least one.
-    pub(crate) stages: Vec<SweepStage>,
+    pub(crate) stages: StageTable,
+    pub(crate) pass: SweepPass,
+    /// As in [`SweepPasses`].
+    thorough: bool,
+    alternate: bool,
+    /// Empty in a single pass.
+    networks: NetworkTable,
+    /// The network whose open addresses are being started, those that are left, and their sequence.
+    current: Option<(SocketAddr, HostBitmap, Sequence)>,
+    /// Everything else is done, so silent networks are given up.
+    is_ending: bool,
+    work: SweepWork,
     /// Slots that are ready to send, with the id that they had. `fresh` holds first probes and what must not
     /// wait behind them, `retries` all others. Together at most `SnmpOptions::window`.
     pub(crate) fresh: VecDeque<SlotRef>,
@@ -50,8 +68,9 @@ pub(crate) struct ActiveSweep {
     repeated: u32,
     blamed: u32,
     pub(crate) counts: SweepCounts,
-    /// Addresses begun and not finished.
+    /// Addresses that have a slot, and those that are finished.
     outstanding: usize,
+    done: u64,
     events: VecDeque<SweepEvent>,
     /// Addresses finished since the last progress event: as many as end in [`PROGRESS_INTERVAL`], or are in
     /// flight.
@@ -60,65 +79,28 @@ pub(crate) struct ActiveSweep {
     over: bool,
 }
 
-/// One kind of probe. The next stage is sent to the addresses that did not answer this one.
-pub(crate) struct SweepStage {
-    pub(crate) probe: ProbeKind,
-    /// Transmissions.
-    pub(crate) tries: u8,
-}
-
-/// What a stage sends.
-pub(crate) enum ProbeKind {
-    /// A whole message, but for its request-id at `id_at`.
-    Community {
-        /// Whose community.
-        credential: Arc<Credential>,
-        /// Holds the community, so it is wiped.
-        message: Zeroizing<Box<[u8]>>,
-        /// Where the request-id is.
-        id_at: usize,
-    },
-    /// SNMPv3 engine discovery.
-    Discover,
-}
-
 impl ActiveSweep {
-    pub(crate) fn new(sweep: Sweep, options: &SnmpOptions) -> ActiveSweep {
-        let request = SnmpRequest::Get(sweep.oids);
-        let first = options.retries.min(MAX_RETRIES) + 1;
-        let later = 1 + options.retries.min(1);
-        let mut stages = Vec::new();
-        for wanted_v1 in [false, true] {
-            for credential in &sweep.credentials {
-                let community = match (&**credential, wanted_v1) {
-                    (Credential::V1(community), true) | (Credential::V2c(community), false) => community,
-                    _ => continue,
-                };
-                let mut out = Vec::new();
-                let pdu = EncodedPdu::new(&request, wanted_v1);
-                let id_at =
-                    message::write_community(&mut out, wanted_v1, community.as_bytes(), &pdu, MIN_REQUEST_ID);
-                let message = Zeroizing::new(out.into_boxed_slice());
-                let tries = if stages.is_empty() { first } else { later };
-                stages.push(SweepStage {
-                    probe: ProbeKind::Community { credential: credential.clone(), message, id_at },
-                    tries,
-                });
-            }
-        }
-        let has_users = sweep.credentials.iter().any(|credential| credential.user().is_some());
-        let tries = match (stages.is_empty(), has_users) {
-            (true, _) => first,
-            (false, true) => later,
-            (false, false) => u8::from(options.find_engines),
-        };
-        if tries > 0 {
-            stages.push(SweepStage { probe: ProbeKind::Discover, tries });
-        }
-        ActiveSweep {
+    pub(crate) fn new(
+        sweep: Sweep,
+        passes: &SweepPasses,
+        options: &SnmpOptions,
+        is_unlimited: bool,
+    ) -> ActiveSweep {
+        let stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
+        let thorough = passes.thorough || !stages.trusts_silence(is_unlimited);
+        // With nothing to save and no rate to share, a single pass is faster. It also prefers new addresses to repeats.
+        let is_single = passes.pass == SweepPass::Both && thorough && is_unlimited;
+        let mut run = ActiveSweep {
             peers: sweep.peers,
             exhausted: false,
+            thorough,
             stages,
+            pass: if is_single { SweepPass::Single } else { passes.pass },
+            alternate: passes.alternate,
+            networks: NetworkTable::new(&passes.live),
+            current: None,
+            is_ending: false,
+            work: SweepWork::default(),
             fresh: VecDeque::new(),
             retries: VecDeque::new(),
             pace: Aimd::default(),
@@ -128,31 +110,168 @@ impl ActiveSweep {
             blamed: 0,
             counts: SweepCounts::default(),
             outstanding: 0,
+            done: 0,
             events: VecDeque::new(),
             finished: Vec::new(),
             progress_at: 0,
             over: false,
+        };
+        if let SweepPass::Second { responders } = passes.pass {
+            for peer in run.peers.by_ref() {
+                run.counts.addresses += 1;
+                run.networks.begin(peer);
+                run.networks.end(peer, true);
+            }
+            run.credit_responders(responders, 0);
         }
+        run
     }
 
-    /// The next address to probe, unless too many events are undelivered.
-    pub(crate) fn next_address(&mut self) -> Option<SocketAddr> {
-        if self.exhausted || self.events.len() >= MAX_PENDING_EVENTS {
-            return None;
+    /// The next address to probe and its first stage, unless too many events are undelivered.
+    pub(crate) fn next_address(&mut self, now: u64) -> Option<(SocketAddr, u16)> {
+        while self.has_more() {
+            let next = if self.exhausted { self.next_open(now) } else { self.next_new() };
+            if let Some((peer, Sequence { start: Some(stage), packets })) = next {
+                self.outstanding += 1;
+                self.work.packets_begun += u64::from(packets);
+                return Some((peer, stage));
+            }
         }
+        self.finish_if_done();
+        None
+    }
+
+    fn next_new(&mut self) -> Option<(SocketAddr, Sequence)> {
         let Some(peer) = self.peers.next() else {
             self.exhausted = true;
-            self.finish_if_done();
+            self.networks.release();
             return None;
         };
         self.counts.addresses += 1;
-        self.outstanding += 1;
-        Some(peer)
+        if self.pass == SweepPass::Single {
+            return Some((peer, self.stages.full));
+        }
+        self.networks.begin(peer);
+        Some((peer, self.stages.first))
+    }
+
+    /// The next open address of the current network. Without one, decides what the next ready network gets.
+    fn next_open(&mut self, now: u64) -> Option<(SocketAddr, Sequence)> {
+        if let Some((key, hosts, sequence)) = &mut self.current
+            && let Some(peer) = hosts.pop(*key)
+        {
+            return Some((peer, *sequence));
+        }
+        self.current = None;
+        let (key, mut network) = self.networks.take_ready()?;
+        let sequence = self.next_sequence(&network);
+        if self.pass == SweepPass::First {
+            self.counts.open += u64::from(network.open.len());
+            self.counts.populated_networks += u64::from(self.is_populated(&network));
+            self.counts.unrouted_networks += u64::from(self.is_unrouted(&network));
+        } else if sequence.start.is_some() {
+            self.credit_responders(network.responders.into(), now);
+            self.current = Some((key, network.open, sequence));
+            return None;
+        } else if !self.is_ending {
+            self.networks.hold(key, network);
+            return None;
+        } else {
+            self.done += u64::from(network.open.len());
+            self.finished.extend(std::iter::from_fn(|| network.open.pop(key)));
+            self.push_progress();
+        }
+        self.networks.remove(key);
+        None
+    }
+
+    /// What the open addresses of a network get next.
+    fn next_sequence(&self, network: &SweptNetwork) -> Sequence {
+        match (network.has_second, self.is_populated(network)) {
+            _ if self.pace.has_lost() => self.stages.full,
+            (false, true) => self.stages.after_first,
+            (false, false) if !self.is_unrouted(network) => self.stages.sparse,
+            (true, true) => self.stages.after_sparse,
+            (_, false) => Sequence::default(),
+        }
+    }
+
+    fn is_populated(&self, network: &SweptNetwork) -> bool {
+        self.thorough || network.is_populated() || self.pace.has_lost()
+    }
+
+    /// Routers limit their ICMP errors, so one stands for the whole network. That may hide a subnet in it, which is
+    /// why an alternate sweep needs one for each address.
+    fn is_unrouted(&self, network: &SweptNetwork) -> bool {
+        !self.is_populated(network) && network.unrouted >= if self.alternate { network.probed } else { 1 }
+    }
+
+    /// Adds a network's answers to first probes to the loss estimate when its second pass begins. Counted earlier,
+    /// all successes would come before any loss.
+    fn credit_responders(&mut self, responders: u32, now: u64) {
+        if !self.pace.has_lost() {
+            (0..responders).for_each(|_| self.pace.on_response(now, 0, true, now));
+        }
+    }
+
+    /// Transmissions of a stage's way that earlier sequences sent, and that still count.
+    pub(crate) fn spent(&self, stage: SweepStage) -> u8 {
+        if self.pace.has_lost() { 0 } else { stage.spent }
+    }
+
+    /// Whether the second pass will repeat the first probe of this address, by what is known so far.
+    pub(crate) fn will_repeat(&mut self, peer: SocketAddr) -> bool {
+        let repeats = self.stages.after_first.start.is_some_and(|stage| self.stages.get(stage).way == 0);
+        repeats && (self.thorough || self.networks.of(peer).is_some_and(|network| network.is_populated()))
     }
 
     /// True if `next_address` may return an address.
     pub(crate) fn has_more(&self) -> bool {
-        !self.exhausted && self.events.len() < MAX_PENDING_EVENTS
+        self.has_waiting() && self.events.len() < MAX_PENDING_EVENTS
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.exhausted || self.current.is_some() || self.networks.has_ready()
+    }
+
+    /// Records an answer. Returns a stage if the address must be asked again from there: a device that answers
+    /// out of order may also answer a preferred way.
+    pub(crate) fn on_answer(&mut self, peer: SocketAddr, stage: u16) -> Option<u16> {
+        let stage = self.stages.get(stage);
+        let network = self.networks.of(peer)?;
+        network.has_life = true;
+        match (stage.role, stage.way) {
+            (StageRole::First, 0) => network.responders = network.responders.saturating_add(1),
+            (StageRole::First, _) => return self.stages.full.start,
+            // An answer in the preferred way then counts the first probe as lost.
+            (StageRole::Sparse, 1..) => return self.stages.after_first.start,
+            (StageRole::Sparse | StageRole::Full, _) => {}
+        }
+        None
+    }
+
+    /// Records that a host is there, with its SNMP port closed.
+    pub(crate) fn on_closed_port(&mut self, peer: SocketAddr) {
+        if let Some(network) = self.networks.of(peer) {
+            network.has_life = true;
+        }
+    }
+
+    /// Records a router's report that the address is in an unreachable network.
+    pub(crate) fn on_no_network(&mut self, peer: SocketAddr) {
+        if let Some(network) = self.networks.of(peer) {
+            network.unrouted = network.unrouted.saturating_add(1);
+        }
+    }
+
+    /// Records silence to a whole stage, and returns the next one. Without one, the address gives up its slot.
+    pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) -> Option<u16> {
+        match self.stages.get(stage) {
+            SweepStage { is_last: false, .. } => return Some(stage + 1),
+            SweepStage { role: StageRole::Full, .. } => self.finish_one(peer, now),
+            SweepStage { .. } => self.release_slot(peer, true, now),
+        }
+        None
     }
 
     /// The next slot to be sent. In haste (without a ceiling) new addresses go before repetitions: the sooner the last
@@ -206,30 +325,54 @@ impl ActiveSweep {
 
     /// An address is done with.
     pub(crate) fn finish_one(&mut self, peer: SocketAddr, now: u64) {
-        self.outstanding -= 1;
+        self.done += 1;
         self.finished.push(peer);
+        self.release_slot(peer, false, now);
+    }
+
+    fn release_slot(&mut self, peer: SocketAddr, stays_open: bool, now: u64) {
+        self.outstanding -= 1;
+        self.networks.end(peer, stays_open);
         if now >= self.progress_at {
             self.progress_at = now + PROGRESS_INTERVAL;
+            self.work.packets_left = self.packets_left();
             self.push_progress();
         }
         self.finish_if_done();
     }
 
-    fn push_progress(&mut self) {
-        let finished = std::mem::take(&mut self.finished);
-        self.push_event(SweepEvent::Progress { done: self.done(), finished });
+    /// The packets of the sequences that have not begun, for the addresses that have had their first probe.
+    fn packets_left(&self) -> u64 {
+        let of_network = |network: &SweptNetwork| {
+            let hosts = network.open.len() + if network.has_second { 0 } else { network.active.into() };
+            u64::from(hosts * self.next_sequence(network).packets)
+        };
+        let current = self.current.map_or(0, |(_, hosts, sequence)| hosts.len() * sequence.packets);
+        self.networks.iter().map(of_network).sum::<u64>() + u64::from(current)
     }
 
-    fn done(&self) -> u64 {
-        self.counts.addresses - self.outstanding as u64
+    fn push_progress(&mut self) {
+        let finished = std::mem::take(&mut self.finished);
+        self.work.probed = self.counts.addresses;
+        self.push_event(SweepEvent::Progress { done: self.done, finished, work: self.work });
     }
 
     fn finish_if_done(&mut self) {
-        if self.exhausted && self.outstanding == 0 && !self.over {
-            self.over = true;
+        if self.outstanding == 0 && !self.has_waiting() {
+            self.is_ending = true;
+            self.networks.release();
+        }
+        if self.outstanding == 0 && !self.has_waiting() && !self.over {
+            (self.over, self.work.packets_left) = (true, 0);
             self.push_progress();
             self.push_event(SweepEvent::Done(self.counts));
         }
+    }
+
+    /// True once the last event is queued.
+    #[cfg(any(test, feature = "test-support"))]
+    pub(crate) fn has_ended(&self) -> bool {
+        self.over
     }
 
     pub(crate) fn next_event(&mut self) -> Option<SweepEvent> {
@@ -247,25 +390,31 @@ impl ActiveSweep {
 }
 
 impl Sweep {
-    /// How many packets an address costs that never answers: what `--explain` multiplies.
+    /// How many packets an address of a populated network costs that never answers.
     pub fn packets_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> u32 {
-        let sweep = Sweep {
-            peers: Box::new(std::iter::empty()),
-            credentials: credentials.to_vec(),
-            oids: Vec::new(),
-        };
-        ActiveSweep::new(sweep, options).stages.iter().map(|stage| u32::from(stage.tries)).sum()
+        StageTable::new(credentials, Vec::new(), options, false).full.packets
     }
 
-    /// The longest time spent on an address that never responds.
-    pub fn duration_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> Duration {
-        let packets = Self::packets_when_silent(credentials, options);
-        let all = options.timeout * packets;
-        let waits_for_sleepers = options.rate > 0 && options.retries >= 2;
-        if waits_for_sleepers {
-            all + retransmit::WAKE_DELAY.saturating_sub(options.timeout * 2)
-        } else {
-            all
+    /// The same in a /24 without any sign of life. `alternate` is as in [`SweepPasses`].
+    pub fn packets_in_silent_network(
+        credentials: &[Arc<Credential>],
+        options: &SnmpOptions,
+        alternate: bool,
+    ) -> u32 {
+        let stages = StageTable::new(credentials, Vec::new(), options, alternate);
+        match stages.trusts_silence(options.rate == 0) {
+            true => stages.first.packets + stages.sparse.packets,
+            false => stages.full.packets,
         }
     }
+
+    /// The longest time that two passes wait for an address that never responds.
+    pub fn duration_when_silent(credentials: &[Arc<Credential>], options: &SnmpOptions) -> Duration {
+        let all = options.timeout * Self::packets_when_silent(credentials, options);
+        let waits_for_sleepers = options.rate > 0 && options.retries >= 2;
+        if waits_for_sleepers { all + retransmit::WAKE_DELAY.saturating_sub(options.timeout) } else { all }
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -242,7 +242,7 @@ fn a_wrong_password_is_heard_once_and_where_packets_get_lost_twice_at_most() {
             let (world, let_in) = first_sweep(seed, lost, &device, &wrong);
             let heard = world.devices.values().map(|device| match &device.version {
                 AgentVersion::V3(authority) => authority.refused,
-                AgentVersion::V1 | AgentVersion::V2c => 0,
+                AgentVersion::V1 | AgentVersion::V2c | AgentVersion::V1AndV2c => 0,
             });
             let heard: Vec<u32> = heard.collect();
             let times = u32::from(lost == 0)..=2;

@@ -230,6 +230,11 @@ impl<T: TrafficKind> Aimd<T> {
         sent_at < self.lost_at
     }
 
+    /// True once loss has decreased the rate.
+    pub(crate) fn has_lost(&self) -> bool {
+        self.lost_at > 0
+    }
+
     /// Records a sent packet.
     pub(crate) fn on_sent(&mut self, now: u64) {
         if now >= self.interval_start + T::INCREASE_INTERVAL {

@@ -7,7 +7,7 @@ use crate::engine::EngineCore;
 use crate::fair_queue::retries_on_time;
 use crate::in_flight::{MAX_TRANSMISSIONS, SlotWork};
 use crate::rate::aimd::CongestionSignal;
-use crate::sweep::ActiveSweep;
+use crate::sweep::StageRole;
 use crate::timer_wheel::SlotRef;
 
 /// RFC 6298 section 2.1: the timeout before anything was measured, microseconds.
@@ -20,8 +20,8 @@ const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
 const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
 /// Shortest timeout in a rate-limited sweep, in microseconds.
 const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
-/// Time from the first to the last transmission of a `WakeSleeping` request, and of the first stage of a
-/// rate-limited sweep. A LaserJet takes 2 to 5 s to wake.
+/// Time from the first to the last transmission of a `WakeSleeping` request, and of the preferred way in a
+/// rate-limited sweep; also the pause after the packet that wakes a silent network. A LaserJet takes 2 to 5 s to wake.
 pub(crate) const WAKE_DELAY: Duration = Duration::from_secs(6);
 /// The same in microseconds.
 const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
@@ -41,13 +41,15 @@ impl EngineCore {
             },
             SlotWork::Probe { sweep, stage } => {
                 let Some(run) = self.sweeps.get(sweep) else { return 0 };
-                let planned = run.stages[usize::from(*stage)].tries;
+                let stage = run.stages.get(*stage);
+                let planned = stage.tries;
                 let needed = match run.pace.transmissions_needed() {
+                    _ if stage.role != StageRole::Full => planned,
                     Some(needed) if run.pace.is_throttled() => needed.max(planned),
                     Some(needed) if self.limiter.is_unlimited() => needed.min(planned),
                     Some(_) | None => planned,
                 };
-                (slot.void + needed).min(MAX_TRANSMISSIONS - 1)
+                (slot.void + needed.saturating_sub(run.spent(stage)).max(1)).min(MAX_TRANSMISSIONS - 1)
             }
         }
     }
@@ -63,11 +65,19 @@ impl EngineCore {
         let (measured, patient) = match &slot.work {
             SlotWork::Probe { sweep, stage } => {
                 let haste = self.limiter.is_unlimited();
-                let measured = self.sweeps.get(sweep).and_then(ActiveSweep::rtt_timeout);
-                let wait = probe_timeout(measured, last, haste, self.options.timeout);
+                let Some(run) = self.sweeps.get(sweep) else { return 0 };
+                let stage = run.stages.get(*stage);
+                // Without a rate limit, `expire` decides how long a first probe waits, when more is known.
+                let is_final = last && !(haste && stage.role == StageRole::First);
+                let wait = probe_timeout(run.rtt_timeout(), is_final, haste, self.options.timeout);
                 // Sleepers are awake before they are asked anything else: most printers answer to SNMPv1 and SNMPv3, too.
                 // A question that is repeated only once is repeated soon, or no loss would ever show.
-                let held_back = *stage == 0 && !haste && sends > 0 && sends + 2 == tries;
+                let wakes = match stage.role {
+                    StageRole::First => false,
+                    StageRole::Sparse => stage.is_first && !stage.is_last && self.options.retries >= 2,
+                    StageRole::Full => stage.way == 0 && sends + run.spent(stage) > 0 && sends + 2 == tries,
+                };
+                let held_back = wakes && !haste;
                 return if held_back { wait.max(awake_at.saturating_sub(now)) } else { wait };
             }
             SlotWork::Exchange(exchange) => {
@@ -114,14 +124,15 @@ impl EngineCore {
         }
         self.void_if_too_fast(index);
         let slot = self.table.slot(index);
-        if let SlotWork::Probe { sweep, .. } = &slot.work
-            && let Some(run) = self.sweeps.get(sweep)
+        if let SlotWork::Probe { sweep, stage } = &slot.work
+            && let Some(run) = self.sweeps.get_mut(sweep)
+            && !(run.stages.get(*stage).role == StageRole::First && run.will_repeat(slot.peer))
         {
             let full =
                 probe_timeout(run.rtt_timeout(), true, self.limiter.is_unlimited(), self.options.timeout);
             let until = slot.last_sent + full;
             if slot.sends >= self.max_transmissions(index) && until > now {
-                // It was to be repeated, and the loss turned out to be small: the last wait is the long one.
+                // It was expected to be repeated, and is not: the last wait is the long one.
                 let slot = self.table.slot(index);
                 slot.deadline = until;
                 let alarm = SlotRef { slot: index, id: slot.last_id() };
@@ -139,12 +150,14 @@ impl EngineCore {
                 self.abandon(index, failure, now);
             }
             SlotWork::Probe { sweep, stage } => {
-                let (sweep, stage) = (*sweep, *stage + 1);
-                if self.sweeps.get(&sweep).is_some_and(|run| usize::from(stage) < run.stages.len()) {
-                    self.table.slot(index).work = SlotWork::Probe { sweep, stage };
-                    self.restart_slot(index);
-                } else {
-                    self.abandon_probe(index, now);
+                let (sweep, stage) = (*sweep, *stage);
+                let slot = self.table.slot(index);
+                match self.sweeps.get_mut(&sweep).and_then(|run| run.on_silence(slot.peer, stage, now)) {
+                    Some(stage) => {
+                        slot.work = SlotWork::Probe { sweep, stage };
+                        self.restart_slot(index);
+                    }
+                    None => drop(self.close_slot(index)),
                 }
             }
         }
@@ -173,11 +186,15 @@ impl EngineCore {
         let last_sent = slot.last_sent;
         let held_back = transmission + 1 == tries && last_sent >= slot.first_sent + WAKE_DELAY_MICROS;
         let slept = slot.void == 0 && held_back;
-        if let SlotWork::Probe { sweep, .. } = &slot.work
+        if let SlotWork::Probe { sweep, stage } = &slot.work
             && let Some(run) = self.sweeps.get_mut(sweep)
+            && run.stages.get(*stage).role == StageRole::Full
         {
-            let timely = !haste || retries_on_time(index) || !run.has_more() || run.pace.is_throttled();
-            let lost = run.network_losses(lost, slept && !haste);
+            // What an earlier sequence sent in this way was lost, too.
+            let spent = run.spent(run.stages.get(*stage));
+            let is_on_time = spent > 0 || retries_on_time(index);
+            let timely = !haste || is_on_time || !run.has_more() || run.pace.is_throttled();
+            let lost = run.network_losses(lost + spent, slept && !haste);
             run.pace.on_response(last_sent, lost, timely, now);
         }
         (!slept).then_some(lost)

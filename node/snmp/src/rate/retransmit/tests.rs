@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::engine::IcmpError;
 use crate::sim::{AgentVersion, SimAgent, SimConditions, SnmpSim};
-use crate::{Credential, SnmpOptions, Sweep, SweepCounts, SweepEvent};
+use crate::{Credential, SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses};
 
 fn peer(n: u32) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::from(0x7f02_0000 + n), 1161))
@@ -16,14 +16,19 @@ fn peer(n: u32) -> SocketAddr {
 
 /// Sweeps `addresses`, every `every`th a responder, and gives the counts.
 fn sweep(world: &mut SnmpSim, addresses: u32, every: u32) -> SweepCounts {
+    sweep_in(SweepPass::Both, world, addresses, every)
+}
+
+fn sweep_in(pass: SweepPass, world: &mut SnmpSim, addresses: u32, every: u32) -> SweepCounts {
     for n in (0..addresses).step_by(every as usize) {
         world.devices.insert(peer(n), SimAgent::new(AgentVersion::V2c));
     }
-    let sweep = world.core.sweep(Sweep {
+    let sweep = Sweep {
         peers: Box::new((0..addresses).map(peer)),
         credentials: vec![Arc::new(Credential::v2c("public").unwrap())],
         oids: vec!["1.3.6.1.2.1.1.1.0".parse().unwrap()],
-    });
+    };
+    let sweep = world.core.sweep_in_passes(sweep, &SweepPasses { pass, ..SweepPasses::default() });
     match world.sweep_events(sweep).pop() {
         Some(SweepEvent::Done(counts)) => counts,
         other => panic!("{other:?}"),
@@ -92,16 +97,20 @@ fn a_sleeping_printer_is_awake_before_it_is_asked_anything_else() {
 
 #[test]
 fn printers_that_sleep_are_no_loss() {
-    let mut world =
-        SnmpSim::new(options(1, 500), SimConditions { delay: (10_000, 10_000), ..SimConditions::default() });
-    for n in (0..250u32).filter(|n| n % 5 > 0) {
-        let awake_at = Duration::from_secs(5);
-        world.devices.insert(peer(n), SimAgent { awake_at, ..SimAgent::new(AgentVersion::V2c) });
+    for pass in [SweepPass::Single, SweepPass::Both] {
+        let mut world = SnmpSim::new(
+            options(1, 500),
+            SimConditions { delay: (10_000, 10_000), ..SimConditions::default() },
+        );
+        for n in (0..250u32).filter(|n| n % 5 > 0) {
+            let awake_at = Duration::from_secs(5);
+            world.devices.insert(peer(n), SimAgent { awake_at, ..SimAgent::new(AgentVersion::V2c) });
+        }
+        let counts = sweep_in(pass, &mut world, 250, 250);
+        assert_eq!(counts.answered, 200 + 1);
+        // Once slowed down, the sweep would ask the silent again.
+        assert_eq!(world.sent.len(), 1 + 3 * 249, "{pass:?}");
     }
-    let counts = sweep(&mut world, 250, 250);
-    assert_eq!(counts.answered, 200 + 1);
-    // Once slowed down, the sweep would ask the silent again.
-    assert_eq!(world.sent.len(), 1 + 3 * 249);
 }
 
 #[test]
