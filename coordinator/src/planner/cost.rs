@@ -44,6 +44,8 @@ struct UnitTimings {
     reads: u32,
     /// The last whole sweep, milliseconds.
     sweep_ms: Option<f64>,
+    /// The first pass of the current sweep, milliseconds.
+    first_pass_ms: Option<u64>,
 }
 
 /// How often the settings ask for reads and sweeps.
@@ -67,6 +69,18 @@ impl CostTracker {
     /// Records how long a complete sweep of the unit took.
     pub fn record_sweep(&mut self, unit: &UnitId, ms: u64) {
         self.units.entry(unit.clone()).or_default().sweep_ms = Some(ms as f64);
+    }
+
+    /// Records how long a complete first pass over the unit took.
+    pub fn record_first_pass(&mut self, unit: &UnitId, ms: u64) {
+        self.units.entry(unit.clone()).or_default().first_pass_ms = Some(ms);
+    }
+
+    /// Records how long the second pass took. It counts only if this node timed the first.
+    pub fn record_second_pass(&mut self, unit: &UnitId, ms: u64) {
+        if let Some(first_ms) = self.units.get_mut(unit).and_then(|measured| measured.first_pass_ms.take()) {
+            self.record_sweep(unit, first_ms + ms);
+        }
     }
 
     /// The measured costs that differ clearly from their rows. For each unit of this node, `owned` returns

@@ -24,7 +24,7 @@ use crate::store::tables::{Overlay, TableError};
 pub const MIN_CLUSTER_VERSION: u32 = 8;
 
 /// Adds meters and alert fields for `large_mono` and `large_color`, a device's `web_problem`, the identity
-/// rules for print controllers, and discovery without SNMP.
+/// rules for print controllers, discovery without SNMP, and sweeps in two passes.
 pub const VERSION_9: u32 = 9;
 
 /// The latest version that all members know, if that is later than the cluster's.

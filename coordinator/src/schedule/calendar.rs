@@ -175,7 +175,7 @@ pub(crate) struct SweepState {
 
 impl SweepState {
     /// The order of sweeps that don't wait for a slot: what people asked for, what was begun, what is new.
-    const ASKED: Millis = Millis(0);
+    pub(crate) const ASKED: Millis = Millis(0);
     const BEGUN: Millis = Millis(1);
     const NEW: Millis = Millis(2);
 

@@ -8,7 +8,8 @@
 //! Invariant: a sweep outlives its owner. The bitmap travels in the unit's [`SweepMark`], behind the readings
 //! in the same spool, so if a bit is committed, its reading is too. The next owner probes the remaining
 //! addresses. If a node dies, at most [`ADDRESSES_PER_MARK`] finished addresses and those in progress are
-//! probed again. Settings that change how devices are queried start the sweep over.
+//! probed again. Settings that change how devices are queried start the sweep over. The mark also says whether
+//! the open addresses have had their first probe ([`pass_to_run`]).
 //!
 //! Invariant: an SNMPv3 user is tried at most once per device and sweep. Attempts are counted separately, and
 //! `Command::Trial` is committed under the grant in force before the packet is sent (`apply_trial`). An
@@ -20,7 +21,7 @@ use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::id::NodeId;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{EventRow, Observation, Refusal, SweepMark, Trial, Tried, UnitRow};
+use quire_proto::store::{EventRow, Observation, PassMark, Refusal, SweepMark, Trial, Tried, UnitRow};
 
 use crate::identity::addresses;
 use crate::identity::evidence::address_key;
@@ -115,6 +116,21 @@ impl Coverage {
         if self.prefix == other.prefix {
             self.covered.iter_mut().zip(&other.covered).for_each(|(own, other)| *own |= other);
         }
+    }
+}
+
+/// The state from which the sweep that began at `started_at_ms` runs its next pass, given the unit's latest mark.
+///
+/// A sweep that follows a silent one under the same settings asks in the other order, so that the two together find a
+/// lone device of any kind.
+pub fn pass_to_run(latest: &SweepMark, started_at_ms: u64, settings_index: u64) -> PassMark {
+    let Some(before) = latest.passes.filter(|_| latest.settings_index == settings_index) else {
+        return PassMark::default();
+    };
+    match (latest.finished, latest.started_at_ms == started_at_ms) {
+        (false, true) => before,
+        (false, false) => PassMark { alternate: before.alternate, ..PassMark::default() },
+        (true, _) => PassMark { alternate: !before.populated && !before.alternate, ..PassMark::default() },
     }
 }
 
@@ -268,6 +284,27 @@ mod tests {
             !wide.is_covered("2001:db8::1".parse().unwrap()) && !wide.is_mark_due(),
             "nothing is remembered of it"
         );
+    }
+
+    #[test]
+    fn sweeps_of_a_silent_unit_alternate_and_a_pass_is_resumed_under_the_same_settings() {
+        let latest = |finished, passes| SweepMark {
+            started_at_ms: 7,
+            settings_index: 3,
+            finished,
+            passes: Some(passes),
+            ..SweepMark::default()
+        };
+        let (fresh, silent) = (PassMark::default(), PassMark { first_done: true, ..PassMark::default() });
+        assert_eq!(pass_to_run(&latest(false, silent), 7, 3), silent);
+        assert_eq!(pass_to_run(&latest(false, silent), 7, 4), fresh, "other settings");
+        assert_eq!(pass_to_run(&latest(false, silent), 8, 3), fresh, "another sweep");
+        let next = pass_to_run(&latest(true, silent), 8, 3);
+        assert_eq!(next, PassMark { alternate: true, ..fresh });
+        assert_eq!(pass_to_run(&latest(true, next), 9, 3), fresh);
+        assert_eq!(pass_to_run(&latest(true, PassMark { populated: true, ..silent }), 8, 3), fresh);
+        let of_version_8 = SweepMark { passes: None, ..latest(false, silent) };
+        assert_eq!(pass_to_run(&of_version_8, 7, 3), fresh);
     }
 
     #[test]

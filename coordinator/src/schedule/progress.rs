@@ -1,4 +1,10 @@
 //! Sweep progress for display: what is due, how much of it is done, and an estimate of the remaining time.
+//!
+//! A unit waits between its two passes, so its own pace says nothing. Its owner therefore reports how much sending
+//! time the unit takes, and the sweep lasts as long as the node with the most left. Sweeps in one pass, before cluster
+//! version 9, go by the pace of the running units.
+
+use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use quire_proto::id::{Millis, UnitId};
@@ -10,6 +16,18 @@ use crate::planner::ip_set::IpSet;
 use crate::schedule::calendar::{Schedule, SweepState};
 use crate::settings::{DiscoverySettings, Segment};
 
+/// Waiting time after the last packets were queued: for sleeping printers, and for the last answers.
+const FINAL_WAIT_MS: u64 = 8_000;
+
+/// What one node has left to sweep.
+#[derive(Default)]
+struct NodeBacklog {
+    /// Sending time left in units that have begun.
+    begun_ms: u64,
+    /// Addresses of the other units.
+    waiting: u64,
+}
+
 /// The combined progress of sweeps that are due or running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SweepProgress {
@@ -19,7 +37,7 @@ pub struct SweepProgress {
     pub addresses: u64,
     /// Of these, done.
     pub done: u64,
-    /// Seconds until the rest is done, at the pace of the units that are being swept; `None` where none tells.
+    /// Seconds until the rest is done; `None` until a unit has reported.
     pub seconds_left: Option<u64>,
 }
 
@@ -38,6 +56,9 @@ pub fn summarize<'a>(
     let ranges: Vec<&Segment> = discovery.segments.iter().filter(|part| part.range.is_some()).collect();
     // Addresses a second, in thousandths, of all that are under way.
     let mut pace = 0;
+    let mut nodes: BTreeMap<u64, NodeBacklog> = BTreeMap::new();
+    // Sending time and addresses of the units that have begun. The others are expected to be like them.
+    let (mut work_ms, mut measured) = (0u64, 0u64);
     for row in due {
         let sweep = under_way(row).cloned().unwrap_or_default();
         let total = if sweep.total > 0 { u64::from(sweep.total) } else { addresses(row, &ranges) };
@@ -45,19 +66,40 @@ pub fn summarize<'a>(
         progress.addresses += total;
         progress.done += u64::from(sweep.done).min(total);
         pace += speed(row, &sweep);
+        let node = nodes.entry(row.node).or_default();
+        match sweep.passes {
+            Some(passes) => {
+                node.begun_ms += work_left_ms(&sweep);
+                (work_ms, measured) = (work_ms + u64::from(passes.work_ms), measured + total);
+            }
+            None => node.waiting += total.saturating_sub(sweep.done.into()),
+        }
     }
+    let left_ms = |node: &NodeBacklog| {
+        Some(node.begun_ms + node.waiting.saturating_mul(work_ms).checked_div(measured)?)
+    };
+    let by_work = nodes.values().filter_map(left_ms).max().map(|ms| (ms + FINAL_WAIT_MS).div_ceil(1_000));
     let left = progress.addresses - progress.done;
-    progress.seconds_left = (pace > 0).then(|| (left * 1_000).div_ceil(pace));
+    progress.seconds_left = by_work.or_else(|| (pace > 0).then(|| (left * 1_000).div_ceil(pace)));
     progress
 }
 
-/// Seconds until the sweep of one unit is done, as its last mark promised; `None` where more have passed, too.
+/// Seconds until the sweep of one unit is done, as its last mark promised. `None` where more have passed, and before
+/// its second pass, which waits for other units.
 pub fn seconds_left(row: &UnitRow, now: Millis) -> Option<u64> {
     let sweep = under_way(row)?;
-    let pace = speed(row, sweep);
-    let left = u64::from(sweep.total.saturating_sub(sweep.done)) * 1_000;
-    let since = now.0.saturating_sub(row.marked_at_ms) / 1_000;
-    if pace > 0 { left.div_ceil(pace).checked_sub(since) } else { None }
+    let (pace, left) = (speed(row, sweep), u64::from(sweep.total.saturating_sub(sweep.done)) * 1_000);
+    let promised = match sweep.passes {
+        Some(passes) => passes.second_begun.then(|| (work_left_ms(sweep) + FINAL_WAIT_MS).div_ceil(1_000)),
+        None => (pace > 0).then(|| left.div_ceil(pace)),
+    };
+    promised?.checked_sub(now.0.saturating_sub(row.marked_at_ms) / 1_000)
+}
+
+/// The sending time that the rest of a sweep in two passes takes.
+fn work_left_ms(sweep: &SweepMark) -> u64 {
+    let work_ms = u64::from(sweep.passes.unwrap_or_default().work_ms);
+    (work_ms * u64::from(sweep.total.saturating_sub(sweep.done))).checked_div(sweep.total.into()).unwrap_or(0)
 }
 
 /// True when a unit was swept since somebody asked for that.
@@ -140,6 +182,24 @@ mod tests {
             assert_eq!([is_due(&row, &daily, NOW), does(&row, NOW)], [due; 2], "{row:?}");
             assert_eq!([is_due(&row, &daily, tomorrow), does(&row, tomorrow)], [true; 2], "{row:?}");
         }
+    }
+
+    #[test]
+    fn the_time_left_of_two_passes_is_that_of_the_node_with_most_work() {
+        let begun = |node, done, second_begun| {
+            // It has waited for an hour, which says nothing of the time left.
+            let mut row = UnitRow { node, ..unit(1, Some((NOW.0 - 3_600_000, done, false))) };
+            let passes = quire_proto::store::PassMark { second_begun, work_ms: 20_000, ..Default::default() };
+            row.sweep.as_mut().unwrap().passes = Some(passes);
+            row
+        };
+        let waiting = UnitRow { node: 2, ..unit(2, None) };
+        let discovery = Settings::default().discovery;
+        let left = |due: &[UnitRow]| summarize(due, &discovery).seconds_left;
+        assert_eq!(left(&[begun(1, 0, false), begun(2, 127, false)]), Some(20 + 8));
+        assert_eq!(left(&[begun(1, 0, false), begun(2, 127, false), waiting]), Some(10 + 20 + 8));
+        assert_eq!(seconds_left(&begun(1, 127, false), NOW), None);
+        assert_eq!(seconds_left(&begun(1, 127, true), NOW), Some(10 + 8 - 1));
     }
 
     #[test]

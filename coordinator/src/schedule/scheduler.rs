@@ -2,8 +2,9 @@
 //!
 //! The caller passes in what the tables say (`set_units`, `set_unit`, `set_device`, `remove_device`) and
 //! starts each [`Task`] that `poll` returns. It reports the result with `handle_done`, `handle_silent`,
-//! `handle_failed` or `handle_stopped`, and polls again at `poll_timeout`. Sweeps and reads have separate
-//! concurrency limits, so neither starves the other; on the wire, the requests of reads go before probes.
+//! `handle_first_pass`, `handle_failed` or `handle_stopped`, and polls again at `poll_timeout`. Sweeps and reads
+//! have separate concurrency limits, so neither starves the other; on the wire, the requests of reads go before
+//! probes. `sweep_queue` has the order of sweeps.
 //!
 //! Reads are spread over the period by a hash of the device id, which is the same on every node. So neither a
 //! start nor a take-over causes a thundering herd: overdue reads go first, oldest first, and after that every
@@ -19,14 +20,19 @@
 //!
 //! Invariant: there are never two tasks at once for one device or unit, and none for another node's unit.
 
+mod sweep_queue;
+mod unit_entry;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId, fnv1a};
 use quire_proto::store::{DeviceRow, UnitRow};
 
 use crate::planner;
-use crate::schedule::calendar::{FirstSweep, LatestSweep, Schedule, SweepState};
+use crate::schedule::calendar::{FirstSweep, LatestSweep, Schedule};
 use crate::schedule::hours::WorkingHours;
+use sweep_queue::SweepQueue;
+use unit_entry::{FinishedPass, UnitEntry};
 
 /// Milliseconds until a device that missed once is tried again; doubles with every further miss.
 pub const RETRY_AFTER_MS: u64 = 60_000;
@@ -56,11 +62,17 @@ pub struct OwnedUnit {
     pub asked_at: Millis,
     /// Set if the last sweep found nothing.
     pub first_sweep: Option<FirstSweep>,
+    /// It has known devices, or its latest sweep found a sign of life.
+    pub is_populated: bool,
+    /// The latest sweep has finished its first pass.
+    pub has_first_pass: bool,
 }
 
 impl OwnedUnit {
     /// As its row has it.
     pub fn of(unit: &UnitId, row: &UnitRow) -> OwnedUnit {
+        let passes = row.sweep.as_ref().and_then(|mark| mark.passes).unwrap_or_default();
+        let has_responders = row.sweep.as_ref().is_some_and(|mark| mark.responders > 0);
         OwnedUnit {
             unit: unit.clone(),
             epoch: Epoch(row.epoch),
@@ -68,6 +80,8 @@ impl OwnedUnit {
             sweep: row.sweep.as_ref().map(LatestSweep::of),
             asked_at: Millis(row.asked_at_ms),
             first_sweep: planner::first_sweep(row),
+            is_populated: row.devices > 0 || has_responders || passes.populated,
+            has_first_pass: passes.first_done,
         }
     }
 }
@@ -98,7 +112,7 @@ impl OwnedDevice {
 /// Something to do now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Ask every address of a unit.
+    /// Run the next pass over the addresses of a unit. The unit's mark says which pass that is.
     Sweep {
         /// Which.
         unit: UnitId,
@@ -133,7 +147,9 @@ pub struct Scheduler {
     limits: TaskLimits,
     sweeping: bool,
     units: BTreeMap<UnitId, UnitEntry>,
-    sweeps: BTreeSet<(Millis, UnitId)>,
+    sweeps: SweepQueue,
+    /// Units with an address in a neighbour table.
+    live_units: BTreeSet<UnitId>,
     running_sweeps: BTreeSet<UnitId>,
     /// Short numbers for unit ids, because every device names one.
     unit_numbers: BTreeMap<UnitId, u32>,
@@ -145,24 +161,6 @@ pub struct Scheduler {
     running_reads: BTreeSet<DeviceId>,
     /// When it was polled last.
     polled: Millis,
-}
-
-#[derive(Clone, Debug)]
-struct UnitEntry {
-    row: OwnedUnit,
-    /// What this node finished itself, which the rows may not show yet.
-    finished: Option<Millis>,
-    /// When that sweep began, by whichever calendar: its name. And that of the one that the row showed then, which is over, too.
-    ended: [Option<Millis>; 2],
-    /// The request that the last sweep handed out was for, by the proposer's clock: however far that is ahead, it is
-    /// answered once.
-    answered: Millis,
-    /// After a failure.
-    not_before: Millis,
-    /// Before its next slot, because nobody answered or devices were lost; and how often the former was so in a row.
-    again: Option<Millis>,
-    repeats: u8,
-    due: Millis,
 }
 
 #[derive(Clone, Debug)]
@@ -190,7 +188,8 @@ impl Scheduler {
             limits,
             sweeping: true,
             units: BTreeMap::new(),
-            sweeps: BTreeSet::new(),
+            sweeps: SweepQueue::default(),
+            live_units: BTreeSet::new(),
             running_sweeps: BTreeSet::new(),
             unit_numbers: BTreeMap::new(),
             owned: BTreeSet::new(),
@@ -234,6 +233,24 @@ impl Scheduler {
             known.row = row.clone();
             self.queue_sweep(&row.unit);
         }
+    }
+
+    /// The units that have an address in a neighbour table. Their first passes go before others.
+    pub fn set_live_units(&mut self, live: BTreeSet<UnitId>) {
+        let changed: Vec<UnitId> = self.live_units.symmetric_difference(&live).cloned().collect();
+        self.live_units = live;
+        changed.iter().for_each(|unit| self.queue_sweep(unit));
+    }
+
+    /// A unit's row changed. `row` is set if another node of this zone owns the unit: second passes wait while
+    /// its first pass runs.
+    pub fn set_foreign_unit(&mut self, unit: &UnitId, row: Option<&UnitRow>, now: Millis) {
+        self.sweeps.set_foreign(unit, row, now);
+    }
+
+    /// Whether `poll` would start a first pass.
+    pub fn is_first_pass_due(&self, now: Millis) -> bool {
+        self.may_sweep() && self.sweeps.first_due().is_some_and(|due| due <= now)
     }
 
     /// A unit is swept now, and not only at its next slot. False where that was said already, and is not done yet.
@@ -342,21 +359,23 @@ impl Scheduler {
         }
         let slot =
             self.schedule.next_slot(Millis(ahead)).max(Millis(now.0.saturating_add(SWEEP_RETRY_AFTER_MS)));
-        while let Some((_, unit)) = self.sweeps.last().filter(|(due, _)| *due > slot).cloned() {
-            self.sweeps.pop_last();
+        while let Some((lane, unit)) = self.sweeps.pop_later_than(slot) {
             let Some(known) = self.units.get_mut(&unit) else { continue };
             known.due = self.schedule.next_slot(now);
-            self.sweeps.insert((known.due, unit));
+            self.sweeps.insert(lane, known.due, &unit);
         }
     }
 
     /// This node's wall clock was ahead and has been corrected. What it did meanwhile counts as done now, so
     /// that later requests are newer.
     fn handle_clock_set_back(&mut self, now: Millis) {
+        let retry_at = Millis(now.0.saturating_add(SWEEP_RETRY_AFTER_MS));
         for known in self.units.values_mut() {
             known.finished = known.finished.map(|at| at.min(now));
-            known.not_before = known.not_before.min(Millis(now.0.saturating_add(SWEEP_RETRY_AFTER_MS)));
+            known.not_before = known.not_before.min(retry_at);
+            known.first_pass.iter_mut().for_each(|pass| pass.retry_at = pass.retry_at.min(retry_at));
         }
+        self.sweeps.forget_foreign();
         let units: Vec<UnitId> = self.units.keys().cloned().collect();
         units.iter().for_each(|unit| self.queue_sweep(unit));
         for device in self.devices.iter_mut().flatten() {
@@ -369,18 +388,13 @@ impl Scheduler {
         if !self.may_sweep() {
             return None;
         }
-        let (due, _) = self.sweeps.first()?;
-        if *due > now {
-            return None;
-        }
-        let (_, unit) = self.sweeps.pop_first()?;
+        let unit = self.sweeps.pop_due(now)?;
         let known = self.units.get_mut(&unit)?;
-        let begun = known.sweeps().begun;
         // A sweep that was asked for begins no earlier than that, or the rows would show the request as still open.
         let asked =
             Some(known.row.asked_at).filter(|asked| asked.0 <= now.0.saturating_add(CLOCK_TOLERANCE_MS));
         let anew = now.max(asked.unwrap_or_default());
-        let started_at = known.row.sweep.filter(|_| begun).map_or(anew, |sweep| sweep.started_at);
+        let started_at = known.open_sweep().unwrap_or(anew);
         known.answered = known.row.asked_at;
         let task = Task::Sweep { unit: unit.clone(), epoch: known.row.epoch, started_at };
         self.running_sweeps.insert(unit);
@@ -425,6 +439,18 @@ impl Scheduler {
         }
     }
 
+    /// A sweep finished its first pass, and its silent addresses wait for the second.
+    pub fn handle_first_pass(&mut self, task: &Task, now: Millis) {
+        let Task::Sweep { unit, epoch, started_at } = task else { return };
+        self.running_sweeps.remove(unit);
+        if let Some(known) = self.units.get_mut(unit) {
+            let retry_at = Millis(now.0.saturating_add(SWEEP_RETRY_AFTER_MS));
+            let (epoch, started_at, asked_at) = (*epoch, *started_at, known.answered);
+            known.first_pass = Some(FinishedPass { epoch, started_at, asked_at, retry_at });
+        }
+        self.queue_sweep(unit);
+    }
+
     /// A task broke off. A sweep is tried again after [`SWEEP_RETRY_AFTER_MS`], a read in its next turn.
     pub fn handle_failed(&mut self, task: &Task, now: Millis) {
         match task {
@@ -464,10 +490,10 @@ impl Scheduler {
 
     /// When `poll` may have something; a time that has passed means now.
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let sweep = self.sweeps.first().filter(|_| self.may_sweep());
+        let passes = self.sweeps.first_due().into_iter().chain(self.sweeps.second_due());
+        let sweep = passes.min().filter(|_| self.may_sweep());
         let read = self.reads.first().filter(|_| self.running_reads.len() < self.limits.reads);
-        let (sweep, read) =
-            (sweep.map(|(due, _)| *due), read.map(|(due, _)| self.read_start(*due, self.polled)));
+        let read = read.map(|(due, _)| self.read_start(*due, self.polled));
         sweep.into_iter().chain(read).min()
     }
 
@@ -489,6 +515,7 @@ impl Scheduler {
     fn end_sweep(&mut self, unit: &UnitId, (epoch, began): (Epoch, Millis), heard: bool, now: Millis) {
         self.running_sweeps.remove(unit);
         let Some(known) = self.units.get_mut(unit) else { return };
+        known.first_pass = None;
         known.repeats = if heard || known.repeats == MAX_SWEEP_REPEATS { 0 } else { known.repeats + 1 };
         known.again = (known.repeats > 0).then(|| Millis(now.0.saturating_add(SWEEP_REPEAT_AFTER_MS)));
         if known.row.epoch == epoch {
@@ -502,12 +529,11 @@ impl Scheduler {
 
     fn queue_sweep(&mut self, unit: &UnitId) {
         let Some(known) = self.units.get_mut(unit) else { return };
-        let next = known.sweeps().next_due(&self.schedule);
-        let due = known.again.unwrap_or(next).min(next).max(known.not_before);
-        self.sweeps.remove(&(known.due, unit.clone()));
-        known.due = due;
+        self.sweeps.remove(known.lane, known.due, unit);
+        (known.lane, known.due) =
+            known.next_pass(&self.schedule, self.live_units.contains(unit), self.polled);
         if !self.running_sweeps.contains(unit) {
-            self.sweeps.insert((due, unit.clone()));
+            self.sweeps.insert(known.lane, known.due, unit);
         }
     }
 
@@ -556,37 +582,6 @@ impl Scheduler {
         if self.owned.contains(&device.unit) && !self.running_reads.contains(&device.id) {
             device.due = device.next_read(self.every_ms);
             self.reads.insert((device.due, place));
-        }
-    }
-}
-
-impl UnitEntry {
-    fn new(row: OwnedUnit) -> UnitEntry {
-        let (answered, not_before, due) = (Millis(0), Millis(0), Millis(0));
-        UnitEntry {
-            row,
-            finished: None,
-            ended: [None; 2],
-            answered,
-            not_before,
-            again: None,
-            repeats: 0,
-            due,
-        }
-    }
-
-    /// As the row has them, and what this node did since.
-    fn sweeps(&self) -> SweepState {
-        let UnitEntry { row, finished, ended, answered, .. } = self;
-        let known = SweepState::new(row.swept_at, row.sweep, row.asked_at, row.first_sweep);
-        let open = |sweep: LatestSweep| {
-            !ended.contains(&Some(sweep.started_at)) && finished.is_none_or(|at| at < sweep.started_at)
-        };
-        SweepState {
-            last: known.last.max(finished.unwrap_or_default()),
-            begun: known.begun && row.sweep.is_some_and(open),
-            answered: *answered,
-            ..known
         }
     }
 }

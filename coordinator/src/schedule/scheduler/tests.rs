@@ -17,7 +17,9 @@ fn unit(n: u8) -> UnitId {
 
 fn own(n: u8, swept_at: u64) -> OwnedUnit {
     let (unit, swept_at, asked_at) = (unit(n), Millis(swept_at), Millis(0));
-    OwnedUnit { unit, epoch: Epoch(7), swept_at, sweep: None, asked_at, first_sweep: None }
+    let (is_populated, has_first_pass) = (false, false);
+    let (epoch, sweep, first_sweep) = (Epoch(7), None, None);
+    OwnedUnit { unit, epoch, swept_at, sweep, asked_at, first_sweep, is_populated, has_first_pass }
 }
 
 fn swept(n: u8) -> OwnedUnit {
@@ -52,6 +54,69 @@ fn new_units_are_swept_at_once_one_at_a_time_and_then_by_the_schedule() {
     let tonight: Millis = "2026-11-23T02:00:00Z".parse().unwrap();
     assert_eq!((roster.poll(NOW), roster.poll_timeout()), (None, Some(tonight)));
     assert_eq!(sweep_of(roster.poll(tonight)).0, unit(1));
+}
+
+/// The row of a unit whose first pass, begun at [`NOW`], is committed.
+fn after_first_pass(n: u8) -> OwnedUnit {
+    let sweep = Some(LatestSweep { started_at: NOW, finished: false });
+    OwnedUnit { sweep, has_first_pass: true, ..own(n, 0) }
+}
+
+#[test]
+fn all_first_passes_go_before_any_second_and_populated_units_before_others() {
+    let mut roster = new_scheduler(1);
+    roster.set_units(&[own(1, 0), own(2, 0), OwnedUnit { is_populated: true, ..own(3, 0) }, own(4, 0)]);
+    roster.set_live_units([unit(4)].into());
+    // The first pass finds life in 2.
+    for n in [3, 4, 1, 2] {
+        let task = roster.poll(NOW).unwrap();
+        assert_eq!(sweep_of(Some(task.clone())), (unit(n), NOW));
+        roster.handle_first_pass(&task, NOW);
+        roster.set_unit(&OwnedUnit { is_populated: n > 1, ..after_first_pass(n) });
+    }
+    let later = Millis(NOW.0 + 9_000);
+    for n in [2, 3, 4, 1] {
+        let task = roster.poll(later).unwrap();
+        assert_eq!(sweep_of(Some(task.clone())), (unit(n), NOW), "the same sweep");
+        roster.handle_done(&task, later);
+    }
+    assert_eq!(roster.poll(later), None);
+}
+
+#[test]
+fn a_second_pass_waits_for_the_mark_of_the_first_even_if_a_clock_is_ahead() {
+    let retry_at = Millis(NOW.0 + SWEEP_RETRY_AFTER_MS);
+    for asked_at in [Millis(0), NOW, Millis(NOW.0 + 9 * HOUR)] {
+        let mut roster = new_scheduler(1);
+        roster.set_units(&[OwnedUnit { asked_at, ..own(1, 0) }]);
+        let first = roster.poll(NOW).unwrap();
+        roster.handle_first_pass(&first, NOW);
+        assert_eq!((roster.poll(NOW), roster.poll_timeout()), (None, Some(retry_at)));
+        let mut asked_again = roster.clone();
+        roster.set_unit(&OwnedUnit { asked_at, ..after_first_pass(1) });
+        let later = Millis(NOW.0 + 5);
+        assert_eq!(roster.poll(later), Some(first));
+        asked_again.set_unit(&OwnedUnit { asked_at: later, ..after_first_pass(1) });
+        assert_eq!(sweep_of(asked_again.poll(later)), (unit(1), later), "a request starts another sweep");
+    }
+}
+
+#[test]
+fn a_new_owner_runs_the_second_pass_once_other_nodes_have_finished_their_first() {
+    use quire_proto::store::{PassMark, SweepMark};
+    let foreign = |first_done| {
+        let passes = Some(PassMark { first_done, ..PassMark::default() });
+        let sweep = Some(SweepMark { passes, ..SweepMark::default() });
+        UnitRow { sweep, marked_at_ms: NOW.0, ..UnitRow::default() }
+    };
+    let mut roster = new_scheduler(1);
+    roster.set_units(&[after_first_pass(1)]);
+    roster.set_foreign_unit(&unit(9), Some(&foreign(false)), NOW);
+    assert_eq!(roster.poll(NOW), None);
+    let timeout = roster.poll_timeout().unwrap();
+    assert_eq!(sweep_of(roster.clone().poll(timeout)), (unit(1), NOW), "the other node has stopped");
+    roster.set_foreign_unit(&unit(9), Some(&foreign(true)), NOW);
+    assert_eq!(sweep_of(roster.poll(Millis(NOW.0 + 1))), (unit(1), NOW));
 }
 
 #[test]
@@ -259,7 +324,7 @@ fn what_a_calendar_that_was_ahead_stamped_waits_no_longer_than_its_turn() {
     }
     assert!((51..=2 * 51).contains(&reads), "{reads} reads in two periods");
     let tonight: Millis = "2026-11-23T02:00:00Z".parse().unwrap();
-    let slots: Vec<Millis> = roster.sweeps.iter().map(|(due, _)| *due).collect();
+    let slots: Vec<Millis> = roster.units.values().map(|unit| unit.due).collect();
     assert_eq!(slots, [tonight, tonight]);
 }
 

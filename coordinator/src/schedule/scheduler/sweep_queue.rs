@@ -1,0 +1,101 @@
+//! The order of a node's sweeps: breadth first, in two passes.
+//!
+//! The first pass of a unit sends each address one probe. The second sends the repeats and asks in other ways
+//! (`quire_snmp::SweepPasses`). All first passes that are due start before any second pass: those of the node's
+//! own units, and those that other nodes of its zone are running. A unit that waits for its second pass costs
+//! one entry here; its open addresses are the bitmap in its row.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_proto::id::{Millis, UnitId};
+use quire_proto::store::UnitRow;
+
+use crate::schedule::calendar::SweepState;
+
+/// How long after its last mark another node's first pass holds second passes back. A node that has stopped
+/// sweeping therefore delays the others by at most this.
+const FOREIGN_PASS_TIMEOUT_MS: u64 = 60_000;
+
+/// The queue in which a unit waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// For a first pass, with known devices or addresses in a neighbour table. Ordered by due time.
+    Populated,
+    /// For any other first pass, or for a retry. Ordered by due time.
+    Unknown,
+    /// For a second pass. All are due; the time only orders them.
+    Second,
+}
+
+/// The units that wait for a pass.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SweepQueue {
+    lanes: [BTreeSet<(Millis, UnitId)>; 3],
+    /// Other nodes' units whose first pass is running, and until when each is waited for.
+    foreign: BTreeMap<UnitId, Millis>,
+}
+
+impl SweepQueue {
+    pub(super) fn clear(&mut self) {
+        self.lanes.iter_mut().for_each(BTreeSet::clear);
+    }
+
+    pub(super) fn insert(&mut self, lane: Lane, at: Millis, unit: &UnitId) {
+        self.lanes[lane as usize].insert((at, unit.clone()));
+    }
+
+    pub(super) fn remove(&mut self, lane: Lane, at: Millis, unit: &UnitId) {
+        self.lanes[lane as usize].remove(&(at, unit.clone()));
+    }
+
+    /// Records the row of a unit that another node of the zone owns; `None` for every other unit.
+    pub(super) fn set_foreign(&mut self, unit: &UnitId, row: Option<&UnitRow>, now: Millis) {
+        let is_in_first_pass = |row: &&UnitRow| {
+            let mark = row.sweep.as_ref().filter(|mark| !mark.finished);
+            mark.and_then(|mark| mark.passes).is_some_and(|passes| !passes.first_done)
+        };
+        self.foreign.retain(|other, until| other != unit && *until > now);
+        if let Some(row) = row.filter(is_in_first_pass) {
+            self.foreign.insert(unit.clone(), Millis(row.marked_at_ms.min(now.0) + FOREIGN_PASS_TIMEOUT_MS));
+        }
+    }
+
+    /// Stops waiting for other nodes. Their times are wrong after the clock was set back.
+    pub(super) fn forget_foreign(&mut self) {
+        self.foreign.clear();
+    }
+
+    /// Takes the next unit that is due: requested first passes, other first passes, then second passes.
+    pub(super) fn pop_due(&mut self, now: Millis) -> Option<UnitId> {
+        let first = [Lane::Populated, Lane::Unknown]
+            .into_iter()
+            .filter_map(|lane| Some((self.front(lane).filter(|due| *due <= now)?, lane)))
+            .min_by_key(|(due, _)| *due != SweepState::ASKED);
+        let second = || self.second_due().filter(|due| *due <= now).map(|_| Lane::Second);
+        let lane = first.map(|(_, lane)| lane).or_else(second)?;
+        self.lanes[lane as usize].pop_first().map(|(_, unit)| unit)
+    }
+
+    /// Takes a unit whose first pass is due after `limit`, with its lane.
+    pub(super) fn pop_later_than(&mut self, limit: Millis) -> Option<(Lane, UnitId)> {
+        [Lane::Populated, Lane::Unknown].into_iter().find_map(|lane| {
+            let queue = &mut self.lanes[lane as usize];
+            queue.last().filter(|(due, _)| *due > limit)?;
+            queue.pop_last().map(|(_, unit)| (lane, unit))
+        })
+    }
+
+    /// When the next first pass is due.
+    pub(super) fn first_due(&self) -> Option<Millis> {
+        self.front(Lane::Populated).into_iter().chain(self.front(Lane::Unknown)).min()
+    }
+
+    /// When the next second pass may start.
+    pub(super) fn second_due(&self) -> Option<Millis> {
+        self.front(Lane::Second).map(|_| self.foreign.values().copied().max().unwrap_or_default())
+    }
+
+    fn front(&self, lane: Lane) -> Option<Millis> {
+        self.lanes[lane as usize].first().map(|(at, _)| *at)
+    }
+}

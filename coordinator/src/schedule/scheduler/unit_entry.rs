@@ -1,0 +1,102 @@
+//! What the scheduler knows of one unit: its row, what this node did since, and so its next pass.
+
+use quire_proto::id::{Epoch, Millis};
+
+use super::OwnedUnit;
+use super::sweep_queue::Lane;
+use crate::schedule::calendar::{LatestSweep, Schedule, SweepState};
+use crate::store::rows::DAY_MS;
+
+#[derive(Clone, Debug)]
+pub(super) struct UnitEntry {
+    pub(super) row: OwnedUnit,
+    /// What this node finished itself, which the rows may not show yet.
+    pub(super) finished: Option<Millis>,
+    /// When that sweep began, by whichever calendar: its name. And that of the one that the row showed then, which is over, too.
+    pub(super) ended: [Option<Millis>; 2],
+    /// The request that the last sweep handed out was for, by the proposer's clock: however far that is ahead, it is
+    /// answered once.
+    pub(super) answered: Millis,
+    /// After a failure.
+    pub(super) not_before: Millis,
+    /// Before its next slot, because nobody answered or devices were lost; and how often the former was so in a row.
+    pub(super) again: Option<Millis>,
+    pub(super) repeats: u8,
+    /// The first pass that this node finished, until the sweep ends.
+    pub(super) first_pass: Option<FinishedPass>,
+    /// Its key in `sweeps`, where it has one.
+    pub(super) lane: Lane,
+    pub(super) due: Millis,
+}
+
+/// A finished first pass. The second one starts from the unit's row, so it waits until the row shows the first.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FinishedPass {
+    pub(super) epoch: Epoch,
+    pub(super) started_at: Millis,
+    /// The request that the sweep answers. A later one starts another sweep.
+    pub(super) asked_at: Millis,
+    /// When the pass is repeated if the row still does not show it.
+    pub(super) retry_at: Millis,
+}
+
+impl UnitEntry {
+    pub(super) fn new(row: OwnedUnit) -> UnitEntry {
+        let (answered, not_before, due) = (Millis(0), Millis(0), Millis(0));
+        UnitEntry {
+            row,
+            finished: None,
+            ended: [None; 2],
+            answered,
+            not_before,
+            again: None,
+            repeats: 0,
+            first_pass: None,
+            lane: Lane::Unknown,
+            due,
+        }
+    }
+
+    /// The first pass that this node finished, unless the grant or a request has replaced its sweep.
+    fn own_first_pass(&self) -> Option<FinishedPass> {
+        self.first_pass.filter(|pass| (pass.epoch, pass.asked_at) == (self.row.epoch, self.row.asked_at))
+    }
+
+    /// The start of the sweep that the next pass continues.
+    pub(super) fn open_sweep(&self) -> Option<Millis> {
+        let begun = self.row.sweep.filter(|_| self.sweeps().begun).map(|sweep| sweep.started_at);
+        self.own_first_pass().map(|pass| pass.started_at).or(begun)
+    }
+
+    /// The unit's key in the queue.
+    pub(super) fn next_pass(&self, schedule: &Schedule, is_live: bool, now: Millis) -> (Lane, Millis) {
+        let is_populated = is_live || self.row.is_populated;
+        let is_shown = |at: &Millis| self.row.sweep == Some(LatestSweep { started_at: *at, finished: false });
+        if let Some(started_at) = self.open_sweep().filter(is_shown).filter(|_| self.row.has_first_pass) {
+            if self.not_before > now {
+                return (Lane::Unknown, self.not_before);
+            }
+            // Requested sweeps first, and silent units a day behind populated ones: later sweeps cannot starve them.
+            let since = if self.row.asked_at > self.row.swept_at { 0 } else { started_at.0 };
+            return (Lane::Second, Millis(since.saturating_add(if is_populated { 0 } else { DAY_MS })));
+        }
+        let next = self.sweeps().next_due(schedule);
+        let due = self.own_first_pass().map_or(self.again.unwrap_or(next).min(next), |pass| pass.retry_at);
+        (if is_populated { Lane::Populated } else { Lane::Unknown }, due.max(self.not_before))
+    }
+
+    /// As the row has them, and what this node did since.
+    fn sweeps(&self) -> SweepState {
+        let UnitEntry { row, finished, ended, answered, .. } = self;
+        let known = SweepState::new(row.swept_at, row.sweep, row.asked_at, row.first_sweep);
+        let open = |sweep: LatestSweep| {
+            !ended.contains(&Some(sweep.started_at)) && finished.is_none_or(|at| at < sweep.started_at)
+        };
+        SweepState {
+            last: known.last.max(finished.unwrap_or_default()),
+            begun: known.begun && row.sweep.is_some_and(open),
+            answered: *answered,
+            ..known
+        }
+    }
+}
