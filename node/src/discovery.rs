@@ -7,6 +7,7 @@
 mod browser;
 mod dedup;
 mod hops;
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -30,12 +31,15 @@ use crate::clock;
 use crate::device::local::{self, LocalSources};
 use crate::device::script::{self, ProfileRegistry};
 use crate::device::web::{self, WebFindings, WebReadOptions};
-use crate::device::{self, DeviceClass, LockoutGuard, ReadOutcome, ReadPlan, UsmLoginOutcome, UsmRound};
+use crate::device::{self, DeviceClass, LockoutGuard, ReadOutcome, UsmLoginOutcome, UsmRound};
 use crate::routes;
-use crate::snmp::{self, Credential, RetryPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, VarBind};
+use crate::snmp::{
+    self, Credential, RetryPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses, VarBind,
+};
 use crate::web_probe::{self, WebProbe};
 use browser::ScanBrowser;
 use dedup::AddressSighting;
+pub(crate) use progress::DiscoverProgress;
 
 /// What to scan, and how.
 pub(crate) struct DiscoverOptions {
@@ -46,6 +50,8 @@ pub(crate) struct DiscoverOptions {
     pub(crate) rate: u32,
     pub(crate) timeout: Duration,
     pub(crate) retries: u8,
+    /// Silent and unreachable /24s get all repeats, too.
+    pub(crate) thorough: bool,
     /// Ask the silent for their SNMPv3 engine, too, with no credential for it: what wants one is reported.
     pub(crate) find_engines: bool,
     pub(crate) read: bool,
@@ -70,6 +76,11 @@ impl DiscoverOptions {
             try_all_families: self.http_named,
             ..WebReadOptions::default()
         }
+    }
+
+    /// How long the last silent address is waited for after its second pass has begun.
+    pub(crate) fn final_wait(&self) -> Duration {
+        Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
     }
 
     fn snmp_options(&self) -> snmp::SnmpOptions {
@@ -110,10 +121,8 @@ pub(crate) enum DiscoverEvent {
     Remark(String),
     /// A segment that was found, and what becomes of it.
     Segment(String),
-    /// How many addresses are done.
-    Progress(u64),
-    /// How many addresses there are, now that routers have been asked.
-    Addresses(u64),
+    /// How far the search is.
+    Progress(DiscoverProgress),
 }
 
 /// What was sent and received.
@@ -146,6 +155,11 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) packets_at_least: u64,
     /// Seconds for these packets at the rate, and for waiting in vain; reading devices comes on top.
     pub(crate) seconds_at_most: f64,
+    /// Seconds at the rate until every address has had its first probe, which nearly all printers answer.
+    pub(crate) first_pass_seconds: f64,
+    /// SNMP packets to an address that does not answer, and to one of a /24 in which none does.
+    pub(crate) packets_per_silent_address: u32,
+    pub(crate) packets_per_address_of_silent_network: u32,
     /// Addresses among them that are excluded.
     pub(crate) excluded: u64,
     /// TCP ports that devices which leave something open are asked on for their pages.
@@ -161,14 +175,14 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) explore: Option<hops::HopEstimate>,
 }
 
-/// Addresses to ask, each once: in order, but those first that this machine has spoken with lately.
+/// Addresses to ask, each once: in order, but [`likely_hosts`] first.
 fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send + use<> {
     let exclude = IpSet::of(&options.exclude);
     let port = options.port;
     // Ports apart, what earlier targets named. Ranges, so that a /8 costs no more than an address.
     let mut asked: BTreeMap<u16, IpSet> = BTreeMap::new();
-    let mut targets = known_neighbours(&options.targets);
-    targets.extend(options.targets.iter().cloned());
+    let mut targets = likely_hosts(&options.targets);
+    targets.extend(options.targets.iter().filter(|target| target.count() > 1).cloned());
     targets
         .into_iter()
         .flat_map(move |target| {
@@ -181,8 +195,9 @@ fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send +
         .filter(move |peer| !exclude.contains(peer.ip()))
 }
 
-/// The addresses within prefixes and ranges that recently answered this host's ARP or ND.
-fn known_neighbours(targets: &[ScanTarget]) -> Vec<ScanTarget> {
+/// The single addresses that the operator or a router's neighbour table names, and those within prefixes and ranges
+/// that recently answered this host's ARP or ND.
+fn likely_hosts(targets: &[ScanTarget]) -> Vec<ScanTarget> {
     let neighbours = routes::neighbours();
     let within = |target: &ScanTarget| {
         let mut hosts = IpSet::default();
@@ -194,7 +209,8 @@ fn known_neighbours(targets: &[ScanTarget]) -> Vec<ScanTarget> {
             .map(move |ip| ScanTarget::Host(*ip, port))
             .collect::<Vec<_>>()
     };
-    targets.iter().filter(|target| target.count() > 1).flat_map(within).collect()
+    let (single, wide): (Vec<_>, Vec<_>) = targets.iter().partition(|target| target.count() <= 1);
+    single.into_iter().cloned().chain(wide.into_iter().flat_map(within)).collect()
 }
 
 /// How many sockets would be asked, and how many are excluded; not by walking through them.
@@ -219,7 +235,10 @@ fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> 
     // The last address is waited for after its last packet; without a rate each windowful of addresses is.
     let timeout = Sweep::duration_when_silent(&options.credentials, &engine).as_secs_f64();
     let windows = addresses.div_ceil(engine.window as u64) as f64;
-    let sending = if options.rate > 0 { packets_at_most as f64 / f64::from(options.rate) } else { 0.0 };
+    let seconds =
+        |packets: u64| if options.rate > 0 { packets as f64 / f64::from(options.rate) } else { 0.0 };
+    let sending = seconds(packets_at_most);
+    let sparse = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
     let without_snmp_ports =
         if options.without_snmp { web_probe::probed_ports(&options.web_options()) } else { Vec::new() };
     let (tcp_packets, tcp_seconds) = estimate_tcp(addresses, without_snmp_ports.len() as u64, options.rate);
@@ -227,6 +246,9 @@ fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> 
         addresses,
         packets_at_most: packets_at_most.saturating_add(tcp_packets),
         packets_at_least: addresses,
+        first_pass_seconds: seconds(addresses),
+        packets_per_silent_address: transmissions,
+        packets_per_address_of_silent_network: if options.thorough { transmissions } else { sparse },
         without_snmp_ports,
         seconds_at_most: sending.max((windows - 1.0).max(0.0) * timeout)
             + if addresses > 0 { timeout } else { 0.0 }
@@ -314,7 +336,7 @@ async fn read(
     scripts: &ProfileRegistry,
 ) -> ReadOutcome {
     let read = |plan| device::read(snmp, peer, credential, plan, RetryPolicy::Normal, scripts.profiles());
-    let first = read(Some(ReadPlan::from_probe(probe))).await;
+    let first = read(Some(scripts.first_read_plan(probe))).await;
     if first.complete {
         return first;
     }
@@ -326,6 +348,7 @@ async fn read(
 struct Scan {
     events: mpsc::Sender<DiscoverEvent>,
     summary: DiscoverSummary,
+    progress: DiscoverProgress,
     read: bool,
     asking: Arc<WebReadOptions>,
     multi_port: MultiPortHosts,
@@ -368,6 +391,7 @@ impl Scan {
         Scan {
             events: tell,
             summary: DiscoverSummary::default(),
+            progress: DiscoverProgress::default(),
             read: options.read,
             asking: Arc::new(WebReadOptions {
                 browser: browser.map(ScanBrowser::handle),
@@ -394,15 +418,17 @@ impl Scan {
             options.targets = self.found.targets(std::mem::take(&mut options.targets));
             // A router that answered is no printer, and one that refused a user must not be asked by it again.
             options.exclude.extend(self.found.routers.iter().copied().map(IpNet::from));
-            self.emit(DiscoverEvent::Addresses(count(&options.targets, &options).0)).await;
         }
+        self.progress = DiscoverProgress::new(count(&options.targets, &options).0);
+        self.emit_progress().await;
         self.multi_port = MultiPortHosts::of(&options.targets, options.port);
         options.targets.iter().for_each(|target| self.asked.insert_hosts(target));
-        let mut events = snmp.sweep(Sweep {
-            peers: Box::new(peers(&options)),
-            credentials: options.credentials.clone(),
-            oids: device::probe_oids(),
-        });
+        let (credentials, oids) = (options.credentials.clone(), device::probe_oids());
+        let live = likely_hosts(&options.targets).iter().flat_map(ScanTarget::hosts).collect();
+        let passes =
+            SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
+        let mut events =
+            snmp.sweep_in_passes(Sweep { peers: Box::new(peers(&options)), credentials, oids }, passes);
         if options.local {
             self.find_local_printers().await;
         }
@@ -426,6 +452,7 @@ impl Scan {
                         }
                         TaskOutcome::Admitted(peer, came) => self.on_users_tried(snmp, peer, came, &mut reads).await,
                     }
+                    self.emit_progress().await;
                 }
                 else => break,
             }
@@ -443,9 +470,10 @@ impl Scan {
             SweepEvent::Answered { peer, credential, answer } => {
                 self.on_responder(snmp, peer, credential, answer, reads);
             }
-            SweepEvent::Progress { done, .. } => {
-                self.summary.addresses = done;
-                self.emit(DiscoverEvent::Progress(done)).await;
+            SweepEvent::Progress { work, .. } => {
+                self.summary.addresses = work.probed;
+                self.progress.set_sweep(work);
+                self.emit_progress().await;
             }
             SweepEvent::NeedsCredentials { peer, .. } if self.users.is_empty() => {
                 self.responders.insert(peer);
@@ -615,7 +643,8 @@ impl Scan {
             let Some(read) = reads.join_next().await else { return Ok(()) };
             let (peer, (reading, findings)) = read.context("read a device's pages")?;
             done += 1;
-            self.emit(DiscoverEvent::Progress(done)).await;
+            self.progress.set_without_snmp(done);
+            self.emit_progress().await;
             self.add_web_problem(peer.ip(), findings).await;
             if let Some(reading) = reading {
                 self.responders.insert(peer);
@@ -631,6 +660,11 @@ impl Scan {
         {
             self.emit(DiscoverEvent::Remark(format!("{ip}: {problem}"))).await;
         }
+    }
+
+    async fn emit_progress(&mut self) {
+        self.progress.printers = self.sightings.len() as u64;
+        self.emit(DiscoverEvent::Progress(self.progress)).await;
     }
 
     async fn emit(&self, finding: DiscoverEvent) {

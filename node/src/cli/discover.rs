@@ -18,7 +18,9 @@ use tokio_util::sync::CancellationToken;
 use super::args::{DiscoverArgs, Interrupted, SnmpAccessArgs, UsageError};
 use super::output::{self, ListingPrinter, OutputFormat};
 use super::secret::SecretText;
-use crate::discovery::{self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverSummary};
+use crate::discovery::{
+    self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverProgress, DiscoverSummary,
+};
 use crate::snmp::{Credential, PrivProtocol, UsmConfig};
 
 /// Capacity of the channel to the printing loop: enough for a burst, and small enough to slow the pass down
@@ -42,13 +44,13 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     let create = |path: &Path| File::create(path).with_context(|| format!("write {}", path.display()));
     let summary_file = summary_path.as_deref().map(create).transpose()?;
     let asks_snmp_only = !options.without_snmp;
-    let bar = progress_bar(prints_lines);
+    let display = ProgressDisplay::new(&options, prints_lines);
     let (tell, findings) = mpsc::channel(FINDINGS_CAPACITY);
     let stop = CancellationToken::new();
     let interruption = tokio::spawn(stop_on_signal(stop.clone()));
     let pass = tokio::spawn(discovery::run(options, tell, stop.clone()));
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
-    let printed = print(findings, &bar, prints_lines, &mut listing).await;
+    let printed = print(findings, display, &mut listing).await;
     let summary = pass.await.context("run the pass")?;
     if let Ok(summary) = &summary
         && summary.devices == 0
@@ -76,23 +78,13 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
 /// Prints what a pass finds until it is over. The pass goes on to its end where devices cannot be printed.
 async fn print(
     mut findings: mpsc::Receiver<DiscoverEvent>,
-    bar: &ProgressBar,
-    prints_lines: bool,
+    mut display: ProgressDisplay,
     listing: &mut ListingPrinter,
 ) -> io::Result<()> {
-    let (mut printed, mut line_at) = (Ok(()), PROGRESS_LINE_INTERVAL);
+    let (mut printed, bar) = (Ok(()), display.bar.clone());
     while let Some(finding) = findings.recv().await {
         match finding {
-            DiscoverEvent::Progress(progress) => {
-                bar.set_length(progress.length);
-                bar.set_position(progress.position);
-                bar.set_message(progress.to_string());
-                if prints_lines && bar.elapsed() >= line_at {
-                    line_at = bar.elapsed() + PROGRESS_LINE_INTERVAL;
-                    let (after, left) = (bar.elapsed().as_secs_f64(), bar.eta().as_secs());
-                    output::print_note(&format!("{after:.1} s: {progress}, {left} s left"));
-                }
-            }
+            DiscoverEvent::Progress(progress) => display.show(&progress),
             DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
             DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
             DiscoverEvent::Device(device) => {
@@ -179,13 +171,46 @@ fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
     })
 }
 
-fn progress_bar(is_replaced_by_lines: bool) -> ProgressBar {
-    if is_replaced_by_lines || !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
+/// The progress on stderr: a bar on a terminal, or lines with `--progress`. Times count from the start.
+struct ProgressDisplay {
+    bar: ProgressBar,
+    /// When the next line is due, if lines are printed.
+    line_at: Option<Duration>,
+    rate: u32,
+    final_wait: Duration,
+    ends_at: Duration,
+}
+
+impl ProgressDisplay {
+    fn new(options: &DiscoverOptions, prints_lines: bool) -> ProgressDisplay {
+        let style =
+            ProgressStyle::with_template("{bar:12} {msg}").unwrap_or_else(|_| ProgressStyle::default_bar());
+        let bar = match prints_lines || !io::stderr().is_terminal() {
+            true => ProgressBar::hidden(),
+            false => ProgressBar::no_length().with_style(style),
+        };
+        let (line_at, final_wait) = (prints_lines.then_some(PROGRESS_LINE_INTERVAL), options.final_wait());
+        ProgressDisplay { bar, line_at, rate: options.rate, final_wait, ends_at: final_wait }
     }
-    let style = ProgressStyle::with_template("{bar:12} {msg}, {eta} left")
-        .unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::no_length().with_style(style)
+
+    fn show(&mut self, progress: &DiscoverProgress) {
+        self.bar.set_length(progress.length);
+        self.bar.set_position(progress.position);
+        let now = self.bar.elapsed();
+        match progress.sending_time(self.rate) {
+            // Only answers are awaited, so the time counts down.
+            Some(sending) if sending.as_secs() == 0 => {}
+            Some(sending) => self.ends_at = now + sending + self.final_wait,
+            None => self.ends_at = now.saturating_add(self.bar.eta()),
+        }
+        let left = output::format_duration(self.ends_at.saturating_sub(now).as_secs().max(1));
+        let text = format!("{progress}, about {left} left");
+        if let Some(line_at) = self.line_at.as_mut().filter(|at| **at <= now) {
+            *line_at = now + PROGRESS_LINE_INTERVAL;
+            output::print_note(&format!("{:.1} s: {text}", now.as_secs_f64()));
+        }
+        self.bar.set_message(text);
+    }
 }
 
 fn print_explanation(

@@ -11,8 +11,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner;
 use quire_coordinator::planner::topology;
@@ -30,6 +31,10 @@ use super::{Collector, credentials, is_excluded, may_contact};
 use crate::clock;
 use crate::cluster::{ChangeSet, DbView, SettingsError};
 use crate::device::web::browser::Browser;
+use crate::routes;
+
+/// How often neighbour tables are matched with the units while first passes start.
+const NEIGHBOURS_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Collector {
     /// Processes what was applied since the last call.
@@ -42,9 +47,12 @@ impl Collector {
         self.sync_scope(&tables, &meta)?;
         let me = self.cluster.me();
         let (who, times) = ((me.id.0, me.zone.as_str()), (clock::monotonic_millis(), clock::now()));
-        self.share.handle_tables(&rows::members(&tables)?, &meta, who, times);
+        let members = rows::members(&tables)?;
+        self.share.handle_tables(&members, &meta, who, times);
+        let peers = members.iter().filter(|member| member.zone == me.zone && member.id != me.id.0);
+        let peers = peers.map(|member| member.id).collect();
         self.update_rate_limit();
-        self.sync_units(&tables, &seen)?;
+        self.sync_units(&tables, &seen, &peers)?;
         self.cancel_stale_sweeps();
         self.cross_sweeps.stop_if_regranted(&tables)?;
         if settings || seen.everything {
@@ -140,8 +148,8 @@ impl Collector {
         true
     }
 
-    /// Updates the node's own units. Devices come and go with their units.
-    fn sync_units(&mut self, tables: &DbView, seen: &ChangeSet) -> anyhow::Result<()> {
+    /// Updates the node's own units. Devices come and go with their units. `peers` are the zone's other nodes.
+    fn sync_units(&mut self, tables: &DbView, seen: &ChangeSet, peers: &BTreeSet<u64>) -> anyhow::Result<()> {
         let before: BTreeSet<UnitId> = self.units.keys().cloned().collect();
         let me = self.cluster.me().id.0;
         let mut changed = Vec::new();
@@ -151,6 +159,9 @@ impl Collector {
             self.handover.clear_outgoing();
             tables.each::<UnitRow>(Table::Units, &[], |_, row| {
                 let id = row.unit.parse().ok();
+                if let Some(id) = id.as_ref().filter(|_| peers.contains(&row.node)) {
+                    self.scheduler.set_foreign_unit(id, Some(&row), clock::now());
+                }
                 if let Some(id) = id.filter(|id| self.handover.is_ours(me, id, &row, now)) {
                     self.units.insert(id, row);
                 }
@@ -163,6 +174,8 @@ impl Collector {
         let mut anew = Vec::new();
         for id in named.chain(overdue) {
             let row = tables.row::<UnitRow>(Table::Units, id.as_str().as_bytes())?;
+            let foreign = row.as_ref().filter(|row| peers.contains(&row.node));
+            self.scheduler.set_foreign_unit(&id, foreign, clock::now());
             if row.is_none() {
                 self.handover.forget(&id);
                 anew.push(id.clone());
@@ -188,6 +201,7 @@ impl Collector {
         self.scheduler.set_units(&own);
         self.scheduler.forget_foreign();
         self.unit_index = UnitIndex::of(self.units.keys());
+        self.neighbours_read_at = None;
         if before.iter().any(|id| !self.units.contains_key(id)) {
             self.tools.access.retain(|peer| self.unit_index.unit_at(peer.ip()).is_some());
             self.tools.web.retain(|ip| self.unit_index.unit_at(ip).is_some());
@@ -197,6 +211,24 @@ impl Collector {
             came.iter().chain(&anew).try_for_each(|unit| self.sync_unit_devices(tables, unit).map(drop))?;
         }
         Ok(())
+    }
+
+    /// Before first passes start, tells the scheduler which units have an address in the neighbour table of this
+    /// machine or of a router.
+    pub(super) fn sync_live_units(&mut self) {
+        let now = clock::monotonic();
+        let is_fresh = self.neighbours_read_at.is_some_and(|at| now.duration_since(at) < NEIGHBOURS_INTERVAL);
+        if is_fresh || !self.scheduler.is_first_pass_due(clock::now()) {
+            return;
+        }
+        self.neighbours_read_at = Some(now);
+        let (tables, mut live) = (self.cluster.view(), routes::neighbours());
+        for all in [IpNet::from(Ipv4Net::default()), Ipv6Net::default().into()] {
+            // They only decide the order, so a table that cannot be read is left out.
+            live.extend(segments::live_addresses(&tables, &self.cluster.me().zone, all).unwrap_or_default());
+        }
+        let units = live.into_iter().filter_map(|ip| self.unit_index.unit_at(ip).cloned());
+        self.scheduler.set_live_units(units.collect());
     }
 
     /// Takes over the units whose former owner has not released them in time.

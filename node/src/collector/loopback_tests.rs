@@ -62,11 +62,23 @@ impl SilentNetwork {
         }
     }
 
+    /// The packets that each address was sent since the last call.
+    fn packets(&self) -> Vec<usize> {
+        let mut bytes = [0; 2048];
+        self.sockets
+            .values()
+            .map(|socket| std::iter::from_fn(|| socket.recv(&mut bytes).ok()).count())
+            .collect()
+    }
+
     /// The addresses that were sent something since the last call.
     fn heard(&self) -> Vec<u8> {
-        let mut bytes = [0; 2048];
-        let mut got = |socket: &UdpSocket| std::iter::from_fn(|| socket.recv(&mut bytes).ok()).count();
-        self.sockets.iter().filter(|(_, socket)| got(socket) > 0).map(|(host, _)| *host).collect()
+        self.sockets
+            .keys()
+            .zip(self.packets())
+            .filter(|(_, packets)| *packets > 0)
+            .map(|(host, _)| *host)
+            .collect()
     }
 }
 
@@ -226,6 +238,10 @@ async fn known_device(world: &Fixture, address: &str, user: &str, total: Option<
     for observation in [read, swept] {
         world.cluster.spool().append(Observation { unit: unit.clone(), epoch, ..observation }).unwrap();
     }
+}
+
+fn has_first_pass(row: &UnitRow) -> bool {
+    row.sweep.as_ref().and_then(|sweep| sweep.passes).is_some_and(|passes| passes.first_done)
 }
 
 fn finished(row: &UnitRow) -> bool {
@@ -579,10 +595,15 @@ async fn a_sweep_that_an_outage_was_in_the_way_of_says_so() {
     world.until("known and swept", finished).await;
     let mut collector = world.collector(reporter).await;
     collector.sync().unwrap();
-    let (row, coverage) = (world.row(), Coverage::new(world.unit.prefix().unwrap()));
-    let epoch = Epoch(row.epoch);
-    let sweep = sweep::UnitSweep::new(&collector.tools, row, epoch, clock::now(), coverage).unwrap();
-    assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, TaskOutcome::Silent);
+    let started_at = clock::now();
+    for (outcome, packets) in [(TaskOutcome::FirstPass, 1), (TaskOutcome::Silent, 3)] {
+        let (row, coverage) = (world.row(), Coverage::new(world.unit.prefix().unwrap()));
+        let epoch = Epoch(row.epoch);
+        let sweep = sweep::UnitSweep::new(&collector.tools, row, epoch, started_at, coverage).unwrap();
+        assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, outcome);
+        assert_eq!(net.packets(), [packets; 14]);
+        world.until("the first pass to be committed", has_first_pass).await;
+    }
     drop(collector);
     world.end().await;
 }

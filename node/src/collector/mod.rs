@@ -101,8 +101,8 @@ const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
 const MAX_CONCURRENT_READS: usize = 256;
 
 /// Units swept at a time, under the node's one packet rate limit: while one awaits its last answers, the
-/// others go on. 8 x 256 addresses of about 250 bytes take half a megabyte in the engine.
-const MAX_CONCURRENT_SWEEPS: usize = 8;
+/// others go on. 32 x 256 addresses of about 250 bytes take two megabytes in the engine.
+const MAX_CONCURRENT_SWEEPS: usize = 32;
 
 /// Reads of new devices at the same time, of all sweeps together.
 const MAX_SWEEP_READS: usize = 64;
@@ -114,6 +114,8 @@ pub(super) enum TaskOutcome {
     Done,
     /// The same, and what it learnt is that a device is silent, or all of a unit where devices live.
     Silent,
+    /// A sweep finished its first pass, and has addresses left for the second.
+    FirstPass,
     /// It broke off.
     Failed,
     /// It was told to stop.
@@ -230,7 +232,7 @@ struct RunningTask {
     peer: Option<SocketAddr>,
     unit: Option<UnitId>,
     since: Instant,
-    /// Whether the task's duration is a cost sample. True for a sweep of a whole unit, not for a resumed one.
+    /// Whether the task's duration is a cost sample. True for a sweep from its start, not for a resumed one.
     /// True for a repeat read on this node, not for a first one, which learns the read plan and takes ten
     /// times as long.
     measures_cost: bool,
@@ -250,6 +252,8 @@ pub(crate) struct Collector {
     /// Its own units alone.
     units: BTreeMap<UnitId, UnitRow>,
     unit_index: UnitIndex,
+    /// When the neighbour tables were last matched with these units.
+    neighbours_read_at: Option<Instant>,
     handover: Handover,
     tasks: JoinSet<(Task, TaskOutcome)>,
     sweeps: BTreeMap<UnitId, RunningTask>,
@@ -313,6 +317,7 @@ impl Collector {
             displaced: DisplacedDevices::new(),
             units: BTreeMap::new(),
             unit_index: UnitIndex::default(),
+            neighbours_read_at: None,
             handover: Handover::default(),
             tasks: JoinSet::new(),
             sweeps: BTreeMap::new(),
@@ -400,11 +405,12 @@ impl Collector {
             |running: &RunningTask| clock::monotonic().duration_since(running.since).as_millis() as u64;
         match task {
             Task::Sweep { unit, .. } => {
-                let running = self.sweeps.remove(unit);
-                if let Some(running) =
-                    running.filter(|running| running.measures_cost && ended == TaskOutcome::Done)
+                match (self.sweeps.remove(unit).map(|running| (running.measures_cost, took(&running))), ended)
                 {
-                    self.costs.record_sweep(unit, took(&running));
+                    (Some((true, ms)), TaskOutcome::Done) => self.costs.record_sweep(unit, ms),
+                    (Some((true, ms)), TaskOutcome::FirstPass) => self.costs.record_first_pass(unit, ms),
+                    (Some((false, ms)), TaskOutcome::Done) => self.costs.record_second_pass(unit, ms),
+                    _ => {}
                 }
             }
             Task::Read { device } => {
@@ -420,6 +426,7 @@ impl Collector {
         match ended {
             TaskOutcome::Done => self.scheduler.handle_done(task, clock::now()),
             TaskOutcome::Silent => self.scheduler.handle_silent(task, clock::now()),
+            TaskOutcome::FirstPass => self.scheduler.handle_first_pass(task, clock::now()),
             TaskOutcome::Failed => self.scheduler.handle_failed(task, clock::now()),
             TaskOutcome::Stopped => self.scheduler.handle_stopped(task),
         }
@@ -460,6 +467,7 @@ impl Collector {
         if !self.may_start() {
             return;
         }
+        self.sync_live_units();
         while let Some(task) = self.scheduler.poll(clock::now()) {
             match &task {
                 Task::Sweep { unit, epoch, started_at } => {
@@ -494,7 +502,7 @@ impl Collector {
             peer: None,
             unit: None,
             since: clock::monotonic(),
-            measures_cost: counts,
+            measures_cost: counts && !sweep.is_second_pass(),
         };
         self.sweeps.insert(unit.clone(), running);
         let (tools, task, unit) = (self.tools.clone(), task.clone(), unit.clone());

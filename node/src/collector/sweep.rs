@@ -1,4 +1,4 @@
-//! The sweep of one unit: probes all its addresses and reads every new printer.
+//! One pass of a unit's sweep (`passes`): probes its open addresses and reads every new printer at once.
 //!
 //! Invariant: a sweep outlives its owner. Its progress is one bit per address, set only when nothing is left
 //! to do there (`quire_coordinator::schedule::coverage`). Progress marks follow the readings through the same
@@ -11,6 +11,8 @@
 //!
 //! Invariant: an incomplete read is not a reading. It only makes an unknown device known (`facts_only`), and
 //! enters neither the history nor the outbox.
+
+mod passes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -44,7 +46,7 @@ use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
 use super::{explore, follow, multi_device, without_snmp};
 use crate::clock;
 use crate::device::{self, DeviceClass, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
-use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepEvent};
+use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
 
 /// Concurrent reads of new devices in one unit. All sweeps together have [`super::MAX_SWEEP_READS`].
 const MAX_READS_PER_UNIT: usize = 64;
@@ -189,12 +191,15 @@ impl UnitSweep {
         let unit: UnitId = row.unit.parse().unwrap_or_else(|_| UnitId::new("", ipnet::IpNet::default()));
         let fresh = clock::now().0.saturating_sub(tools.settings.metering.every_ms);
         let known = known_occupants(&tools.cluster.view(), &tools.cluster.me().zone, &unit, fresh)?;
-        if let Some(prefix) = unit.prefix().filter(|_| coverage.is_empty()) {
+        let passes = passes::initial_mark(tools, &row, started_at)?;
+        let is_begun = !coverage.is_empty() || passes.is_some_and(|passes| passes.first_done);
+        if let Some(prefix) = unit.prefix().filter(|_| !is_begun) {
             tools.access.reset_refusals(prefix);
         }
         let mark = SweepMark {
             started_at_ms: started_at.0,
             settings_index: tools.settings_index,
+            passes,
             ..SweepMark::default()
         };
         let trials = UsmAttempts::new(tools, &row, started_at);
@@ -230,24 +235,34 @@ impl UnitSweep {
     }
 
     async fn sweep_all(&mut self, tools: &TaskContext) -> TaskOutcome {
-        let hosts = self.hosts(tools);
+        let (hosts, has_live_hosts) = self.hosts(tools);
         self.mark.total = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let left: Vec<SocketAddr> =
             hosts.iter().copied().filter(|host| !self.coverage.is_covered(host.ip())).collect();
         if let Some(before) = self.row.sweep.as_ref().filter(|_| left.len() < hosts.len()) {
             (self.mark.responders, self.mark.devices) = (before.responders, before.devices);
         }
+        self.begin_pass(has_live_hosts || self.mark.responders > 0);
         self.report_mark(tools, &hosts);
         let left = self.skip_sleeping(tools, left);
         let (inside, outside): (Vec<_>, Vec<_>) =
             left.into_iter().partition(|peer| tools.scope.allows(*peer));
+        let mut runs = Vec::new();
         for (peers, is_allowed) in [(inside, true), (outside, false)] {
-            if !peers.is_empty() && !self.probe(&tools.restricted_unless(is_allowed), peers, &hosts).await {
+            if peers.is_empty() {
+                continue;
+            }
+            let Some(counts) = self.probe(&tools.restricted_unless(is_allowed), peers, &hosts).await else {
                 // The engine or the quorum went away under it: what is not covered is not swept, and what is need not
                 // be asked again.
                 self.report_mark(tools, &hosts);
                 return TaskOutcome::Failed;
-            }
+            };
+            runs.push(counts);
+        }
+        if self.end_pass(&runs) {
+            self.report_mark(tools, &hosts);
+            return TaskOutcome::FirstPass;
         }
         self.mark.finished = true;
         self.report_mark(tools, &hosts);
@@ -258,13 +273,19 @@ impl UnitSweep {
         }
     }
 
-    /// Probes addresses with the credentials of `tools`. True when everything is done.
-    async fn probe(&mut self, tools: &TaskContext, peers: Vec<SocketAddr>, hosts: &[SocketAddr]) -> bool {
+    /// Probes addresses with the credentials of `tools`. `None` if that broke off.
+    async fn probe(
+        &mut self,
+        tools: &TaskContext,
+        peers: Vec<SocketAddr>,
+        hosts: &[SocketAddr],
+    ) -> Option<SweepCounts> {
         if tools.is_restricted {
             self.attempts = UsmAttempts::new(tools, &self.row, Millis(self.mark.started_at_ms));
         }
         let (peers, credentials) = (Box::new(peers.into_iter()), tools.credentials.to_vec());
-        let mut events = tools.snmp.sweep(Sweep { peers, credentials, oids: device::probe_oids() });
+        let sweep = Sweep { peers, credentials, oids: device::probe_oids() };
+        let mut events = tools.snmp.sweep_in_passes(sweep, self.engine_passes());
         self.drain(tools, &mut events, hosts).await
     }
 
@@ -292,32 +313,34 @@ impl UnitSweep {
         self.known.values().filter(is_probed).any(|resident| resident.metered_at_ms > lately)
     }
 
-    /// True when everything is done.
+    /// Handles events and subtasks until everything is done. `None` if that broke off.
     async fn drain(
         &mut self,
         tools: &TaskContext,
         events: &mut mpsc::Receiver<SweepEvent>,
         hosts: &[SocketAddr],
-    ) -> bool {
-        let (mut probing, mut complete) = (true, false);
+    ) -> Option<SweepCounts> {
+        let (mut probing, mut complete) = (true, None);
         loop {
             tokio::select! {
                 event = events.recv(), if probing && self.work.len() < MAX_READS_PER_UNIT => match event {
                     Some(event) => {
-                        complete |= matches!(event, SweepEvent::Done(_));
+                        if let SweepEvent::Done(counts) = event {
+                            complete = Some(counts);
+                        }
                         self.handle_event(tools, event);
                     }
                     None => probing = false,
                 },
                 Some(done) = self.work.join_next(), if !self.work.is_empty() => match done {
-                    Ok(step) => if !self.handle_step(tools, step) { return false },
-                    Err(_) => return false,
+                    Ok(step) => if !self.handle_step(tools, step) { return None },
+                    Err(_) => return None,
                 },
                 () = self.attempts.batch_ready(), if self.attempts.has_queued() => {
                     let commit = self.attempts.commit(tools, self.epoch);
                     self.work.spawn(async move { SweepStep::Granted(commit.await) });
                 }
-                else => return complete && self.busy.is_empty(),
+                else => return complete.filter(|_| self.busy.is_empty()),
             }
             if self.coverage.is_mark_due() {
                 self.report_mark(tools, hosts);
@@ -325,12 +348,13 @@ impl UnitSweep {
         }
     }
 
-    /// The addresses of the unit, those first that are known to live; exclusions and routers taken out.
-    fn hosts(&self, tools: &TaskContext) -> Vec<SocketAddr> {
+    /// The addresses of the unit, those first that are known to live; exclusions and routers taken out. Also whether
+    /// any is known to live.
+    fn hosts(&self, tools: &TaskContext) -> (Vec<SocketAddr>, bool) {
         let discovery = &tools.settings.discovery;
-        let Some(prefix) = self.unit.prefix() else { return Vec::new() };
+        let Some(prefix) = self.unit.prefix() else { return (Vec::new(), false) };
         let tables = tools.cluster.view();
-        let guide = explore::sweep_hints(
+        let mut guide = explore::sweep_hints(
             &tables,
             &tools.cluster.me().zone,
             prefix,
@@ -349,14 +373,15 @@ impl UnitSweep {
                     }
                     IpNet::V4(_) | IpNet::V6(_) => ip_set::unit_hosts(prefix, &self.row.segment),
                 };
+                guide.live.extend(self.known.keys().map(SocketAddr::ip));
                 ip_set::live_first(hosts.collect(), &guide.live)
             }
         };
-        hosts
+        let hosts = hosts
             .into_iter()
             .filter(|ip| !guide.routers.contains(ip) && !is_excluded(*ip, &discovery.exclude))
-            .map(|ip| SocketAddr::new(ip, discovery.port))
-            .collect()
+            .map(|ip| SocketAddr::new(ip, discovery.port));
+        (hosts.collect(), !guide.live.is_empty())
     }
 
     fn handle_event(&mut self, tools: &TaskContext, event: SweepEvent) {
@@ -414,7 +439,7 @@ impl UnitSweep {
         let number = tools.credential_number(&credential);
         let known = self.known.get(&peer).is_some_and(|resident| resident.needs_no_read(number));
         if printer && !known {
-            self.start_read(tools, peer, credential, Some(ReadPlan::from_probe(varbinds)), 1);
+            self.start_read(tools, peer, credential, Some(tools.scripts.first_read_plan(varbinds)), 1);
         } else {
             self.mark_covered(peer);
         }
@@ -607,8 +632,7 @@ impl UnitSweep {
 
     fn report_mark(&mut self, tools: &TaskContext, hosts: &[SocketAddr]) {
         let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
-        self.mark.done =
-            if self.mark.finished { self.mark.total } else { u32::try_from(done).unwrap_or(u32::MAX) };
+        self.set_progress(tools, u32::try_from(done).unwrap_or(u32::MAX));
         self.mark.covered = self.coverage.take_mark().into();
         if self.is_cross_sweep {
             return;

@@ -39,6 +39,7 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
         rate: 0,
         timeout: Duration::from_secs(1),
         retries: 0,
+        thorough: false,
         find_engines: false,
         read: true,
         http: Vec::new(),
@@ -89,7 +90,7 @@ async fn a_printer_that_falls_silent_is_read_once_more_and_half_a_reading_is_mar
                 devices.insert(device["serial"].as_str().unwrap().to_owned(), device);
             }
             DiscoverEvent::Remark(remark) => remarks.push(remark),
-            DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) | DiscoverEvent::Addresses(_) => {}
+            DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) => {}
         }
     }
     let [whole, half] = ["CNB1001", "CNB1002"].map(|serial| &devices[serial]);
