@@ -4,9 +4,9 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test upgrade-test build tools bench sim accidents fuzz setup lint fmt clean containers deny
+.PHONY: help demo test upgrade-test build dist dist-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
 
-# Cargo with the distribution's RocksDB.
+# Cargo with a compiled RocksDB: Debian's, or with --release a static one.
 CARGO := deploy/cargo.sh
 # Programs are selected with --bin, not --package, so that all targets use the same features and share what is compiled.
 PRODUCTS := --bin quire --bin quire-admin
@@ -33,6 +33,22 @@ build: ## release programs: target/release/quire and target/release/quire-admin
 	@deploy/setup.sh build
 	$(CARGO) build --release --locked $(PRODUCTS)
 
+dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; SIGNING_KEY=ID signs them with GnuPG
+	@deploy/setup.sh dist
+	deploy/dist/dist.sh target/release target/dist
+
+dist-test: dist ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
+	@deploy/setup.sh dist-test
+	deploy/dist/check.sh --release target/dist
+	$(CARGO) build --locked --bin quire --bin quire-fleet
+	deploy/dist/test.sh target/dist target/debug
+
+image: dist ## container images from the packages: quire and quire-compose; CHROMIUM=1 adds quire:chromium
+	@docker info >/dev/null || { echo "image: no Docker engine answers" >&2; exit 1; }
+	$(CARGO) build --release --locked --bin quire-fleet
+	deploy/image.sh target/dist compose target/release/quire-fleet
+	$(if $(CHROMIUM),deploy/image.sh target/dist chromium)
+
 tools: ## also the simulated printers, benchmark and fault programs, in target/release
 	@deploy/setup.sh build
 	$(CARGO) build --release --locked --bins
@@ -56,10 +72,7 @@ fuzz: ## every decoder under libFuzzer, FUZZ_SECONDS (60) each
 	@deploy/setup.sh fuzz
 	@exec tests/fuzz/run.sh
 
-containers: ## the cluster of docker-compose.yml in the foreground; Ctrl-C ends it
-	@docker info >/dev/null || { echo "containers: no Docker engine answers" >&2; exit 1; }
-	@deploy/setup.sh build
-	@$(CARGO) build --release --locked $(PRODUCTS) --bin quire-fleet
+containers: image ## the cluster of docker-compose.yml in the foreground; Ctrl-C ends it
 	@exec deploy/compose/up.sh
 
 setup: ## install what `make test` needs
@@ -68,9 +81,9 @@ setup: ## install what `make test` needs
 
 lint: deny ## formatting, shellcheck, ruff, dependency policy and clippy
 	$(CARGO) fmt --all --check
-	shellcheck .ci/run $$(find deploy tests -name '*.sh' -not -path '*/target/*')
+	shellcheck .ci/run deploy/dist/debian/post* $$(find deploy tests -name '*.sh' -not -path '*/target/*')
 	@tests/python-setup.sh
-	target/ruff-venv/bin/ruff check --no-cache tests/openapi
+	target/ruff-venv/bin/ruff check --no-cache tests/openapi deploy/dist
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 fmt: ## format the sources

@@ -1,7 +1,7 @@
 # A whole cluster in containers: three nodes and sixty simulated printers on two networks with a router between them,
 # and a Web Admin behind a third leg of it.
 #
-#     make tools && docker compose up --build        (or `make containers`, which also makes the base image)
+#     docker compose up        (needs only the image quire-compose, which `make image` builds from the packages)
 #
 # Consoles: http://127.0.0.1:9081 to 9083, Web Admin: http://127.0.0.1:9080. `down -v` forgets everything. A command:
 #
@@ -37,14 +37,8 @@ x-node: &node
 services:
   router:
     <<: *image
-    build:
-      context: .
-      dockerfile: deploy/Dockerfile
-      target: compose
-      args:
-        BASE: ${QUIRE_BASE:-debian:12-slim}
-        BINARIES: ${QUIRE_BINARIES:-target/release}
     command: [router]
+    healthcheck: { disable: true }
     restart: unless-stopped
     stop_grace_period: 1s
     sysctls: { net.ipv4.ip_forward: 1 }

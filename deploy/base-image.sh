@@ -1,21 +1,35 @@
 #!/bin/bash
-# Makes the base of the runtime image from the distribution's packages, where no image registry can be reached:
-# a minimal Debian 12 that already holds what the Dockerfile would install, imported as `quire-base:12`.
+# Makes a minimal Debian image from the distribution's packages, where no image registry can be reached, and prints its name.
+#
+#     base-image.sh [12|13]               quire-base:12, which already holds what the Dockerfile would install
+#     base-image.sh --systemd [12|13]     quire-systemd:12, a machine for tests: systemd, sudo and Python, but no compiler
+#     base-image.sh --chromium [12|13]    quire-chromium:12, that machine with Chromium
 #
 # It takes the mirrors, proxy and options that apt has on this machine and names none itself. It does nothing when
 # the image is there (`--force` makes it anew). It must never change the machine's own packages beyond installing
 # mmdebstrap when that is missing.
 set -euo pipefail
 
-image=quire-base:12
-suite=bookworm
-packages=librocksdb7.8,ca-certificates,iproute2
+kind=base release=12 force=
+for word in "$@"; do
+    case $word in
+        --force) force=1 ;;
+        --systemd | --chromium) kind=${word#--} ;;
+        12 | 13) release=$word ;;
+        *) echo "usage: $0 [--force] [--systemd|--chromium] [12|13]" >&2; exit 2 ;;
+    esac
+done
+image=quire-$kind:$release
+packages=ca-certificates,iproute2
+# Unoptimised programs link Debian 12's RocksDB.
+if [ "$release" = 12 ]; then suite=bookworm packages+=,librocksdb7.8; else suite=trixie; fi
+[ "$kind" = base ] || packages+=,systemd,systemd-sysv,dbus,sudo,python3
+[ "$kind" != chromium ] || packages+=,chromium
 
-case "${1:-}" in
-    --force) ;;
-    "") docker image inspect "$image" >/dev/null 2>&1 && { echo "$image is there"; exit 0; } ;;
-    *) echo "usage: $0 [--force]" >&2; exit 2 ;;
-esac
+if [ -z "$force" ] && docker image inspect "$image" >/dev/null 2>&1; then
+    echo "$image"
+    exit 0
+fi
 
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
 
@@ -23,19 +37,19 @@ work=$(mktemp -d)
 trap 'as_root rm -rf "$work"' EXIT
 
 if ! command -v mmdebstrap >/dev/null; then
-    as_root apt-get update -q
-    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mmdebstrap
+    as_root apt-get update -q >&2
+    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends mmdebstrap >&2
 fi
 
-# Every configured archive that serves this suite, its updates and its security fixes; other archives stay out.
+# Every configured archive of Debian, its updates and its security fixes, for this suite; other archives stay out.
 sources() {
     # shellcheck disable=SC2016  # apt expands these
     apt-get indextargets --format 'deb $(REPO_URI) $(CODENAME) $(COMPONENT)' 'Identifier: Packages' |
-        sort -u | grep -E " ($suite|$suite-updates|$suite-security) main$" || true
+        sed -E "s/ (bookworm|trixie)([ -])/ $suite\2/" | sort -u | grep -E " ($suite|$suite-updates|$suite-security) main$" || true
 }
 sources >"$work/sources.list"
 if ! grep -q " $suite main$" "$work/sources.list"; then
-    as_root apt-get update -q
+    as_root apt-get update -q >&2
     sources >"$work/sources.list"
 fi
 grep -q " $suite main$" "$work/sources.list" || {
@@ -55,4 +69,4 @@ as_root mmdebstrap --quiet --mode=root --variant=minbase --include="$packages" \
     "$suite" "$work/root.tar" "$work/sources.list"
 
 docker import --change 'CMD ["/bin/bash"]' "$work/root.tar" "$image" >/dev/null
-echo "$image made: $(docker image inspect --format '{{.Size}}' "$image") bytes"
+echo "$image"

@@ -1,14 +1,29 @@
 #!/bin/bash
-# Cargo, told where Debian's RocksDB is: linking that takes seconds, compiling the bundled one half an hour. Where it is
-# not installed, plain Cargo, which compiles the bundled one.
+# Cargo with a compiled RocksDB, because the crate's own build of it takes half an hour. ROCKSDB_LIB_DIR names another.
+#
+# With --release, the programs link RocksDB statically and contain no path of this machine, so that every release build can be
+# packaged and is reproducible. Other builds link Debian's RocksDB where it is installed.
 set -euo pipefail
-if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    unset ROCKSDB_LIB_DIR
+root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+[ -n "${ROCKSDB_LIB_DIR:-}" ] || unset ROCKSDB_LIB_DIR
+
+if [[ " $* " == *" --release "* ]]; then
+    if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
+        ROCKSDB_LIB_DIR=$("$root/deploy/dist/rocksdb.sh")
+        export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+    fi
+    # Cargo already names the workspace's own files by relative paths.
+    for map in "${CARGO_HOME:-$HOME/.cargo}/registry/src=/cargo" "${CARGO_TARGET_DIR:-$root/target}=/target" \
+        "$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"; do
+        export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$map" CFLAGS="${CFLAGS:-} -ffile-prefix-map=$map"
+    done
+    # ahash, with which Rhai hashes the names of functions, otherwise compiles random numbers in.
+    export CONST_RANDOM_SEED=quire
+else
     library=/usr/lib/$(uname -m)-linux-gnu/librocksdb.so
-    if [ -e "$library" ]; then export ROCKSDB_LIB_DIR=${library%/*}; fi
+    if [ -z "${ROCKSDB_LIB_DIR:-}" ] && [ -e "$library" ]; then export ROCKSDB_LIB_DIR=${library%/*}; fi
+    export JEMALLOC_SYS_WITH_MALLOC_CONF=narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0
 fi
-# jemalloc, the heap of our own code: two arenas, as more keep what a burst of reads has freed, and what nobody has wanted for
-# a second goes back. On ARM a page has up to 64 KB, and the heap must be built for the largest.
-export JEMALLOC_SYS_WITH_MALLOC_CONF=narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0
+# On ARM a page has up to 64 KB, and jemalloc must be built for the largest.
 if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi
 exec cargo "$@"

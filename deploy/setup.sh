@@ -1,15 +1,17 @@
 #!/bin/bash
-# Installs what one of the Makefile's targets needs: `setup.sh build|lint|test|demo|bench|accidents|fuzz`.
+# Installs what one of the Makefile's targets needs: `setup.sh build|dist|dist-test|lint|test|demo|bench|accidents|fuzz`.
 #
 # Takes well under a second when nothing is missing, and then needs neither root nor the network. It must never
 # start a system service (snmpd's package would), and never touch a package that is already there.
 set -euo pipefail
 
 # A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour.
-build=(make g++ libclang-dev librocksdb-dev)
+build=(make g++ libclang-dev librocksdb-dev jq)
+# What makes the packages.
+dist=(dpkg-dev xz-utils python3 gnupg)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
 # PostgreSQL, of which each test starts a server of its own.
-test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer)
+test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 libfaketime)
@@ -19,12 +21,14 @@ optional=()
 
 case "${1:-build}" in
     build | demo) wanted=("${build[@]}") ;;
+    dist) wanted=("${build[@]}" "${dist[@]}") ;;
+    dist-test) wanted=("${build[@]}" "${dist[@]}" lintian) ;;
     bench) wanted=("${build[@]}") optional=("${bench[@]}") ;;
     lint) wanted=("${build[@]}" "${lint[@]}") ;;
-    test) wanted=("${build[@]}" "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
+    test) wanted=("${build[@]}" "${dist[@]}" lintian "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
-    *) echo "usage: $0 build|lint|test|demo|bench|accidents|fuzz" >&2; exit 2 ;;
+    *) echo "usage: $0 build|dist|dist-test|lint|test|demo|bench|accidents|fuzz" >&2; exit 2 ;;
 esac
 
 command -v cargo >/dev/null || {
@@ -102,6 +106,7 @@ install_packages() {
     not_at_boot avahi-daemon avahi-daemon avahi-daemon.service avahi-daemon.socket
     not_at_boot nftables nftables nftables.service
     not_at_boot postgresql postgresql postgresql.service
+    not_at_boot prometheus prometheus prometheus.service
     not_at_boot pgbouncer pgbouncer pgbouncer.service
 }
 
@@ -110,4 +115,8 @@ install_packages
 case "${1:-build}" in
     lint | test) cargo_tool deny --version 0.19.0 ;;
     fuzz) cargo_tool fuzz ;;
+esac
+# It calls the system's xz and gzip, so it needs no optimised compressor of its own.
+case "${1:-build}" in
+    dist | dist-test | test) cargo_tool deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
 esac

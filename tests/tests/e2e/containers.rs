@@ -1,9 +1,9 @@
 //! End-to-end test of the cluster in `docker-compose.yml`.
 //!
-//! The images are built, and three nodes on two routed networks form a cluster and enrol. Devices reach the
-//! Web Admin, and then the leader's container is killed.
+//! The packages are built and checked, and the images are built from them. Three nodes on two routed networks form a
+//! cluster and enrol. Devices reach the Web Admin, and then the leader's container is killed.
 //!
-//! The test is skipped where no Docker engine answers. It must leave nothing behind but the base image, must
+//! The containers are skipped where no Docker engine answers. It must leave nothing behind but the base image, must
 //! never pull from an image registry, and must never use a network with a route out.
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,25 +12,23 @@ use quire_tests::cluster::Programs;
 use quire_tests::process::{print_stderr, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
 /// One at a time on a machine (see [`Stack::up`]), so one name is enough; what an ended run left is found by it.
 const PROJECT: &str = "quire-containers-test";
+/// The runtime image. That of compose is built from it.
 const IMAGE: &str = "quire-containers-test";
 /// Not the network of `docker-compose.yml` itself, which may be up beside the tests.
 const NET: &str = "10.214";
 /// Nodes' services, named as the nodes are.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
-/// Where the image's build looks for the programs, below the workspace.
-const STAGE: &str = "target/image/test";
-/// What `docker-compose.yml` asks for.
-const ENVIRONMENT: [(&str, &str); 8] = [
-    ("QUIRE_BASE", "quire-base:12"),
-    ("QUIRE_IMAGE", IMAGE),
-    ("QUIRE_BINARIES", STAGE),
+/// What `deploy/image.sh` and `docker-compose.yml` ask for.
+const ENVIRONMENT: [(&str, &str); 7] = [
+    ("QUIRE_NAME", IMAGE),
+    ("QUIRE_IMAGE", "quire-containers-test-compose"),
     ("QUIRE_NET", NET),
     // An empty host port: the engine picks free ones.
     ("QUIRE_PORT_N1", "127.0.0.1:"),
@@ -46,12 +44,14 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(90);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_cluster_in_containers_survives_its_leaders_container() -> Result<()> {
+fn the_packages_run_in_containers_and_survive_the_leaders_loss() -> Result<()> {
+    // One test does both, because packaging unoptimised programs is slow.
+    let Some(packages) = crate::packages::build_and_check()? else { return Ok(()) };
     let Some(compose) = compose() else {
         skip(Need::Docker, "no Docker engine with compose answers");
         return Ok(());
     };
-    let stack = Stack::up(compose)?;
+    let stack = Stack::up(compose, packages.path())?;
     let outcome = scenario(&stack);
     if outcome.is_err() {
         print_stderr(&stack.logs());
@@ -108,17 +108,9 @@ fn compose() -> Option<&'static [&'static str]> {
     WAYS.into_iter().find(|way| run(20, &[*way, &["version"]].concat()).is_ok())
 }
 
-/// Copies the programs, without their debug information, to where the image's build looks for them.
-fn stage() -> Result<()> {
-    let (programs, stage) = (Programs::find()?, workspace().join(STAGE));
-    fs::create_dir_all(&stage)?;
-    for program in ["quire", "quire-admin", "quire-fleet"] {
-        let (from, to) = (programs.path(program), stage.join(program));
-        fs::copy(&from, &to).with_context(|| format!("copy {}", from.display()))?;
-        // A debug build is ten times the size with it; where `strip` is missing, it only takes longer.
-        let _ = run(60, &["strip", "--strip-debug", &to.to_string_lossy()]);
-    }
-    Ok(())
+fn build_images(packages: &Path) -> Result<()> {
+    let fleet = Programs::find()?.path("quire-fleet");
+    run(600, &["deploy/image.sh", &packages.to_string_lossy(), "compose", &fleet.to_string_lossy()]).map(drop)
 }
 
 /// The composed containers; dropped, they are gone with their networks, volumes and image.
@@ -131,15 +123,13 @@ struct Stack {
 }
 
 impl Stack {
-    fn up(compose: &'static [&'static str]) -> Result<Self> {
+    fn up(compose: &'static [&'static str], packages: &Path) -> Result<Self> {
         let lock =
             File::create(std::env::temp_dir().join("quire-containers-test.lock")).context("open the lock")?;
         lock.lock().context("wait for another run of this test")?;
-        stage()?;
-        run(180, &["deploy/base-image.sh"]).context("make the base image")?;
         let mut stack = Self { compose, containers: BTreeMap::new(), _lock: lock };
         stack.down();
-        stack.compose(120, &["build", "router"])?;
+        build_images(packages)?;
         stack.compose(60, &["up", "-d"])?;
         for service in NODES.into_iter().chain(["admin"]) {
             let id = stack.compose(20, &["ps", "-q", service])?.trim().to_owned();
@@ -153,6 +143,8 @@ impl Stack {
         if let Err(error) = self.compose(60, &line) {
             print_stderr(&format!("{error:#}"));
         }
+        // It does not exist before the first build.
+        let _ = self.engine(&["rmi", IMAGE]);
     }
 
     fn compose(&self, seconds: u32, line: &[&str]) -> Result<String> {

@@ -1,0 +1,60 @@
+#!/bin/bash
+# Checks what dist.sh wrote, without installing it.
+#
+#     check.sh [--release] DIRECTORY
+#
+# --release adds what holds only for `make dist`: the size, the system libraries, and lintian's slow checks of the programs.
+set -euo pipefail
+
+release=
+if [ "${1:-}" = --release ]; then release=1 && shift; fi
+[ $# = 1 ] || { echo "usage: $0 [--release] DIRECTORY" >&2; exit 2; }
+root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+cd "$1"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+fail() { echo "check: $*" >&2; exit 1; }
+
+# needs_at_most PROGRAM PREFIX VERSION: no symbol of a newer library.
+needs_at_most() {
+    local newest
+    newest=$({ readelf --version-info "$1" | sed -n "s/.*Name: $2_\([0-9.]*\) .*/\1/p"; echo "$3"; } | sort -V | tail -n 1)
+    [ "$newest" = "$3" ] || fail "${1##*/} needs $2 $newest, and Ubuntu 22.04 has $3: build on Debian 12"
+}
+
+sha256sum --check --quiet SHA256SUMS
+for name in quire quire-admin; do
+    package=$(echo "$name"_*.deb) tree=$work/$name
+    dpkg-deb --raw-extract "$package" "$tree"
+    program=$tree/usr/bin/$name
+    for file in "man/man1/$name.1.gz" "man/man1/$name-api-token-create.1.gz" "bash-completion/completions/$name" \
+        "zsh/vendor-completions/_$name" "fish/vendor_completions.d/$name.fish" "doc/$name/copyright"; do
+        [ -s "$tree/usr/share/$file" ] || fail "$package lacks /usr/share/$file"
+    done
+    cmp "$tree/usr/lib/systemd/system/$name.service" "$root/deploy/$name.service"
+    bash -n "$tree/usr/share/bash-completion/completions/$name"
+    "$program" --version >/dev/null
+
+    if [ "$name" = quire ]; then library=rocksdb; else library=sqlite; fi
+    jq -e --arg library "$library" 'any(.components[]; .name == $library)
+        and ([.dependencies[].dependsOn[]] - [.components[]."bom-ref"] == [])' "$name"-[0-9]*.cdx.json >/dev/null ||
+        fail "the SBOM of $name lacks $library, or a component that another depends on"
+    zgrep -q "^$library [0-9]" "$tree/usr/share/doc/$name/THIRD-PARTY-LICENSES.txt.gz" || fail "$package lacks the licence of $library"
+    needs_at_most "$program" GLIBC 2.35
+    needs_at_most "$program" GLIBCXX 3.4.30
+
+    if [ -n "$release" ]; then
+        [ "$(stat -c %s "$package")" -lt 20000000 ] || fail "$package has 20 MB or more"
+        ! grep librocksdb "$tree/DEBIAN/control" || fail "$package depends on Debian's RocksDB"
+        ! grep -aoF -m 1 -e "$root/" -e "${CARGO_HOME:-$HOME/.cargo}/registry" "$program" || fail "$name contains a path of this machine"
+        cp "$package" "$work"
+    else
+        # lintian reads every string of a program, which takes minutes for an unoptimised one. It gets a small one instead.
+        cp /usr/bin/true "$program"
+        rm -f "$tree"/DEBIAN/{md5,sha256}sums
+        dpkg-deb --root-owner-group -Zgzip -z1 --build "$tree" "$work/$package" >/dev/null
+    fi
+done
+# Rendering 150 generated man pages is slow, too.
+[ -n "$release" ] || options=(--dont-check-part documentation/manual)
+lintian --allow-root --fail-on error "${options[@]}" "$work"/*.deb

@@ -1,0 +1,47 @@
+#!/bin/bash
+# `make dist`: everything that a release offers for download, from programs that are already built.
+#
+#     dist.sh [--fast] PROGRAMS OUT
+#
+# With SIGNING_KEY, a key in the caller's GnuPG keyring, it also writes the signature SHA256SUMS.asc.
+set -euo pipefail
+umask 022
+
+options=() compressor=(xz -6 --threads=1) suffix=xz
+if [ "${1:-}" = --fast ]; then options=(--fast) compressor=(gzip -1n) suffix=gz && shift; fi
+[ $# = 2 ] || { echo "usage: $0 [--fast] PROGRAMS OUT" >&2; exit 2; }
+mkdir -p "$2"
+programs=$(realpath "$1") out=$(realpath "$2")
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# shellcheck source=deploy/dist/source-date.sh
+. deploy/dist/source-date.sh
+
+if [ -n "${SIGNING_KEY:-}" ] && ! gpg --list-secret-keys -- "$SIGNING_KEY" >/dev/null 2>&1; then
+    echo "dist: GnuPG has no secret key $SIGNING_KEY; \`gpg --list-secret-keys\` shows those that SIGNING_KEY can name" >&2
+    exit 1
+fi
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+version=$("$programs/quire" --version | cut -d' ' -f2)
+name=quire-$version-$(uname -m)-linux
+files=$work/files tree=$work/$name
+
+deploy/dist/deb.sh "${options[@]}" "$programs" "$files" "$tree" >/dev/null
+install -D -m 644 -t "$tree/lib/systemd/system" deploy/quire.service deploy/quire-admin.service
+install -D -m 644 deploy/quire.sysusers.conf "$tree/lib/sysusers.d/quire.conf"
+install -m 644 -t "$tree/share/doc/quire" LICENSE-APACHE deploy/README.md
+tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --format=gnu -c "$name" |
+    "${compressor[@]}" >"$files/$name.tar.$suffix"
+deploy/dist/third_party.py sbom quire-node >"$files/quire-$version.cdx.json"
+deploy/dist/third_party.py sbom quire-admin >"$files/quire-admin-$version.cdx.json"
+deploy/dist/third_party.py licenses quire-node quire-admin >"$files/THIRD-PARTY-LICENSES.txt"
+
+cd "$files"
+sha256sum -- * >"$work/SHA256SUMS"
+mv "$work/SHA256SUMS" .
+[ -z "${SIGNING_KEY:-}" ] || gpg --local-user "$SIGNING_KEY" --armor --detach-sign SHA256SUMS
+# An earlier version's packages would match `quire_*.deb`, too.
+rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*-linux.tar.?z,quire-*.cdx.json,SHA256SUMS.asc}
+cp -- * "$out"
+stat --format "%10s  $out/%n" -- *

@@ -1,0 +1,55 @@
+#!/bin/bash
+# Prints the directory of a static librocksdb.a, for ROCKSDB_LIB_DIR. The first run compiles the sources that librocksdb-sys
+# bundles as one translation unit, which parses each header once instead of 310 times.
+#
+# CXX and AR name another toolchain, for Linux or MinGW. The library is kept outside target/, in QUIRE_CACHE
+# (~/.cache/quire), under a hash of the compiler, the flags and the sources' versions.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+cxx=${CXX:-g++}
+target=$("$cxx" -dumpmachine)
+metadata=$(cargo metadata --locked --format-version 1)
+
+# crate NAME: the directory of the locked version's sources.
+crate() { jq -er --arg name "$1" '.packages[] | select(.name == $name) | .manifest_path | rtrimstr("/Cargo.toml")' <<<"$metadata"; }
+rocksdb=$(crate librocksdb-sys)
+lz4=$(crate lz4-sys)
+zstd=$(crate zstd-sys)
+
+# The defines are those of the crate's build.rs. Without -march, the code runs on every processor of the architecture.
+# GCC 13 and later need <cstdint>, which these sources do not include.
+flags=(-std=c++17 -O2 -w -ffunction-sections -fdata-sections -include cstdint -frandom-seed=rocksdb
+    -DNDEBUG=1 -DLZ4=1 -DZSTD=1 -DROCKSDB_SUPPORT_THREAD_LOCAL)
+mapfile -t sources < <(grep -vx util/build_version.cc "$rocksdb/rocksdb_lib_sources.txt" | grep .)
+case $target in
+    *-linux-*) flags+=(-fPIC -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX) ;;
+    *-mingw32)
+        flags+=("-Wa,-mbig-obj" -DDWIN32 -DOS_WIN -D_MBCS -DWIN64 -DNOMINMAX -DROCKSDB_WINDOWS_UTF8_FILENAMES
+            -D_POSIX_C_SOURCE=1 -D_WIN32_WINNT=_WIN32_WINNT_VISTA)
+        mapfile -t sources < <(printf '%s\n' "${sources[@]}" | grep -v '_posix\.cc$')
+        sources+=(port/win/{env_default,port_win,xpress_win,io_win,win_thread,env_win,win_logger}.cc)
+        ;;
+    *) echo "rocksdb.sh: $cxx compiles for $target; set CXX to a compiler for Linux or MinGW" >&2; exit 1 ;;
+esac
+
+key=$({ "$cxx" --version; echo "${flags[*]} ${rocksdb##*/} ${lz4##*/} ${zstd##*/}"; } | sha256sum | cut -c1-12)
+directory=${QUIRE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/quire}/rocksdb-$target-$key
+mkdir -p "$directory"
+# A second run waits for the first.
+exec 9>"$directory/lock"
+flock 9
+if [ ! -e "$directory/librocksdb.a" ]; then
+    echo "rocksdb.sh: compiling RocksDB once, into $directory" >&2
+    # Relative names keep this machine's paths out of __FILE__.
+    cd "$rocksdb/rocksdb"
+    printf '#include "%s"\n' "${sources[@]}" ../build_version.cc |
+        "$cxx" "${flags[@]}" -I. -Iinclude -Ithird-party/gtest-1.8.1/fused-src -I"$lz4/liblz4/lib" -I"$zstd/zstd/lib" \
+            -x c++ -c - -o "$directory/rocksdb.o"
+    cd "$directory"
+    rm -f partial.a
+    "${AR:-ar}" rcsD partial.a rocksdb.o
+    mv partial.a librocksdb.a
+    rm rocksdb.o
+fi
+echo "$directory"

@@ -1,0 +1,62 @@
+//! The packaging, with the programs of this build, and the commands that set up an installed node.
+//!
+//! `containers` makes and installs the packages. `make dist-test` runs those of a release under systemd.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quire_test_support::{Need, skip};
+use quire_tests::cluster::{COMMAND_TIMEOUT, Ports, Programs, TestCluster, unique_loopback};
+use quire_tests::process::{CommandOutput, run};
+use tempfile::TempDir;
+
+const PACKAGING_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Packages this build's programs as `make dist` does, and checks the result, with lintian too. `None` after a skip.
+pub(crate) fn build_and_check() -> Result<Option<TempDir>> {
+    let tools = ["-c", "cargo deb --version && command -v lintian"];
+    if run(Path::new("/bin/sh"), &tools, COMMAND_TIMEOUT)?.code != 0 {
+        skip(Need::Tool, "cargo-deb or lintian is not installed");
+        return Ok(None);
+    }
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dist");
+    let (programs, out) = (Programs::find()?.path(""), tempfile::tempdir()?);
+    run(&scripts.join("dist.sh"), &[Path::new("--fast"), &programs, out.path()], PACKAGING_TIMEOUT)?.ok()?;
+    let checked = run(&scripts.join("check.sh"), &[out.path()], PACKAGING_TIMEOUT)?;
+    ensure!(checked.code == 0, "{}{}", checked.stdout, checked.stderr);
+    Ok(Some(out))
+}
+
+fn fails(output: CommandOutput, code: i32, text: &str) -> Result<()> {
+    ensure!(output.code == code && output.stderr.contains(text), "no `{text}`: {output:?}");
+    Ok(())
+}
+
+#[test]
+fn a_waiting_node_is_set_up_by_one_line() -> Result<()> {
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    cluster.start_setup("n1")?;
+    cluster.start_setup("n2")?;
+    let created = cluster.quire("n1", &["init", "Acme Berlin"])?.ok()?;
+    ensure!(created == "n1 is a member of the cluster Acme Berlin\n", "{created}");
+    fails(cluster.quire("n1", &["init", "again"])?, 1, "member of a cluster already")?;
+
+    let bare = cluster.quire("n1", &["token", "create"])?;
+    ensure!(bare.stdout.starts_with("quire1.") && bare.stdout.lines().count() == 1, "{bare:?}");
+    ensure!(bare.stderr.contains("quire join") && !bare.stderr.contains(bare.stdout.trim()), "{bare:?}");
+
+    // The line as it is printed. `sudo quire` stands for this build's program on the second node's directory.
+    let line = cluster.quire("n1", &["token", "create", "--line"])?.ok()?;
+    let (program, data) = (cluster.programs().path("quire"), cluster.node("n2")?.data.clone());
+    let quire = format!("'{}' --data-dir '{}'", program.display(), data.display());
+    let shell =
+        |line: &str| run(Path::new("/bin/sh"), &["-c", &line.replace("sudo quire", &quire)], COMMAND_TIMEOUT);
+    fails(shell(&line.replace("echo", ":"))?, 2, "the token is missing")?;
+    fails(shell(&line.replace("quire1.", "quire1.A"))?, 1, "cut off or mistyped")?;
+    fails(shell(&format!("{} --name n1", line.trim()))?, 1, "--name")?;
+    shell(&line)?.ok()?;
+    ensure!(cluster.list(&["members"])?.len() == 2);
+    ensure!(!data.join("setup-link").exists() && !data.join("setup.sock").exists());
+    cluster.finish()
+}
