@@ -10,7 +10,7 @@ use quire_proto::id::Millis;
 use crate::{JsonRow, grouped};
 
 /// Labels on the horizontal axis, at most. A phone has room for these.
-const MAX_X_TICKS: usize = 5;
+const MAX_X_TICKS: usize = 4;
 /// Intervals on the vertical axis, at most.
 const MAX_Y_STEPS: u64 = 4;
 /// The part of its slot that a bar fills.
@@ -245,7 +245,7 @@ mod tests {
         };
         let chart = Chart::bars(String::new(), (1..=30).map(column).collect());
         assert_eq!(texts(&chart.y_ticks), ["0", "100", "200", "300", "400"]);
-        assert_eq!(texts(&chart.x_ticks), ["3", "9", "15", "21", "27"]);
+        assert_eq!(texts(&chart.x_ticks), ["4", "12", "20", "28"]);
         assert_eq!(chart.bars[29].parts, [("mono", 25.0, 75.0), ("color", 10.0, 15.0)]);
     }
 }

@@ -10,7 +10,7 @@ use super::print::{ListingFormat, ListingWriter};
 use super::{Zone, buffered, columns, print, print_line};
 use crate::clock;
 use crate::fleet::filter::DeviceFilter;
-use crate::fleet::history::{HISTORY_PERIODS, SupplyLevels, period_days};
+use crate::fleet::history::{HISTORY_PERIODS, LevelHistory, period_days};
 use crate::store::AdminStore;
 
 const HOME: &[Column] = &[("KIND", "kind"), ("COUNT", "count"), ("LISTED BY", "command")];
@@ -109,7 +109,7 @@ pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions
     if let Some(why) = &history.why_silent {
         print_line(io::stderr(), why);
     }
-    let levels = |supply: &SupplyLevels| -> Vec<Value> {
+    let levels = |supply: &LevelHistory| -> Vec<Value> {
         let (index, name) = (supply.index, &supply.name);
         let lines = supply.levels.iter();
         lines

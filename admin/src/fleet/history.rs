@@ -72,7 +72,7 @@ pub(crate) struct LevelPoint {
 
 /// One supply of the latest reading over time.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct SupplyLevels {
+pub(crate) struct LevelHistory {
     pub(crate) index: u32,
     pub(crate) name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,7 +101,7 @@ pub(crate) struct DeviceHistory {
     /// The months of the period and at least twelve, from the first with a reading.
     pub(crate) months: Vec<PagesUsed>,
     /// Those that have a percentage.
-    pub(crate) supplies: Vec<SupplyLevels>,
+    pub(crate) supplies: Vec<LevelHistory>,
     /// Newest first.
     pub(crate) events: Vec<DeviceEvent>,
 }
@@ -141,7 +141,7 @@ fn pages_used(samples: &[DeviceSample], boundaries: &Boundaries, format: &str) -
     boundaries.windows(2).map(one).collect()
 }
 
-fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String>) -> Option<SupplyLevels> {
+fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String>) -> Option<LevelHistory> {
     let point = |sample: &DeviceSample| {
         let same = sample
             .reading
@@ -152,7 +152,7 @@ fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String
     };
     let levels: Vec<LevelPoint> = samples.iter().filter_map(point).collect();
     let (name, color) = (supply.name.to_string(), supply.color.as_deref().map(str::to_owned));
-    (!levels.is_empty()).then_some(SupplyLevels { index: supply.index, name, color, levels, replaced })
+    (!levels.is_empty()).then_some(LevelHistory { index: supply.index, name, color, levels, replaced })
 }
 
 impl AdminStore {

@@ -5,7 +5,7 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_web::{Chart, ChartColumn, TimeAxis, grouped};
 
-use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, PagesUsed, SupplyLevels};
+use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, PagesUsed, LevelHistory};
 use crate::fleet::local_time;
 
 /// Events on the page. The API and the command list all.
@@ -84,7 +84,7 @@ impl DeviceCharts {
         let millis = |at: &str| at.parse::<Millis>().unwrap_or_default();
         let time =
             TimeAxis { from: millis(&self.history.from), to: millis(&self.history.to), zone: &self.zone };
-        let chart = |supply: &SupplyLevels| {
+        let chart = |supply: &LevelHistory| {
             let levels: Vec<_> =
                 supply.levels.iter().map(|point| (millis(&point.at), point.percent.into())).collect();
             let marks = supply.replaced.iter().map(|at| (millis(at), format!("Replaced {}", self.time(at))));
