@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{Cursor, Read as _};
 
 use calamine::{DataRef, Reader as _, SheetType, SheetVisible, Xlsx};
-use quire_proto::input::{csv_text, decode_text, normalize_name};
+use quire_proto::input::{BadText, csv_text, decode_text, normalize_name};
 use serde::{Deserialize, Serialize};
 
 use super::headings::{SheetColumn, column_of};
@@ -66,7 +66,7 @@ pub fn read_sheet(file: &[u8]) -> Result<Vec<SheetRow>, String> {
                 "this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned()
             );
         }
-        _ => read_csv(&decode_text(file).map_err(|error| format!("{error}, as CSV, or as .xlsx"))?)?,
+        _ => read_text(file)?,
     };
     if rows.is_empty() {
         return Err("the file has no rows below its header: add one row for each device".to_owned());
@@ -193,6 +193,17 @@ fn unguarded(cell: &str) -> &str {
     // The reader keeps the quotes of a cell that has a space before them.
     let quoted = cell.strip_prefix("=\"").or(cell.strip_prefix('"')).and_then(|rest| rest.strip_suffix('"'));
     cell.strip_prefix('\'').filter(is_guarded).or(quoted).unwrap_or(cell)
+}
+
+fn read_text(file: &[u8]) -> Result<Vec<SheetRow>, String> {
+    let error = match decode_text(file) {
+        Ok(text) => return read_csv(&text),
+        Err(error) => error,
+    };
+    // Fixed-width exports pad their texts with NUL.
+    let unpadded: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
+    let text = decode_text(&unpadded).ok().filter(|_| matches!(error, BadText::Binary(_)));
+    text.and_then(|text| read_csv(&text).ok()).ok_or_else(|| format!("{error}, as CSV, or as .xlsx"))
 }
 
 fn read_csv(text: &str) -> Result<Vec<SheetRow>, String> {
@@ -360,6 +371,7 @@ mod tests {
             let error = read_sheet(file).unwrap_err();
             assert!(error.contains(wanted), "{error}");
         }
+        assert_eq!(summary(b"serial,managed\nCNB1\0\0,yes\n"), ["2 CNB1|yes|"]);
         let shifted = read_sheet(b"serial,room,equipment id\nA,Hall, east,7\n").unwrap();
         assert!(shifted[0].problem.as_ref().unwrap().contains("more cells"));
     }

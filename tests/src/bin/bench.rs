@@ -6,8 +6,8 @@
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use quire_tests::bench::{
-    BenchRow, admin, bytes, describe_machine, failover, gentle, growth, load_average, memory, print_table,
-    reads, scale, store, sweep,
+    BenchRow, admin, breadth, bytes, describe_machine, failover, first_read, forecast, gentle, growth, load_average,
+    memory, print_table, reads, scale, store, sweep,
 };
 use quire_tests::lab::DirectLab;
 use quire_tests::process::{exit_code_of, print_stderr};
@@ -19,8 +19,14 @@ use std::process::ExitCode;
 enum Part {
     /// A /16, beside zmap, onesixtyone and masscan.
     Sweep,
+    /// At the default rate: time until 95 % are listed, packets in empty networks.
+    Breadth,
+    /// A /8 at ten sites of three nodes, under virtual time.
+    Slash8,
     /// Reads, beside net-snmp's library, snmp2 and the Prometheus exporter.
     Reads,
+    /// First reads of a mixed fleet in `discover`, beside net-snmp's library.
+    FirstRead,
     /// Octets a device.
     Bytes,
     /// Of probes in flight.
@@ -39,6 +45,10 @@ enum Part {
     Store,
     /// The Web Admin on both databases: "Read now", connected sites, readings stored, bytes on the link.
     Admin,
+    /// The Web Admin's daily pages and a month's usage with 100,000 devices; takes about 15 GB of disk in $TMPDIR.
+    Dealer,
+    /// The forecast of supplies on simulated histories, beside a straight line.
+    Forecast,
 }
 
 /// Measures with the real programs.
@@ -61,6 +71,8 @@ struct Options {
     stored: u32,
     #[command(flatten)]
     admin: admin::AdminBenchSizes,
+    #[command(flatten)]
+    dealer: admin::dealer::DealerBenchSizes,
 }
 
 fn main() -> ExitCode {
@@ -95,14 +107,19 @@ fn run(options: &Options) -> Result<()> {
 fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRow>> {
     match part {
         Part::Sweep => sweep::rows(lab, options.runs.max(1)),
+        Part::Breadth => breadth::rows(lab),
+        Part::Slash8 => breadth::simulated_slash_8().map(|row| vec![row]),
         Part::Reads => reads::rows(lab),
+        Part::FirstRead => first_read::rows(lab),
         Part::Bytes => bytes::rows(lab),
         Part::Memory => memory::probes(lab).map(|row| vec![row]),
         Part::Known => memory::node_memory(options.devices),
         Part::Gentleness => gentle::rows(lab),
         Part::Growth => growth::rows(lab),
         Part::Failover => failover::rows(&options.failover),
+        Part::Dealer => admin::dealer::rows(options.dealer),
         Part::Admin => admin::rows(options.admin),
+        Part::Forecast => Ok(forecast::rows()),
         Part::Scale => scale::rows(scale::LARGE),
         Part::Store => store::rows(options.stored, options.stored.min(store::REPLICATED_DEVICES)),
     }

@@ -8,11 +8,12 @@ use prost::Message as _;
 use quire_admin::sim::EnrolledSite;
 use quire_admin::store::AdminStore;
 use quire_coordinator::identity::evidence::DeviceEvidence;
+use quire_coordinator::settings::JOB_KINDS;
 use quire_proto::convert;
 use quire_proto::id::{Millis, NodeId, reading_id};
 use quire_proto::reading::{Reading, SupplyState};
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, ReadingRow};
-use quire_proto::upstream::{CheckIn, Hello};
+use quire_proto::upstream::{CheckIn, Hello, JobSupport};
 
 use super::printer::{DAY_MS, HOUR_MS, HistoryPrinter, is_toner};
 
@@ -56,6 +57,11 @@ impl HistorySite {
             mode: "normal".to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             check_in_ms: DAY_MS,
+            jobs: Some(JobSupport {
+                kinds: JOB_KINDS.map(str::to_owned).to_vec(),
+                settings_options: true,
+                ..JobSupport::default()
+            }),
             ..Hello::default()
         };
         let (stream, _) = site.open_with(&hello, EPOCH, enrolled_at).await?;

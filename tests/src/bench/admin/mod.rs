@@ -2,6 +2,7 @@
 //!
 //! Each measurement has a new `quire-admin serve` process with an empty database.
 
+pub mod dealer;
 mod read_now;
 mod server;
 mod site;

@@ -1,7 +1,9 @@
 //! A `quire-admin serve` process with a database of its own, and a client that is logged in to its console.
 
+use std::fs::DirBuilder;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::Postgres;
@@ -30,6 +32,14 @@ pub(super) struct AdminProcess {
 impl AdminProcess {
     /// Starts it on SQLite, or on a new database of this server.
     pub(super) async fn start(postgres: Option<&Postgres>) -> Result<AdminProcess> {
+        Ok(AdminProcess::start_on(postgres, async |_, _| Ok(())).await?.0)
+    }
+
+    /// The same, after `fill` was called with the data directory and the URL of the server's database.
+    pub(super) async fn start_on<T>(
+        postgres: Option<&Postgres>,
+        fill: impl AsyncFnOnce(&Path, Option<&str>) -> Result<T>,
+    ) -> Result<(AdminProcess, T)> {
         let dir = tempfile::Builder::new().prefix("quire-").tempdir().context("make a directory")?;
         let (data, program) = (dir.path().join("admin"), Programs::find()?.path("quire-admin"));
         let mut common = vec!["--data-dir".to_owned(), data.display().to_string()];
@@ -39,6 +49,8 @@ impl AdminProcess {
             run(&postgres.psql(), &create, COMMAND_TIMEOUT)?.ok()?;
             common.extend(["--database".to_owned(), postgres.url(&name)]);
         }
+        DirBuilder::new().mode(0o700).create(&data).context("make the data directory")?;
+        let filled = fill(&data, postgres.and(common.last()).map(String::as_str)).await?;
         let line = |args: &[&str]| -> Vec<String> {
             common.iter().cloned().chain(args.iter().map(|arg| (*arg).to_owned())).collect()
         };
@@ -66,7 +78,7 @@ impl AdminProcess {
         let cookies = login.headers().get_all(SET_COOKIE).iter();
         let cookies = cookies.filter_map(|line| line.to_str().ok()?.split(';').next());
         admin.cookies = cookies.collect::<Vec<_>>().join("; ");
-        Ok(admin)
+        Ok((admin, filled))
     }
 
     pub(super) fn id(&self) -> u32 {

@@ -1,0 +1,167 @@
+//! Dealer benchmark: the daily pages and a month's usage, from a real `quire-admin serve` with a large fleet.
+//!
+//! Each answer is checked for its rows, so that a fast empty page does not count.
+
+mod fill;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use quire_test_support::Postgres;
+
+use super::server::AdminProcess;
+use crate::bench::measure::memory_of;
+use crate::bench::{BenchRow, goal, median, with_commas};
+use crate::history::{days_before, now};
+use crate::process::print_stderr;
+
+/// Requests of each page after the first.
+const REPEATS: usize = 9;
+/// The month of the day so long ago is final.
+const FINAL_AFTER_DAYS: u32 = 36;
+
+/// A database of the Web Admin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum BenchDatabase {
+    /// A file in the data directory.
+    Sqlite,
+    /// A private server.
+    Postgres,
+}
+
+/// The size of the dealer's fleet.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct DealerBenchSizes {
+    /// Sites of the dealer.
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(2..=5_000))]
+    pub dealer_sites: u32,
+    /// Devices at each of them.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(10..=2_000))]
+    pub dealer_site_devices: u32,
+    /// Days with one reading of each device.
+    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(40..=90))]
+    pub dealer_days: u32,
+    /// Only this database [default: both]
+    #[arg(long, value_enum)]
+    pub dealer_database: Option<BenchDatabase>,
+}
+
+/// All rows, for SQLite and, where it is installed, PostgreSQL.
+///
+/// # Errors
+/// When a program fails, or an answer lacks its rows.
+pub fn rows(sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
+    let mut rows = Vec::new();
+    if sizes.dealer_database != Some(BenchDatabase::Postgres) {
+        rows.extend(runtime.block_on(rows_on(None, sizes))?);
+    }
+    if sizes.dealer_database != Some(BenchDatabase::Sqlite) {
+        match Postgres::start_durable().context("start PostgreSQL")? {
+            Some(postgres) => rows.extend(runtime.block_on(rows_on(Some(&postgres), sizes))?),
+            None => rows.push(BenchRow::absent("a dealer's pages", "PostgreSQL", "not installed")),
+        }
+    }
+    Ok(rows)
+}
+
+async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
+    let who = if postgres.is_some() { "quire-admin, PostgreSQL" } else { "quire-admin, SQLite" };
+    let began = Instant::now();
+    let (admin, filled) =
+        AdminProcess::start_on(postgres, async |data, url| fill::fill(data, url, sizes).await).await?;
+    print_stderr(&format!("{who}: filling the database took {:.0} s", began.elapsed().as_secs_f64()));
+    let devices = (sizes.dealer_sites * sizes.dealer_site_devices) as usize;
+    let on = format!(
+        "{} devices at {} sites, {} daily readings each",
+        with_commas(devices as f64),
+        sizes.dealer_sites,
+        sizes.dealer_days
+    );
+    let (any, full) = (1..=usize::MAX, devices.min(20)..=usize::MAX);
+    let mut rows = Vec::new();
+    for (what, path, shown, text) in [
+        ("home", "/", any.clone(), "site-"),
+        ("device list", "/devices", full, "site-"),
+        ("search for make and model", "/devices?q=m605+hp", any.clone(), "LaserJet M605"),
+        ("search for a part number", "/devices?q=Q5942X", any.clone(), "LaserJet 4250"),
+        ("search for a condition", "/devices?q=low+toner", any.clone(), "site-"),
+        ("search for one serial number", &format!("/devices?q={}", filled.serial), 1..=1, "site-"),
+        ("supplies list", "/supplies", any.clone(), "site-"),
+        ("supplies that are due", "/supplies?show=due", any.clone(), "site-"),
+        ("search in supplies", "/supplies?q=CF281X", any.clone(), "LaserJet M605"),
+        ("replaced cartridges", "/supplies/cartridges", any, "site-"),
+    ] {
+        rows.push(
+            page_time(&admin, what, path, shown, text).await.with_context(|| format!("{who}: {path}"))?,
+        );
+    }
+    for (what, day) in
+        [("a final month's usage", days_before(now(), FINAL_AFTER_DAYS)), ("this month's usage", now())]
+    {
+        let month = &day.rfc3339()[..7];
+        rows.extend(
+            usage_cost(&admin, what, month, devices).await.with_context(|| format!("{who}: {what}"))?,
+        );
+    }
+    admin.finish()?;
+    let mut rows: Vec<BenchRow> =
+        rows.into_iter().map(|row| BenchRow { who: who.to_owned(), on: on.clone(), ..row }).collect();
+    let per_device = filled.forecast_seconds * 1e3 / f64::from(sizes.dealer_site_devices);
+    rows.push(BenchRow::new(
+        "first forecasts",
+        who,
+        format!("{per_device:.1} ms a device"),
+        "the first site",
+    ));
+    Ok(rows)
+}
+
+/// The different devices that a page links to.
+fn linked_devices(page: &str) -> usize {
+    let links = page.split("href=\"/sites/").skip(1).filter_map(|rest| rest.split(['"', '#', '?']).next());
+    let devices = links.filter_map(|path| path.split_once("/devices/"));
+    devices.map(|(site, rest)| (site, rest.split('/').next())).collect::<BTreeSet<_>>().len()
+}
+
+/// The time of a page that must link to `shown` devices and contain `text`.
+async fn page_time(
+    admin: &AdminProcess,
+    what: &str,
+    path: &str,
+    shown: RangeInclusive<usize>,
+    text: &str,
+) -> Result<BenchRow> {
+    let mut times = Vec::new();
+    for _ in 0..=REPEATS {
+        let began = Instant::now();
+        let page = admin.get(path).await?.text().await?;
+        times.push(began.elapsed().as_secs_f64() * 1e3);
+        let linked = linked_devices(&page);
+        ensure!(shown.contains(&linked), "the page shows {linked} devices");
+        ensure!(page.contains(text), "the page lacks `{text}`");
+    }
+    let (first, middle) = (times.remove(0), median(times));
+    let value = format!("{middle:.0} ms; the first {first:.0} ms");
+    Ok(BenchRow::new(what, "", value, "").against(goal(middle, false, 100.0, " ms")))
+}
+
+/// The time and the server's peak memory for the download of a month, which must have a line for each device.
+async fn usage_cost(admin: &AdminProcess, what: &str, month: &str, devices: usize) -> Result<[BenchRow; 2]> {
+    std::fs::write(format!("/proc/{}/clear_refs", admin.id()), "5").context("reset the peak memory")?;
+    let began = Instant::now();
+    let (mut download, mut lines) = (admin.get(&format!("/usage.csv?month={month}")).await?, 0);
+    while let Some(chunk) = download.chunk().await? {
+        lines += chunk.iter().filter(|byte| **byte == b'\n').count();
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    ensure!(lines == devices + 1, "the file has {lines} lines for {devices} devices");
+    let peak = memory_of(admin.id(), "VmHWM").context("no memory")? as f64 * 1024.0 / 1e6;
+    Ok([
+        BenchRow::new(what, "", format!("{seconds:.2} s"), "").against(goal(seconds, false, 5.0, " s")),
+        BenchRow::new(&format!("{what}, peak memory"), "", format!("{peak:.0} MB"), "")
+            .against(goal(peak, false, 200.0, " MB")),
+    ])
+}
