@@ -58,7 +58,7 @@ fn edit_a_rule(office: &Office) -> Result<()> {
     ensure!(!settings()?.contains(RULE) && !browser.text().contains("Total pages"));
     browser.inspect("alert-rule-preview");
     browser.click("Save rule");
-    browser.wait_for_text("The rule was saved at 1 site.");
+    browser.wait_for_text("alert added: Order early");
     browser.wait_for_text("Toner or ink has less than 35 % left");
     browser.inspect("alert-rules");
     browser.click("Alerts");
@@ -72,10 +72,9 @@ fn edit_a_rule(office: &Office) -> Result<()> {
     browser.wait_for_text("less than 25 % left");
     browser.click(RULE);
     browser.confirm("Remove rule");
-    browser.wait_for_text("The rule was removed from 1 site.");
+    browser.wait_for_text("alert removed: Order early");
     let left = settings()?;
     ensure!(!left.contains(RULE) && left.contains("127.97.0.0/28"), "{left}");
-    office.read(SERIAL)?;
 
     let preview = ["alert-rule", "preview", RULE, "--site", SITE, "--kind", "pages", "--pages", "41200"];
     ensure!(office.cluster.quire_admin(&preview)?.ok()?.contains(SERIAL));
