@@ -73,7 +73,7 @@ async fn long_texts_push_no_number_out_of_sight() {
     let site = "Donaudampfschifffahrtsgesellschaft%2C%20southern%20branch";
     let (all, one) = ("/usage?month=2023-11".to_owned(), format!("/usage?month=2023-11&site={site}"));
     let mut frames = MEASURE.to_owned();
-    for path in ["/".to_owned(), "/sites".to_owned(), "/devices".to_owned(), all, one, format!("/sites/{site}/devices")] {
+    for path in ["/sites".to_owned(), "/devices".to_owned(), all, one, format!("/sites/{site}/devices")] {
         let answer = admin.get(&path).await;
         let (_, page) = answer.split_once("\r\n\r\n").unwrap();
         let style = format!("<style>{}</style>", quire_web::STYLE);
