@@ -122,8 +122,13 @@ impl BerRequest {
 /// True for a message of SNMPv3 (RFC 3412 section 6): what a sweep asks those for that are silent to communities.
 #[must_use]
 pub fn is_v3(packet: &[u8]) -> bool {
-    let message = Reader { rest: packet }.enter(tag::SEQUENCE);
-    message.and_then(|mut message| message.integer()) == Some(3)
+    version(packet) == Some(3)
+}
+
+/// The version field of a message: 0 for SNMPv1, 1 for SNMPv2c, 3 for SNMPv3.
+#[must_use]
+pub fn version(packet: &[u8]) -> Option<i64> {
+    Reader { rest: packet }.enter(tag::SEQUENCE)?.integer()
 }
 
 /// Walks over the TLVs of one level.

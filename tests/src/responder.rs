@@ -18,6 +18,7 @@ use crate::ber::{self, BerRequest, pdu};
 use crate::mib::MibTable;
 use crate::models::{LevelKind, PRINTERS, PrinterModel, SupplyModel, VendorValue};
 use crate::printer::{Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, PacketClass};
+use crate::probe_order::{ProbeCounts, ProbeOrder};
 use anyhow::{Context, Result, ensure};
 use nix::libc;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -138,6 +139,8 @@ pub struct ResponderStats {
     pub second_max: u64,
     /// Milliseconds from the first to the last datagram (with [`ResponderSpec::record`]).
     pub millis: u64,
+    /// The order and number of probes (with [`ResponderSpec::record`]).
+    pub probes: ProbeCounts,
     /// The question that came most often, and what it brought.
     pub usual: FrequentRequest,
 }
@@ -285,6 +288,7 @@ pub struct NetworkResponder {
     devices: Devices,
     seen: Arc<Mutex<ResponderStats>>,
     seconds: SlidingSecond,
+    order: ProbeOrder,
     waiting: BinaryHeap<Reverse<QueuedResponse>>,
     chance: StdRng,
     numbers: u64,
@@ -321,6 +325,7 @@ impl NetworkResponder {
             devices: Devices::new(spec),
             seen: Arc::default(),
             seconds: SlidingSecond::default(),
+            order: ProbeOrder::default(),
             waiting: BinaryHeap::new(),
             chance: StdRng::seed_from_u64(spec.seed),
             numbers: 0,
@@ -421,6 +426,8 @@ impl NetworkResponder {
         seen.bytes_in += packet.len() as u64;
         if let Some(at) = at {
             self.seconds.take(at, seen);
+            let offset = u32::from(asked) - u32::from(self.spec.first);
+            self.order.record(offset, self.spec.device(asked).is_some(), packet, &mut seen.probes);
         }
         let Some(n) = self.spec.device(asked) else { return };
         if self.is_lost() {

@@ -5,8 +5,11 @@
 //! measurement, and a peer that is not installed gets a row that says so.
 
 pub mod admin;
+pub mod breadth;
 pub mod bytes;
 pub mod failover;
+pub mod first_read;
+pub mod forecast;
 pub mod gentle;
 pub mod growth;
 pub mod measure;
