@@ -51,7 +51,7 @@ finish() {
     local status=$? machine
     if [ "$status" != 0 ]; then
         for machine in "${machines[@]}"; do
-            docker exec "$machine" journalctl --quiet --no-pager --lines 12 --unit 'quire*' 2>/dev/null || true
+            docker exec "$machine" journalctl --quiet --no-pager --lines 12 --unit 'quire*' 2>/dev/null | grep -v -e /setup -e /welcome || true
         done
     fi
     [[ $status != 0 && -n ${KEEP:-} ]] || remove_machines
@@ -251,11 +251,8 @@ END
 take_over() {
     step "Take over the data directories of release 0.1.0"
     on "$site-old" sh -c 'cd /root && tar -xz && mv n1 /var/lib/quire && mv admin /var/lib/quire-admin' <tests/fixtures/v8/data.tar.gz
-    for node in n2 n3; do
-        on "$site-old" systemd-run --quiet --collect --unit "quire-$node" sh -c \
-            "timeout 120 sh -c 'until /usr/bin/quire --version; do sleep 1; done'; exec quire node --data-dir /root/$node"
-    done
     apt_on "$site-old" 'install ./*.deb'
+    for node in n2 n3; do on "$site-old" systemd-run --quiet --collect --unit "quire-$node" quire node --data-dir "/root/$node"; done
     await "the release's cluster" all_alive "$site-old"
     await "the release's devices" has_release_devices quire
     await "the release's devices at the Web Admin" has_release_devices quire-admin
