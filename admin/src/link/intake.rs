@@ -199,7 +199,7 @@ impl AdminStore {
                 Payload::News(news) => {
                     devices += identity::apply_news(&mut tx, holder.site, news, now).await?
                 }
-                Payload::Alert(alert) => alerts::put(&mut tx, holder.site, alert).await?,
+                Payload::Alert(alert) => alerts::put(&mut tx, holder.site, alert, now).await?,
                 Payload::Superseded(_) => {}
             }
             taken.through = entry.through;
