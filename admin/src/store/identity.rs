@@ -191,6 +191,8 @@ async fn reassign_faces(
     for other in others {
         let known = listed_count(tx, site, other).await?;
         rebuild_device(tx, site, other).await?;
+        crate::equipment::follow_readings(tx, site, other, device).await?;
+        crate::supplies::move_orders(tx, site, (other, device)).await?;
         more += listed_count(tx, site, other).await? - known;
         sqlx::query(
             "INSERT INTO became (site, id, device) VALUES ($1, $2, $3)
@@ -310,6 +312,7 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
         .bind(device)
         .execute(&mut **tx)
         .await?;
+    crate::supplies::request_rebuild(tx, site, device).await?;
     let (meters, tally, latest) = tally::recount(tx, site, device).await?;
     let Some(key) = latest else { return Ok(()) };
     let latest: LatestReadingRow =
