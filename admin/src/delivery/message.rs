@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::destinations::{DestinationKind, DestinationLine};
 use super::queue::covers_sql;
-use crate::billing::period::Month;
+use crate::billing::period::{Month, nearest_midnight};
 use crate::billing::report::{UsagePeriod, UsageQuery};
 use crate::console::listing::format_time;
 use crate::console::pages::{device_href, percent_encode, site_href};
@@ -258,13 +258,16 @@ impl AdminStore {
         now_ms: i64,
     ) -> anyhow::Result<OutgoingMessage> {
         let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
-        let month = Month::of_period_end(Millis(uint(row.at_ms)), &self.zone);
+        let end = nearest_midnight(Millis(uint(row.at_ms)), &self.zone);
+        let month = Month::of_period_end(end, &self.zone);
         let query = UsageQuery {
             customer: Some(customer.clone()),
             managed: Some(true),
             ..UsageQuery::new(UsagePeriod::Month(month))
         };
-        let report = self.usage_report(&query, Millis(uint(now_ms))).await?;
+        let mut report = self.usage_report(&query, Millis(uint(now_ms))).await?;
+        // After a change of the billing day, a customer's sites may end on different days of one month. Each day has its own bill.
+        report.sites.retain(|of| of.period.to == end);
         let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
         let mut style =
             self.export_style(format, destination.layout.as_deref(), destination.delimiter).await?;

@@ -7,7 +7,7 @@ use quire_admin::store::accounts::AdminRole;
 use quire_proto::id::Millis;
 
 use super::{DeliveryWorld, LOCATION, SERIAL};
-use crate::site::now;
+use crate::site::{database, now};
 
 const LAYOUT: &str = r#"{"name": "Books", "delimiter": "semicolon", "columns": [{"column": "Serial", "header": "=No."},
     {"column": "total", "header": "Pages"}, {"column": "location"}, {"column": "model"}, {"column": "FIRST_DAY"}]}"#;
@@ -119,5 +119,14 @@ async fn a_period_is_delivered_once_when_it_becomes_final() {
     assert!(requests[0].header("quire-period-from").starts_with(&format!("{}-01T00:00:00", month())));
     assert!(mails[0].text().contains("Subject: [Quire] Final usage of Acme, 1 "), "{}", mails[0].text());
     assert_workbook_in_layout(&mails[0].attachment());
+
+    // The bill of a period that ends on another day of the month does not repeat these lines.
+    let other_day = "INSERT INTO deliveries (destination, event, kind, customer, from_ms, at_ms, queued_at_ms, due_ms)
+        SELECT destination, 'other day', kind, customer, from_ms, at_ms - 5 * 86400000, queued_at_ms, queued_at_ms
+        FROM deliveries WHERE destination IN (SELECT id FROM destinations WHERE kind = 'webhook')";
+    database::execute(world.dir.path(), other_day).await;
+    world.log_when("state=sent", |log| log.len() == 3).await;
+    let requests = world.hook.requests.all();
+    assert_eq!(String::from_utf8_lossy(requests[1].verified()), "'=No.;Pages;location;model;first day\n");
     world.admin.stop().await;
 }
