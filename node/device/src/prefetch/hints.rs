@@ -22,7 +22,7 @@ const MAX_FAILURES: u8 = 3;
 #[derive(Debug)]
 pub(super) struct ModelHint {
     pub(super) requests: Vec<SnmpRequest>,
-    /// The instances among them that a read asks by GET, and that the model has.
+    /// The instances that a read asks by GET, and that the model has.
     pub(super) present: Vec<Oid>,
 }
 

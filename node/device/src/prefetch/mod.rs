@@ -6,6 +6,8 @@
 //!
 //! Invariant: a hint chooses requests, never values. Every value, the end of every table and the absence of every object follows
 //! from the device's own responses. A device that differs from the hint costs further requests, and gives the same reading.
+//!
+//! Limit: an object that GETBULK skips counts as missing if GETBULK returns every object that the hint's own device had.
 
 mod fetched;
 mod hints;

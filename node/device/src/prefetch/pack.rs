@@ -40,6 +40,8 @@ pub(super) fn make_hint(mut read: DeviceRead, fetched: FetchedObjects) -> ModelH
     let value = |oid: &Oid| Some(VarBind { oid: oid.clone(), value: fetched.get(oid).filter(has_value)? });
     let is_skipped =
         |oid: &Oid| value(oid).is_some() && fetched.covering(oid).is_some_and(|(_, next)| next.oid != *oid);
+    // Includes the skipped instances, which keep later reads from trusting a gap.
+    let present = instances.iter().filter(|oid| value(oid).is_some()).cloned().collect();
     if instances.iter().any(is_skipped) {
         instances.clear();
     }
@@ -59,8 +61,7 @@ pub(super) fn make_hint(mut read: DeviceRead, fetched: FetchedObjects) -> ModelH
             None => wanted.insert(predecessor(instance), value(instance)),
         };
     }
-    instances.retain(|oid| value(oid).is_some());
-    ModelHint { requests: pack(runs(wanted)), present: instances }
+    ModelHint { requests: pack(runs(wanted)), present }
 }
 
 /// Joins cursors into runs. The successor of a cursor is `None` if it is not known.

@@ -10,9 +10,14 @@ use crate::{DeviceRead, RequestMiss, probe_oids};
 
 const MONO: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.4.1.2.6.0|2|700\n";
 const FAXES: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.3.7.1.32.0|2|12\n";
+const FIRMWARE: &str = "1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.6.0|4|2309035\n";
 
 /// An HP with four supplies that do not name their colours, and these lines on its panel.
 fn printer(lines: u32, more: &str) -> MemoryResponder {
+    printer_without_firmware(lines, &format!("{FIRMWARE}{more}"))
+}
+
+fn printer_without_firmware(lines: u32, more: &str) -> MemoryResponder {
     let mut text = "\
 1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT
 1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1
@@ -20,7 +25,6 @@ fn printer(lines: u32, more: &str) -> MemoryResponder {
 1.3.6.1.2.1.25.3.2.1.3.1|4|HP Color LaserJet M553
 1.3.6.1.2.1.43.5.1.1.17.1|4|CNB7K2041X
 1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000
-1.3.6.1.4.1.11.2.3.9.4.2.1.1.3.6.0|4|2309035
 "
     .to_owned();
     for (n, color) in (1..).zip(["black", "cyan", "magenta", "yellow"]) {
@@ -104,6 +108,18 @@ fn objects_that_only_get_returns_are_still_read() {
         };
         let counters = read_by(&scripts, by_kind).0.unwrap().counters;
         assert_eq!((counters.mono, counters.faxes), (Some(700), faxes));
+    }
+}
+
+#[test]
+fn a_private_subtree_that_getbulk_skips_is_still_read() {
+    let (walked, whole) = (printer_without_firmware(4, ""), printer(4, MONO));
+    let scripts = ProfileRegistry::built_in();
+    let by_kind = |request: &SnmpRequest| {
+        Ok(if matches!(request, SnmpRequest::Get(_)) { &whole } else { &walked }.answer(request))
+    };
+    for _ in 0..4 {
+        assert_eq!(read_by(&scripts, by_kind).0.unwrap().counters.mono, Some(700));
     }
 }
 

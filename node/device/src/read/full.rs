@@ -16,7 +16,7 @@ use crate::prefetch::Prefetch;
 const VENDOR_GET_WIDTH: usize = 24;
 /// Rows at a time of supplies where columns are asked side by side.
 const SUPPLY_REPETITIONS: u8 = 5;
-/// Cells of supplies in the first question, when nobody knows how many there are: the kinds of eleven, or the kinds of
+/// Cells of supplies in the first request, while their number is unknown: the kinds of eleven, or the kinds of
 /// five, their names, and two cells of the next column; none is asked in vain unless there are fewer than three.
 const FIRST_CELLS: u8 = 12;
 /// Maximum number of rows read of the interface table, and of the device table.
@@ -39,7 +39,7 @@ impl DeviceRead {
         if !has_printer_mib(&self.answers) {
             once.push(oids::oid(oids::PRINT_MIB));
         }
-        // Who names its brand in sysDescr needs its IEEE 1284 id later, if at all.
+        // A device that names its brand in sysDescr needs its IEEE 1284 id later, if at all.
         let branded =
             brand::is_branded(&self.answers) && classify_answers(&self.answers) == DeviceClass::Printer;
         self.named = !branded;
@@ -71,7 +71,7 @@ impl DeviceRead {
         if standard::device_row_is_known(&self.answers) && !walk.is_untouched(oids::HR_DEVICE_STATUS) {
             walk.stop(HR_DEVICE_ENTRY);
         }
-        // What stands behind many processors and disks is not reached row by row.
+        // The row limit would end the walk before a printer that follows many processors and disks.
         if let Some(own) =
             multi_device::first_printer_index(&self.answers).filter(|own| *own > u32::from(IDENTIFY_ROWS))
         {
@@ -85,7 +85,7 @@ impl DeviceRead {
         }
         self.no_bulk |= !walk.uses_bulk();
         if self.no_bulk {
-            // Row by row is no way to read tables: they are read by columns then, side by side.
+            // Without GETBULK, a later phase reads the columns of these tables side by side.
             walk.stop(oids::SUPPLY_ENTRY);
             walk.stop(oids::CONSOLE_TEXT);
             return;

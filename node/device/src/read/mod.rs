@@ -74,7 +74,7 @@ pub struct ReadOutcome {
     pub usm_rejection: Option<RequestMiss>,
     /// A profile failed: the values that it usually gives are missing, or come from another source.
     pub profile_failed: bool,
-    /// Who it is, for the match rules of profiles.
+    /// The device's identity, for the match rules of profiles.
     pub(crate) subject: Arc<MatchSubject>,
     /// The values received in this read, for the profile scripts that run next.
     pub(crate) answers: LazyAnswers,
