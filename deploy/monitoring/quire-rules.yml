@@ -43,6 +43,7 @@ groups:
         annotations:
           summary: "The cluster held more than ten elections in an hour."
           description: "Run `quire doctor`: it checks the links between the nodes, their disks and their clocks."
+      # Lengthen the range `[1h]` for sites whose `check_in` is longer than that.
       - alert: QuireUploadStalled
         expr: >
           max by (site) (quire_outbox_pending > 0 and quire_enrolled == 1 and changes(quire_outbox_acked[1h]) == 0)
