@@ -45,7 +45,7 @@ pub(super) fn with_job(href: &str, id: &str) -> String {
 
 /// The `back` field of a form, if it names a page of this console that has buttons.
 pub(super) fn return_href(back: &str) -> Option<&str> {
-    let is_local = back.starts_with("/sites/") || back.starts_with("/jobs");
+    let is_local = ["/sites/", "/jobs", "/usage/"].iter().any(|start| back.starts_with(start));
     (is_local && back.bytes().all(|byte| byte.is_ascii_graphic())).then_some(back)
 }
 
