@@ -27,7 +27,7 @@ pub use crate::store::selection::{DeviceOrder, DeviceQuery};
 
 /// How long after its due time a site counts as overdue. It allows for a leader fail-over, a reconnect of
 /// the site's network, or a restart of this server.
-const OVERDUE_GRACE_MS: u64 = 120_000;
+pub(crate) const OVERDUE_GRACE_MS: u64 = 120_000;
 /// A larger offset is reported as a wrong clock. It allows for a check-in that waits behind a batch.
 const MAX_CLOCK_OFFSET_MS: u64 = 60_000;
 
@@ -49,7 +49,7 @@ pub struct SiteLine {
     /// `service`: it stays connected; `normal`: it only checks in. As its cluster said last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<&'static str>,
-    /// It should have come, and did not: nobody knows whether it lives.
+    /// It should have come, and did not, so its state is unknown.
     pub overdue: bool,
     /// RFC 3339.
     #[schema(format = DateTime)]

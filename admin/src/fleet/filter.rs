@@ -1,12 +1,13 @@
 //! The parameters of the device list. The page, the API and the command take the same ones.
 
 use clap::builder::BoolishValueParser;
+use quire_proto::id::Millis;
 use quire_proto::reading::Status;
 use serde::{Deserialize, Deserializer};
 
-use crate::console::listing::{DeviceOrder, DeviceQuery};
+use crate::console::listing::{DeviceOrder, DeviceQuery, OVERDUE_GRACE_MS};
 use crate::console::pages::percent_encode;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
+use crate::store::{ActionError, AdminStore, AdminStoreError, int};
 
 /// Makes that the filter offers, at most.
 const MAX_MAKES: i64 = 200;
@@ -165,6 +166,17 @@ impl AdminStore {
         let mut makes: Vec<String> = makes.fetch_all(&self.read).await?;
         makes.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
         Ok(makes)
+    }
+
+    /// The key of each site in scope whose devices' statuses are out of date, with `overdue` or `revoked`.
+    pub(crate) async fn absent_sites(&self, now: Millis) -> Result<Vec<(i64, String)>, AdminStoreError> {
+        let sites = sqlx::query_as(self.scoped(
+            "SELECT s.key, CASE WHEN s.revoked_at_ms IS NULL THEN 'overdue' ELSE 'revoked' END
+             FROM sites s LEFT JOIN live_links l ON l.site = s.key
+             WHERE s.revoked_at_ms IS NOT NULL
+                OR (l.site IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) < $1 - coalesce(s.check_in_ms, 0))",
+        ));
+        Ok(sites.bind(int(now.0.saturating_sub(OVERDUE_GRACE_MS))?).fetch_all(&self.read).await?)
     }
 
     /// The name of each site in scope that has devices, and of its customer.

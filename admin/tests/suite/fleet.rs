@@ -283,6 +283,7 @@ async fn a_device_says_why_it_does_not_report() {
         assert_shows(&fleet.page(&format!("/sites/{path}")).await, &["No reading since", why]);
     }
     assert!(!fleet.page("/sites/Berlin/devices/m605").await.contains("No reading since"));
+    assert!(!fleet.page("/devices").await.contains("class=\"past\""));
     database::execute(
         fleet.dir.path(),
         "DELETE FROM links; UPDATE sites SET last_message_ms = 1695996680000",
@@ -292,6 +293,7 @@ async fn a_device_says_why_it_does_not_report() {
         &fleet.page("/sites/Berlin/devices/m605").await,
         &["Its site has not connected since 29 Sep 2023, 14:11"],
     );
+    assert_shows(&fleet.page("/devices").await, &["<tr class=\"past\">", ">site overdue<"]);
     fleet.admin.stop().await;
 }
 

@@ -17,10 +17,10 @@ use crate::cli::columns::device_columns;
 use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::clock;
 use crate::console::listing::{DeviceLine, DeviceQuery, SiteLine};
-use crate::export::spool::stream_file;
 use crate::console::pages::{device_href, site_href};
 use crate::console::table::{TableHead, UTF8_BOM, csv_headers};
 use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::export::spool::stream_file;
 use crate::fleet::filter::DeviceFilter;
 use crate::store::database::fold_case;
 
@@ -64,17 +64,20 @@ struct ListedDevice {
     row: JsonRow,
     /// The supplies in which the search found a part number.
     found_supplies: Vec<String>,
+    /// `overdue` or `revoked`, if its site is. Set only in the list of all sites.
+    site_absence: Option<String>,
 }
 
 impl ListedDevice {
-    fn new(line: DeviceLine, terms: &[String]) -> Self {
+    fn new(line: DeviceLine, terms: &[String], absent_sites: &[(i64, String)]) -> Self {
         let row = JsonRow::of(&line);
         let title = row.title().to_lowercase();
         let is_part = |term: &&String| term.contains(|c: char| c.is_ascii_digit()) && !title.contains(*term);
         let is_found =
             |name: &String| terms.iter().filter(is_part).any(|term| name.to_lowercase().contains(term));
         let names = line.supplies.iter().map(|supply| supply.name.to_string());
-        ListedDevice { found_supplies: names.filter(is_found).take(2).collect(), line, row }
+        let site_absence = absent_sites.iter().find(|site| site.0 == line.key).map(|site| site.1.clone());
+        ListedDevice { found_supplies: names.filter(is_found).take(2).collect(), site_absence, line, row }
     }
 }
 
@@ -120,6 +123,7 @@ impl DeviceList {
             FilterChoice::new("status", "Status", statuses, filter.status.as_deref()),
             FilterChoice { name: "managed", label: "Managed", options: managed.into() },
         ]);
+        let absent = if site.is_some() { Vec::new() } else { store.absent_sites(clock::now()).await? };
         let terms = quire_web::search::terms(filter.q.as_deref().unwrap_or_default());
         Ok(DeviceList {
             now: clock::now(),
@@ -129,7 +133,7 @@ impl DeviceList {
             is_past: site.is_some_and(|site| !site.is_alive()),
             mask: mask.unwrap_or_default(),
             choices,
-            devices: lines.into_iter().map(|line| ListedDevice::new(line, &terms)).collect(),
+            devices: lines.into_iter().map(|line| ListedDevice::new(line, &terms, &absent)).collect(),
             offset: query.offset,
             total,
         })
