@@ -8,6 +8,7 @@ use quire_proto::input::same_name;
 
 use super::condition::AlertCondition;
 use crate::raft::upgrade::VERSION_9;
+use crate::schedule::hours::WorkingHours;
 use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
 
@@ -43,7 +44,7 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         return rules;
     }
     let own = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
-    for mut rule in builtin_rules(settings.metering.every_ms) {
+    for mut rule in builtin_rules(settings.metering.every_ms, &settings.metering.hours) {
         if own(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
             rule.name += " (built-in)";
         }
@@ -54,13 +55,15 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
     rules
 }
 
-fn builtin_rules(read_every_ms: u64) -> Vec<AlertRule> {
+fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
     let toner = |state: &str| format!(r#"(supply.kind == "toner" || supply.kind == "ink") && ({state})"#);
     let (low, empty) = (r#"supply.state == "low""#, r#"supply.state == "empty""#);
     let waste = format!(r#"supply.kind == "waste-toner" && {empty}"#);
     let has = |condition: &str| format!(r#"conditions contains "{condition}""#);
     // A device that is read once a week is not silent between two reads.
     let silent_s = SILENT_AFTER_MS.max(2 * read_every_ms) / 1_000;
+    // `device.silent_for` counts only working hours, so a day is a working day.
+    let silent_s = silent_s.saturating_mul(hours.longest_day_ms()) / DAY_MS;
     let rules = [
         (LOW_TONER, toner(low), None),
         (
@@ -125,10 +128,20 @@ mod tests {
     #[test]
     fn silence_lasts_three_days_and_two_read_intervals() {
         let is_silent = |every_ms, silent_ms| {
-            let rule = builtin_rules(every_ms).into_iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
+            let rules = builtin_rules(every_ms, &WorkingHours::default());
+            let rule = rules.into_iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
             rule.condition.holds(&|_| FieldValue::Number(silent_ms)).unwrap()
         };
         assert!(!is_silent(3_600_000, 3 * DAY_MS) && is_silent(3_600_000, 3 * DAY_MS + 1));
         assert!(!is_silent(7 * DAY_MS, 8 * DAY_MS) && is_silent(7 * DAY_MS, 15 * DAY_MS));
+    }
+
+    #[test]
+    fn with_working_hours_silence_lasts_three_working_days() {
+        let text = "[metering]\nevery = \"1h\"\nhours = \"Mon-Fri 08:00-12:00; Mon-Sat 13:00-17:00\"";
+        let rules = rules_in_force(&Settings::parse(text).unwrap(), VERSION_9);
+        let rule = rules.iter().find(|rule| rule.name == PRINTER_SILENT).unwrap();
+        let is_silent = |hours: u64| rule.condition.holds(&|_| FieldValue::Number(hours * 3_600_000));
+        assert_eq!([is_silent(24), is_silent(25)], [Some(false), Some(true)]);
     }
 }

@@ -248,7 +248,7 @@ impl Field {
 /// The value of a field for one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldValue<'a> {
-    /// Nobody knows.
+    /// The value is not known.
     Unknown,
     /// Yes or no.
     Truth(bool),

@@ -125,7 +125,7 @@ fn backoff_ms(changes: u32) -> u64 {
     }
 }
 
-/// By what a receiver knows a notification again: of one state of one alert, whoever sends it and however often.
+/// The idempotency key of a notification: the same for one state of one alert, from any leader and on any retry.
 pub fn notification_id(row: &AlertRow) -> String {
     format!("{}-{}", row.id, row.serial)
 }

@@ -96,7 +96,7 @@ pub(super) fn remove(
     Ok(())
 }
 
-/// Drops a row that nobody asks for any more.
+/// Drops a timer row that is obsolete.
 pub(super) fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, key: &[u8], row: &AlertRow) {
     if meta.served_ms.saturating_sub(row.since_ms) > MAX_PENDING_AGE_MS {
         tables.delete(Table::Alerts, key);

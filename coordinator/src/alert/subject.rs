@@ -29,7 +29,7 @@ pub(super) enum AlertSubject<'a> {
     Supply(&'a DeviceSubject<'a>, &'a Supply),
     /// A unit of the plan.
     Unit(&'a UnitRow),
-    /// A node, what the last claim heard, and whether it joined so lately that nobody need have heard it.
+    /// A node, what the last claim heard, and whether it joined too recently for the leader to have heard it.
     Node(&'a Member, &'a Meta, bool),
     /// The cluster.
     Cluster(&'a Meta),
@@ -86,7 +86,7 @@ impl<'a> AlertSubject<'a> {
                 node_value((*member, *is_new), meta, field)
             }
             (AlertSubject::Cluster(meta), Field::Cluster(field)) => cluster_value(meta, field),
-            // Conditions name fields of one scope, so nobody asks.
+            // A condition names fields of one scope only.
             _ => FieldValue::Unknown,
         }
     }
@@ -200,7 +200,7 @@ fn node_value<'a>((member, is_new): (&'a Member, bool), meta: &'a Meta, field: N
     match field {
         NodeField::Name => FieldValue::text(Some(&member.name)),
         NodeField::Zone => FieldValue::text(Some(&member.zone)),
-        // Before the first claim that says whom it hears, nobody knows.
+        // Unknown until a claim lists the nodes that the leader hears.
         NodeField::Alive if meta.heard.is_empty() || (is_new && heard.is_none()) => FieldValue::Unknown,
         NodeField::Alive => FieldValue::Truth(heard.is_some()),
         NodeField::Lag => FieldValue::number(heard.map(|heard| heard.lag)),

@@ -82,6 +82,18 @@ impl WorkingHours {
         total
     }
 
+    /// The working time of the longest working day; 24 hours for always.
+    pub fn longest_day_ms(&self) -> u64 {
+        let minutes_of = |weekday: usize| -> u64 {
+            let of_day = self.periods.iter().filter(|period| period.days[weekday]);
+            of_day.map(|period| period.end - period.start).sum()
+        };
+        match (0..7).map(minutes_of).max() {
+            None | Some(0) => DAY_MS,
+            Some(minutes) => minutes.min(DAY_MINUTES) * MINUTE_MS,
+        }
+    }
+
     /// An upper bound of the time between two working periods, with an hour for daylight saving; 0 for always.
     pub fn longest_pause_ms(&self) -> u64 {
         let starts = (0..14u64).zip((0..7).cycle()).flat_map(|(day, weekday)| {

@@ -197,7 +197,7 @@ impl Notifier {
         let cluster = self.cluster.me().cluster_name.clone();
         self.busy.insert(name.clone());
         Some(async move {
-            // Nobody closes it.
+            // The semaphore is never closed.
             let _place = places.acquire().await;
             let told = match &notify {
                 NotifyTarget::Webhook { url, .. } => post_to_webhook(&hooks, &cluster, url, rows).await,
