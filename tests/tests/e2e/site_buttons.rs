@@ -169,13 +169,13 @@ fn read_and_edit(browser: &TestBrowser) {
     browser.click("Save");
     browser.wait_for_text("Done: Edit device");
     for value in ["Front desk", "Room <7> & hall", "A-17"] {
-        browser.within("First seen").wait_for_text(value);
+        browser.within("Last answered").wait_for_text(value);
     }
     browser.inspect("admin-device");
     browser.click("Edit");
     browser.fill("Name", "");
     browser.click("Save");
-    browser.within("First seen").wait_for_text("printer-5");
+    browser.within("Last answered").wait_for_text("printer-5");
 }
 
 fn correct_identities(browser: &TestBrowser) {
