@@ -273,7 +273,7 @@ pub(crate) async fn redistribute_billed(
     let ended: i64 = ended.fetch_one(&mut **tx).await?;
     for (n, device) in devices.iter().enumerate() {
         let (before, after) = tally::neighbours(tx, site, device, ended).await?;
-        // One without readings is none any more.
+        // A device without readings is gone.
         let Some(mut counted) = before.or(after) else { continue };
         tally::add_used(&mut left, &tally_before_billing(tx, site, device).await?);
         tally::deduct_from(&mut counted, &mut left);

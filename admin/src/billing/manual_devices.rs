@@ -174,12 +174,12 @@ impl AdminStore {
         Ok(())
     }
 
-    /// Joins each manual device with the one device of its site that reports its serial number.
+    /// Joins each manual device that is not removed with the one device of its site that reports its serial number.
     pub(super) async fn adopt_manual_devices(&self) -> Result<(), AdminStoreError> {
         let found: Vec<(i64, String, String)> = sqlx::query_as(
             "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
              JOIN device_list l ON l.site = m.site AND l.serial = m.folded
-             WHERE s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
+             WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
         )
         .fetch_all(&self.read)
         .await?;
@@ -203,17 +203,49 @@ async fn adopt(
 ) -> Result<bool, sqlx::Error> {
     let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
     lock.bind(site).execute(&mut **tx).await?;
-    let run =
-        |sql: &'static str| sqlx::query(sql).bind(site).bind(manual.to_owned()).bind(reported.to_owned());
-    let delete = run("DELETE FROM manual_devices WHERE site = $1 AND id = $2
-                      AND EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)");
+    let delete = sqlx::query(
+        "DELETE FROM manual_devices WHERE site = $1 AND id = $2
+             AND EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)",
+    );
+    let delete = delete.bind(site).bind(manual.to_owned()).bind(reported.to_owned());
     if delete.execute(&mut **tx).await?.rows_affected() == 0 {
         return Ok(false);
     }
     typed_meters::hand_over(tx, site, (manual, reported)).await?;
     bills::add_billed(tx, site, (manual, reported)).await?;
-    let equipment = run("UPDATE equipment SET device = $3 WHERE site = $1 AND device = $2
-                         AND NOT EXISTS (SELECT 1 FROM equipment k WHERE k.site = $1 AND k.device = $3)");
-    equipment.execute(&mut **tx).await?;
+    crate::equipment::follow_readings(tx, site, manual, reported).await?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::SiteRegistration;
+
+    #[tokio::test]
+    async fn a_site_enrols_again_after_its_manual_device_was_added_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let new = NewManualDevice {
+            site: "acme".to_owned(),
+            serial: "A1".to_owned(),
+            ..NewManualDevice::default()
+        };
+        for now in [Millis(1_700_000_000_000), Millis(1_700_000_001_000)] {
+            let code = store.add_site("acme", now).await.unwrap();
+            let added = store.add_manual_device(&new, now).await.unwrap();
+            let registration = SiteRegistration {
+                code: &code,
+                cluster_id: &[7; 16],
+                cluster_name: "acme",
+                request_sha256: &secret::sha256(code.as_bytes()),
+                nodes: &[],
+            };
+            store.register(&registration, now).await.unwrap();
+            let listed = store.manual_devices(None).await.unwrap();
+            assert!(matches!(&listed[..], [one] if one.device == added.device), "{listed:?}");
+            assert!(store.revoke_site("acme", now).await.unwrap());
+        }
+        store.close().await;
+    }
 }

@@ -10,7 +10,7 @@ use quire_proto::input::{DateInput, parse_date};
 
 pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// From one moment to another. A reading of the very moment belongs to what was before.
+/// A time range. A reading exactly at a boundary belongs to the earlier period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
     /// Its beginning.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
+use crate::billing::manual_devices::is_manual;
 use crate::billing::period::{self, DAY_MS};
 use crate::billing::schedule::SiteBilling;
 use crate::billing::tally;
@@ -109,6 +110,8 @@ pub(crate) struct MeteredDevice {
     pub(crate) title: String,
     pub(crate) serial: Option<String>,
     first_seen_ms: Option<i64>,
+    /// When a manual device was removed.
+    removed_at: Option<Millis>,
 }
 
 impl AdminStore {
@@ -119,24 +122,27 @@ impl AdminStore {
         sites.into_iter().rfind(|site| site.folded == folded).ok_or_else(|| ActionError::no_site(name))
     }
 
-    /// A reported or manual device of a site in scope, by its id or else by its serial number.
+    /// A reported or manual device of a site in scope, by its id or else by its serial number. A serial number
+    /// means a current device before an expired or removed one.
     pub(crate) async fn metered_device(
         &self,
         site: &str,
         device: &str,
     ) -> Result<MeteredDevice, ActionError> {
-        type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>);
+        type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>, i64);
         let site = self.billed_site(site).await?;
         let rows = sqlx::query_as(
-            "SELECT id, vendor, model, serial, first_seen_ms FROM devices
+            "SELECT id, vendor, model, serial, first_seen_ms, expired_at_ms FROM devices
              WHERE site = $1 AND (id = $2 OR lower(serial) = $3)
-             UNION ALL SELECT id, NULL, model, serial, NULL FROM manual_devices
+             UNION ALL SELECT id, NULL, model, serial, NULL, retired_at_ms FROM manual_devices
              WHERE site = $1 AND (id = $2 OR folded = $3)",
         );
         let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
         let mut rows: Vec<Row> = rows.fetch_all(&self.read).await?;
         if rows.iter().any(|row| row.0 == device) {
             rows.retain(|row| row.0 == device);
+        } else if rows.iter().any(|row| row.5 == 0) {
+            rows.retain(|row| row.5 == 0);
         }
         let name = &site.name;
         if rows.len() > 1 {
@@ -147,9 +153,10 @@ impl AdminStore {
         let missing = || {
             ActionError::NotFound(format!("`{name}` has no device with the id or serial number `{device}`"))
         };
-        let (id, vendor, model, serial, first_seen_ms) = rows.pop().ok_or_else(missing)?;
+        let (id, vendor, model, serial, first_seen_ms, left_ms) = rows.pop().ok_or_else(missing)?;
         let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&id));
-        Ok(MeteredDevice { site, id, title, serial, first_seen_ms })
+        let removed_at = (left_ms > 0 && is_manual(&id)).then_some(Millis(uint(left_ms)));
+        Ok(MeteredDevice { site, id, title, serial, first_seen_ms, removed_at })
     }
 
     /// Today, or the last day of the site's open period if that has ended and will soon be final.
@@ -178,13 +185,18 @@ impl AdminStore {
     ///
     /// # Errors
     /// [`ActionError::Conflict`] if it looks like a typo and is not confirmed; [`ActionError::Invalid`] if it is
-    /// incomplete, or dated in the future or in a final period.
+    /// incomplete, or dated in the future, in a final period or after the device's removal.
     pub async fn type_meter(&self, new: &NewTypedMeter, now: Millis) -> Result<TypedMeterLine, ActionError> {
         let device = self.metered_device(&new.site, &new.device).await?;
         let day = match new.date.as_deref().map(str::trim).filter(|date| !date.is_empty()) {
             Some(date) => self.parse_day(date, now)?,
             None => self.default_meter_day(&device.site, now),
         };
+        if device.removed_at.is_some_and(|at| period::local(at, &self.zone).date() < day) {
+            return Err(ActionError::Invalid(format!(
+                "the device was removed before {day}: add it again, or choose an earlier day"
+            )));
+        }
         let at_ms = match day.cmp(&period::local(now, &self.zone).date()) {
             std::cmp::Ordering::Less => period::midnight(day, &self.zone).0 + DAY_MS / 2,
             std::cmp::Ordering::Equal => now.0,

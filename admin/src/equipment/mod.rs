@@ -261,8 +261,9 @@ async fn upsert(
 /// Carries the record along after readings moved from the device `from` to the device `to`. Call it when the row
 /// of `from` in `devices` is rebuilt, and that of `to` is not yet.
 ///
-/// In a merge, `to` keeps its own values and takes those that it lacks. The row of `from` stays, for an undo. In a
-/// split, a new device is unmanaged if `from` is, and an equipment ID that both have stays with `to` alone.
+/// In a merge, `to` keeps its own values and takes those that it lacks. If it is on the last bill, it stays managed:
+/// `from` may be a duplicate that a user took off the bills. The row of `from` stays, for an undo.
+/// In a split, a new device is unmanaged if `from` is, and an equipment ID that both have stays with `to` alone.
 pub(crate) async fn follow_readings(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -272,7 +273,9 @@ pub(crate) async fn follow_readings(
     let remains = sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2");
     let remains: i64 = remains.bind(site).bind(from).fetch_one(&mut **tx).await?;
     let merge = ["INSERT INTO equipment (site, device, managed, equipment_id, search)
-         SELECT site, $3, managed, equipment_id, search FROM equipment WHERE site = $1 AND device = $2
+         SELECT site, $3, CASE WHEN EXISTS (SELECT 1 FROM bills b WHERE b.site = $1 AND b.device = $3
+                                   AND b.until_ms = (SELECT ended_ms FROM sites WHERE key = $1)) THEN 1 ELSE managed END,
+                equipment_id, search FROM equipment WHERE site = $1 AND device = $2
          ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search
          WHERE equipment.equipment_id IS NULL"];
     let split = [

@@ -473,7 +473,7 @@ impl AdminStore {
 
 /// Carries a cluster's device data over to its new registration `$1`; otherwise devices that are switched off
 /// would be missing. Node removals are not carried over: an unauthorised node may have reported them.
-const CARRY_OVER_SQL: [&str; 17] = [
+const CARRY_OVER_SQL: [&str; 18] = [
     concat!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location, asset,
                               status, total, lowest, search, first_seen_ms, metered_at_ms, expired_at_ms, tally, reading,
@@ -500,6 +500,13 @@ const CARRY_OVER_SQL: [&str; 17] = [
     concat!("UPDATE month_ends SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE billed SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE typed_meters SET site = $1 WHERE site = ", former!()),
+    // A serial number that was added again before the enrolment stays with the new manual device.
+    concat!(
+        "UPDATE manual_devices SET folded = id,
+             retired_at_ms = coalesce(nullif(retired_at_ms, 0), (SELECT enrolled_at_ms FROM sites WHERE key = $1))
+         WHERE folded IN (SELECT n.folded FROM manual_devices n WHERE n.site = $1) AND site = ",
+        former!()
+    ),
     concat!("UPDATE manual_devices SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE accepted_checks SET site = $1 WHERE site = ", former!()),
     concat!(

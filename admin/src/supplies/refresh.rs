@@ -95,7 +95,7 @@ impl ComputedSupply {
 #[derive(Default)]
 struct ComputedDevice {
     id: String,
-    /// `None` if the device no longer exists.
+    /// `None` for a deleted device.
     history: Option<Vec<u8>>,
     read_at_ms: u64,
     /// `None` keeps the stored rows: the latest reading lacks supplies that earlier ones had.

@@ -6,6 +6,7 @@ use quire_admin::billing::report::{UsagePeriod, UsageQuery};
 use quire_admin::billing::schedule::{PeriodLength, ScheduleChange};
 use quire_admin::billing::typed_meters::NewTypedMeter;
 use quire_admin::billing::usage::UsageLine;
+use quire_admin::equipment::EquipmentEdit;
 use quire_admin::store::ActionError;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::reading::{Counters, Facts, Reading};
@@ -159,6 +160,40 @@ async fn a_manual_device_is_billed_on_by_the_device_that_reports_its_serial_numb
         world.store.add_manual_device(&manual("Late"), at("2024-02-06")).await,
         Err(ActionError::Conflict(_))
     ));
+    world.store.close().await;
+}
+
+#[tokio::test]
+async fn a_removed_manual_device_takes_no_later_meter_and_is_not_adopted() {
+    let mut world = BillingFixture::new().await;
+    let manual =
+        NewManualDevice { site: "acme".to_owned(), serial: "gone".to_owned(), ..NewManualDevice::default() };
+    world.store.add_manual_device(&manual, at("2023-12-06")).await.unwrap();
+    world.type_total("2023-12-07", ("GONE", "2023-12-06"), 10).await.unwrap();
+    world.store.remove_manual_device("acme", "GONE", at("2023-12-08")).await.unwrap();
+    let later = world.type_total("2023-12-10", ("GONE", "2023-12-09"), 20).await;
+    assert!(matches!(later, Err(ActionError::Invalid(_))), "{later:?}");
+    world.read_total("2023-12-20", "gone", 500_000).await;
+    world.type_total("2023-12-23", ("GONE", "2023-12-22"), 500_050).await.unwrap();
+    assert!(world.end_month("2024-01-05").await);
+    assert_eq!(
+        world.bill("Default", "2023-12").await,
+        "12-01 to 01-01: 50 final end typed, 12-01 to 01-01: 0 final start typed end typed"
+    );
+    world.store.close().await;
+}
+
+#[tokio::test]
+async fn a_billed_device_stays_managed_when_its_unmanaged_duplicate_is_merged_into_it() {
+    let mut world = BillingFixture::new().await;
+    world.read_total("2023-12-06", "cable", 1_000).await;
+    world.read_total("2023-12-07", "radio", 1_010).await;
+    let edit = EquipmentEdit { managed: Some(false), equipment_id: None };
+    world.store.set_equipment(&[("acme".to_owned(), "radio".to_owned())], &edit).await.unwrap();
+    assert!(world.end_month("2024-01-05").await);
+    world.send_news("2024-01-06", "cable", &["cable", "radio"]).await;
+    let lines = world.lines("Default", "2024-01").await;
+    assert!(matches!(&lines[..], [one] if one.managed), "{lines:?}");
     world.store.close().await;
 }
 

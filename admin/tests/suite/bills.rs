@@ -38,7 +38,7 @@ impl BillingFixture {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::site::open(dir.path()).await;
         let start = at("2023-12-05T08:00");
-        assert!(!store.finalize_month(start).await.unwrap(), "nobody is there to be billed");
+        assert!(!store.finalize_month(start).await.unwrap(), "no site is enrolled");
         let stream = enroll(&store, start).await;
         BillingFixture { dir, store, stream, next: 1 }
     }
@@ -219,7 +219,7 @@ async fn months_become_final_one_after_the_other_where_nobody_served_for_long() 
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
     assert!(world.end_month("2024-03-10").await);
-    assert!(!world.end_month("2024-03-10").await, "nobody was read since: the clock may be wrong");
+    assert!(!world.end_month("2024-03-10").await, "no device was read since: the clock may be wrong");
     world.read("2024-03-10T01:00", &[("d", "2024-01-15", 1_900), ("d", "2024-03-08", 2_500)]).await;
     assert!(world.end_month("2024-03-10T02:00").await && world.end_month("2024-03-10T02:00").await);
     assert!(!world.end_month("2024-03-10T02:00").await);
