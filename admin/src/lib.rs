@@ -120,11 +120,13 @@ impl Server {
         let dir = &options.data_dir;
         let authority = Arc::new(AdminCa::open(dir, clock::now())?);
         let lock = lock(dir).await?;
-        check_database_location(dir, options.database.as_ref())?;
+        let marker = dir.join(EXTERNAL_DATABASE_MARKER);
         if options.database.is_some() {
-            std::fs::write(dir.join(EXTERNAL_DATABASE_MARKER), "")
-                .context("note that the database is elsewhere")?;
+            std::fs::write(&marker, "").context("note that the database is elsewhere")?;
+        } else if marker.exists() && dir.join("admin.db").exists() {
+            std::fs::remove_file(&marker).context("note that the database is SQLite again")?;
         }
+        check_database_location(dir, options.database.as_ref())?;
         let opened = AdminStore::open(dir, options.database.as_ref()).await;
         let mut store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
         store.zone = options.time_zone.clone();
@@ -274,14 +276,14 @@ fn lock_file(dir: &Path) -> anyhow::Result<File> {
 const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
 
 /// Fails if `--database` is missing although this Web Admin uses a database server. The command would
-/// otherwise create an empty database beside the keys, and print codes that no server accepts.
+/// otherwise use an empty or outdated SQLite file beside the keys, and print codes that no server accepts.
 fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
     let marker = dir.join(EXTERNAL_DATABASE_MARKER);
-    if server.is_none() && marker.exists() && !dir.join("admin.db").exists() {
+    if server.is_none() && marker.exists() {
         let place = dir.display();
         anyhow::bail!(
             "the database of {place} is a PostgreSQL server: name it by --database, or QUIRE_DATABASE as the service \
-             does (to begin anew with SQLite, delete {})",
+             does (to use SQLite instead, delete {})",
             marker.display()
         );
     }

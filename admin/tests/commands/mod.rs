@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-use crate::site::now;
 use crate::site::receivers::{WEBHOOK_SECRET, WEBHOOK_TOKEN};
+use crate::site::{AdminFixture, now};
 use crate::suite::delivery::DeliveryWorld;
 
 fn command(dir: &Path, line: &str) -> Command {
@@ -22,6 +22,18 @@ async fn run(dir: &Path, line: &str, code: i32) -> Output {
     let output = command(dir, line).output().await.unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     output
+}
+
+/// The package starts the service on SQLite before the admin can name a PostgreSQL database.
+#[tokio::test]
+async fn commands_refuse_the_sqlite_file_while_the_server_uses_postgresql() {
+    let dir = tempfile::tempdir().unwrap();
+    AdminFixture::start_on(dir.path(), None).await.stop().await;
+    std::fs::write(dir.path().join("database-is-elsewhere"), "").unwrap();
+    let refused = run(dir.path(), "site add Berlin", 1).await;
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--database"));
+    AdminFixture::start_on(dir.path(), None).await.stop().await;
+    run(dir.path(), "site add Berlin", 0).await;
 }
 
 #[tokio::test]
