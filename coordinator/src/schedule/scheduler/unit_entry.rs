@@ -7,19 +7,20 @@ use super::sweep_queue::Lane;
 use crate::schedule::calendar::{LatestSweep, Schedule, SweepState};
 use crate::store::rows::DAY_MS;
 
+/// One unit of this node.
 #[derive(Clone, Debug)]
 pub(super) struct UnitEntry {
     pub(super) row: OwnedUnit,
-    /// What this node finished itself, which the rows may not show yet.
+    /// The start of the last sweep that this node finished. The row may not show it yet.
     pub(super) finished: Option<Millis>,
-    /// When that sweep began, by whichever calendar: its name. And that of the one that the row showed then, which is over, too.
+    /// Start times that identify ended sweeps: that sweep, and the one that the row showed when it ended.
     pub(super) ended: [Option<Millis>; 2],
-    /// The request that the last sweep handed out was for, by the proposer's clock: however far that is ahead, it is
-    /// answered once.
+    /// The time of the request that the last task answered. It is by the proposer's clock, which may be ahead, so it
+    /// is only compared for equality.
     pub(super) answered: Millis,
-    /// After a failure.
+    /// The earliest retry after a failure.
     pub(super) not_before: Millis,
-    /// Before its next slot, because nobody answered or devices were lost; and how often the former was so in a row.
+    /// An early sweep, because the unit was silent or lost devices; and the number of silent sweeps in a row.
     pub(super) again: Option<Millis>,
     pub(super) repeats: u8,
     /// The first pass that this node finished, until the sweep ends.
@@ -85,7 +86,7 @@ impl UnitEntry {
         (if is_populated { Lane::Populated } else { Lane::Unknown }, due.max(self.not_before))
     }
 
-    /// As the row has them, and what this node did since.
+    /// The sweep state of the row, updated with this node's own results.
     fn sweeps(&self) -> SweepState {
         let UnitEntry { row, finished, ended, answered, .. } = self;
         let known = SweepState::new(row.swept_at, row.sweep, row.asked_at, row.first_sweep);
