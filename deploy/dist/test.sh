@@ -198,7 +198,7 @@ read_page() {
     on "${nodes[0]}" sh -c 'cat >/root/page.rhai && quire script put --now /root/page.rhai' <<'END'
 //! name: scripted-page
 //! version: 1
-//! match: object-id 1.3.6.1
+//! match: object-id E.11
 let shown = ();
 try { shown = page("/status.html"); } catch (why) { log("no page: " + why); }
 if shown != () { meter("scans", parse_int(html(shown.html).select("#scans")[0].text), "/status.html#scans"); }

@@ -26,6 +26,7 @@ mod status;
 mod targets;
 mod time;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -97,8 +98,19 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     runtime.block_on(dispatch(arguments))
 }
 
+fn default_data_dir(command: &CliCommand) -> Option<PathBuf> {
+    match command {
+        // These write the database themselves. Run as root, they would leave files that the service cannot open.
+        CliCommand::Node(_) | CliCommand::Restore(_) | CliCommand::Recover { .. } => None,
+        // It needs no node, and compares with other profiles if it is given one.
+        CliCommand::Script { command: args::ScriptCommand::Test { .. } } => None,
+        _ => quire_web::packaging::service_data_dir("quire"),
+    }
+}
+
 async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
     let Arguments { data_dir, format, log_format, command } = arguments;
+    let data_dir = data_dir.or_else(|| default_data_dir(&command));
     match command {
         CliCommand::Manual(manual) => Ok(manual.run(Arguments::command())?),
         CliCommand::Discover(discover) => discover::run(*discover, format).await,
@@ -106,10 +118,7 @@ async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
         CliCommand::Node(node) => recovery::run_node(args::node_options(data_dir, *node)?, log_format).await,
         CliCommand::Script { command } => script::run(data_dir.as_deref(), command, format).await,
         command => {
-            // These two write the database themselves. Run as root, they would leave files that the service cannot open.
-            let writes = matches!(command, CliCommand::Restore(_) | CliCommand::Recover { .. });
-            let service = quire_web::packaging::service_data_dir("quire").filter(|_| !writes);
-            let data_dir = args::require_data_dir(data_dir.or(service))?;
+            let data_dir = args::require_data_dir(data_dir)?;
             let remote = match command {
                 CliCommand::Init(args) => return setup::init(&data_dir, args).await,
                 CliCommand::Join(args) => return setup::join(&data_dir, args).await,
