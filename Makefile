@@ -42,6 +42,7 @@ dist-test: dist ## install the packages in clean containers with systemd: cluste
 	deploy/dist/check.sh --release target/dist
 	$(CARGO) build --locked --bin quire --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
+	deploy/ansible/test.sh target/dist
 
 image: dist ## container images from the packages: quire and quire-compose; CHROMIUM=1 adds quire:chromium
 	@docker info >/dev/null || { echo "image: no Docker engine answers" >&2; exit 1; }

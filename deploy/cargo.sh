@@ -22,7 +22,6 @@ if [[ " $* " == *" --release "* ]]; then
 else
     library=/usr/lib/$(uname -m)-linux-gnu/librocksdb.so
     if [ -z "${ROCKSDB_LIB_DIR:-}" ] && [ -e "$library" ]; then export ROCKSDB_LIB_DIR=${library%/*}; fi
-    export JEMALLOC_SYS_WITH_MALLOC_CONF=narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0
 fi
 # On ARM a page has up to 64 KB, and jemalloc must be built for the largest.
 if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi

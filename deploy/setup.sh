@@ -22,7 +22,7 @@ optional=()
 case "${1:-build}" in
     build | demo) wanted=("${build[@]}") ;;
     dist) wanted=("${build[@]}" "${dist[@]}") ;;
-    dist-test) wanted=("${build[@]}" "${dist[@]}" lintian) ;;
+    dist-test) wanted=("${build[@]}" "${dist[@]}" lintian jq ansible-core) ;;
     bench) wanted=("${build[@]}") optional=("${bench[@]}") ;;
     lint) wanted=("${build[@]}" "${lint[@]}") ;;
     test) wanted=("${build[@]}" "${dist[@]}" lintian "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;

@@ -41,7 +41,7 @@ use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
 use crate::console::{ConsoleOptions, ConsoleTlsFiles};
 use crate::store::AdminStore;
 use crate::store::database::DatabaseUrl;
-use crate::{ServerOptions, clock};
+use crate::ServerOptions;
 
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]

@@ -37,17 +37,17 @@ const START: Millis = Millis(1_795_435_200_000);
 
 /// What the simulation measured.
 #[derive(Debug, Default)]
-pub struct SimulatedSweep {
+pub(super) struct SimulatedSweep {
     /// When each printer was listed, in milliseconds from the start, in order.
-    pub listed_ms: Vec<u64>,
+    pub(super) listed_ms: Vec<u64>,
     /// When the last unit was finished.
-    pub end_ms: u64,
+    pub(super) end_ms: u64,
     /// Packets of all sites, reads included.
-    pub packets: u64,
+    pub(super) packets: u64,
 }
 
 /// The simulated printers.
-pub const PRINTERS: u64 = POPULATED_UNITS as u64 * PRINTERS_PER_UNIT;
+pub(super) const PRINTERS: u64 = POPULATED_UNITS as u64 * PRINTERS_PER_UNIT;
 
 struct SimulatedUnit {
     row: UnitRow,
@@ -74,7 +74,7 @@ struct SimulatedSite<'a> {
 ///
 /// # Errors
 /// When a scheduler leaves a unit unfinished.
-pub fn run() -> Result<SimulatedSweep> {
+pub(super) fn run() -> Result<SimulatedSweep> {
     let (mut random, mut result) = (StdRng::seed_from_u64(1), SimulatedSweep::default());
     let mut printers: Vec<u64> =
         (0..UNITS).map(|n| u64::from(n < POPULATED_UNITS) * PRINTERS_PER_UNIT).collect();
