@@ -97,7 +97,8 @@ pub fn part_numbers(text: &str) -> Vec<(&str, bool)> {
     let is_part = |word: &str| {
         word.len() <= MAX_BYTES && word.contains(['-', '/']) && word.contains(|c: char| c.is_ascii_digit())
     };
-    let words = text.split_inclusive(' ').flat_map(|word| <[&str; 2]>::from(word.split_at(word.trim_end().len())));
+    let words =
+        text.split_inclusive(' ').flat_map(|word| <[&str; 2]>::from(word.split_at(word.trim_end().len())));
     words.map(|word| (word, is_part(word))).collect()
 }
 

@@ -116,8 +116,13 @@ pub(crate) const ALERT_RULES: &[Column] = &[
     ("FOR", "for"),
     ("SITES", "sites"),
 ];
-pub(crate) const ALERT_PREVIEW: &[Column] =
-    &[("SITE", "site"), ("DEVICE", "device"), ("SERIAL", "serial"), ("LOCATION", "location"), ("WHAT", "what")];
+pub(crate) const ALERT_PREVIEW: &[Column] = &[
+    ("SITE", "site"),
+    ("DEVICE", "device"),
+    ("SERIAL", "serial"),
+    ("LOCATION", "location"),
+    ("WHAT", "what"),
+];
 pub(crate) const ALERT_RULE_RESULTS: &[Column] = &[("SITE", "site"), ("JOB", "job"), ("ERROR", "error")];
 pub(crate) const ALERT_EXPORT: &[Column] = &[
     ("SITE", "site"),

@@ -10,10 +10,10 @@ mod accounts;
 mod alerts;
 pub(super) mod billing;
 pub(super) mod columns;
-pub(super) mod equipment;
-mod fleet;
 mod delivery;
+pub(super) mod equipment;
 mod export;
+mod fleet;
 mod jobs;
 pub(super) mod print;
 mod sites;
@@ -35,13 +35,13 @@ use quire_web::columns::{Column, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
+use crate::ServerOptions;
 use crate::billing::period;
 use crate::cli::columns::{BUNDLES, JOBS, LINKS};
 use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
 use crate::console::{ConsoleOptions, ConsoleTlsFiles};
 use crate::store::AdminStore;
 use crate::store::database::DatabaseUrl;
-use crate::ServerOptions;
 
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]

@@ -66,7 +66,10 @@ pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow
         UsageOutput::File(format) => options.output.write(&store, &report, format).await?,
     };
     if lines == 0 {
-        print_line(io::stderr(), "no device had been read by then: pages count from a device's first reading on");
+        print_line(
+            io::stderr(),
+            "no device had been read by then: pages count from a device's first reading on",
+        );
     }
     Ok(())
 }
@@ -97,7 +100,10 @@ async fn report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<Us
     }
     for (period, is_final) in periods {
         let standing = if is_final { "final" } else { "not final: this can still change" };
-        print_line(io::stderr(), &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()));
+        print_line(
+            io::stderr(),
+            &format!("from {} to {}, {standing}", period.from.rfc3339(), period.to.rfc3339()),
+        );
     }
     Ok(report)
 }

@@ -9,10 +9,10 @@
 mod access;
 pub(super) mod api;
 pub(crate) mod billing;
-pub(crate) mod equipment;
-mod fleet;
 mod delivery;
+pub(crate) mod equipment;
 mod exports;
+mod fleet;
 mod frame;
 mod https;
 mod jobs;

@@ -6,8 +6,8 @@
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
 use quire_tests::bench::{
-    BenchRow, admin, breadth, bytes, describe_machine, failover, first_read, forecast, gentle, growth, load_average,
-    memory, print_table, reads, scale, store, sweep,
+    BenchRow, admin, breadth, bytes, describe_machine, failover, first_read, forecast, gentle, growth,
+    load_average, memory, print_table, reads, scale, store, sweep,
 };
 use quire_tests::lab::DirectLab;
 use quire_tests::process::{exit_code_of, print_stderr};

@@ -108,7 +108,8 @@ fn check_history(place: &Path) -> Result<()> {
         |line: &&Value| line["used"]["unclassified"].as_i64().is_some_and(|pages| pages != 0);
     ensure!(usage.iter().filter(is_unclassified).count() == 2, "all but two have mono and colour: {usage:?}");
     for line in &usage {
-        let [start, end, used] = ["start", "end", "used"].map(|key| line[key]["total"].as_u64());
+        let [start, end] = ["start", "end"].map(|key| line[key]["counters"]["total"].as_u64());
+        let used = line["used"]["total"].as_u64();
         ensure!(
             used > Some(0) && used == end.zip(start).map(|(end, start)| end - start),
             "a reset or jump: {line}"

@@ -5,7 +5,7 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_web::{Chart, ChartColumn, TimeAxis, grouped};
 
-use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, PagesUsed, LevelHistory};
+use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, LevelHistory, PagesUsed};
 use crate::fleet::local_time;
 
 /// Events on the page. The API and the command list all.

@@ -15,9 +15,9 @@ use crate::cli::columns::AUDIT;
 use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
 use crate::console::pages::percent_encode;
-use crate::export::spool::stream_file;
 use crate::console::table::{UTF8_BOM, csv_headers};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::export::spool::stream_file;
 use crate::store::audit::AuditLine;
 
 const ROWS_PER_PAGE: usize = 100;

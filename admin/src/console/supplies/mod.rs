@@ -18,10 +18,10 @@ use self::cells::PageClock;
 use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::cli::supplies::{CARTRIDGES, SUPPLIES};
 use crate::clock;
-use crate::export::spool::stream_file;
 use crate::console::pages::{device_href, percent_encode};
 use crate::console::table::{TableHead, UTF8_BOM, csv_headers};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::export::spool::stream_file;
 use crate::store::ActionError;
 use crate::supplies::{
     CartridgeLine, EARLY_PERCENT, OrderAction, SupplyCount, SupplyFilter, SupplyLine, SupplyName, SupplySort,

@@ -3,10 +3,10 @@
 //! The parts share one cluster and one browser, and each begins at Home. `QUIRE_MORNING=NAME` runs one part.
 
 mod billing;
-mod devices;
-mod service;
 mod delivery;
+mod devices;
 mod equipment;
+mod service;
 mod supplies;
 
 use std::net::{Ipv4Addr, SocketAddr};
