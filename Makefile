@@ -80,11 +80,12 @@ setup: ## install what `make test` needs
 	@deploy/setup.sh test
 	@tests/python-setup.sh
 
-lint: deny ## formatting, shellcheck, ruff, dependency policy and clippy
+lint: deny ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
 	$(CARGO) fmt --all --check
 	shellcheck .ci/run deploy/dist/debian/post* $$(find deploy tests -name '*.sh' -not -path '*/target/*')
 	@tests/python-setup.sh
 	target/ruff-venv/bin/ruff check --no-cache tests/openapi deploy/dist
+	target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 fmt: ## format the sources

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the Python environments of the tests: snmpsim serves recordings of real devices, schemathesis checks the
-# OpenAPI documents, and ruff lints the Python code. Quick when they are already there.
+# OpenAPI documents, and ruff and mypy check the Python code. Quick when they are already there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,4 +23,4 @@ install_venv() {
 install_venv target/snmpsim-venv snmpsim==1.2.2 pysmi cryptography
 # Hypothesis generates the requests, so the same seed means the same requests only with the same version.
 install_venv target/openapi-venv schemathesis==4.32.5 hypothesis==6.178.0 openapi-spec-validator==0.9.0
-install_venv target/ruff-venv ruff==0.17.8
+install_venv target/ruff-venv ruff==0.17.8 mypy==2.5.0
