@@ -231,12 +231,12 @@ async fn readings_in_any_order_give_what_a_first_computation_gives() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let mut feed = PrinterFeed::new(&store, "Nielsen A/S", 1).await;
-    feed.read("a", 9, [35]);
-    feed.read("a", 1, [11, 8]);
+    feed.read("a", 9, [36]);
+    feed.read("a", 1, [12, 9]);
     feed.send(&store).await;
     let at = Millis(feed.today);
     assert_eq!(store.supplies_due(at).await.unwrap().first[0].days_left, None);
-    feed.read("a", 8, [32, 29, 26, 23, 20, 17, 14]);
+    feed.read("a", 8, [33, 30, 27, 24, 21, 18, 15]);
     feed.send(&store).await;
     let followed = json!(store.supplies_due(at).await.unwrap());
     assert_eq!(followed["first"][0]["days_left"], 3);
