@@ -184,7 +184,7 @@ async fn typed_rows(
     );
     let read = sqlx::query_as(AssertSqlSafe(sql)).bind(from_ms).bind(until_ms).bind(site.key).bind("");
     let mut rows: Vec<UsageDbRow> = read.bind(i64::MAX).fetch_all(&mut **tx).await?;
-    rows.extend(typed.manual.drain(..));
+    rows.append(&mut typed.manual);
     rows.iter_mut().for_each(|row| typed.apply(row));
     rows.retain(|row| row.start_tally.is_some() && row.end_tally.is_some());
     Ok(rows)

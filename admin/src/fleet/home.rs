@@ -78,7 +78,7 @@ impl AdminStore {
                 order: DeviceOrder::FirstSeen,
                 ..managed.clone()
             }),
-            async { Ok::<_, ActionError>(self.supplies_due(now).await?) },
+            self.supplies_due(now),
             async { Ok::<_, ActionError>(self.alerts_to_do(now).await?) },
             async { Ok::<_, ActionError>(self.meters_missing(now).await?) },
         )?;

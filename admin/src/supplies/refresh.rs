@@ -55,6 +55,8 @@ const HISTORY_SQL: &str = "SELECT at_ms, reading, tally FROM readings WHERE key 
 
 /// A reading's time, its encoded form and its tally.
 type EncodedReading = (i64, Vec<u8>, Vec<u8>);
+/// The same, after the reading's key and device.
+type NewReading = (i64, String, i64, Vec<u8>, Vec<u8>);
 type Statement<'q> = Query<'q, Any, AnyArguments>;
 
 /// A supply with what its history shows.
@@ -143,7 +145,7 @@ impl AdminStore {
             if through >= latest {
                 return Ok(false);
             }
-            let readings: Vec<(i64, String, i64, Vec<u8>, Vec<u8>)> = sqlx::query_as(
+            let readings: Vec<NewReading> = sqlx::query_as(
                 "SELECT key, device, at_ms, reading, tally FROM readings WHERE site = $1 AND key > $2 AND key <= $3
                  ORDER BY key LIMIT $4",
             )
