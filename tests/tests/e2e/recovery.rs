@@ -229,13 +229,22 @@ fn a_node_without_a_quorum_reads_on_begins_no_sweep_and_hands_everything_in_late
     cluster.enroll("site")?;
     cluster.apply(&settings)?;
     upstream_goes_on(&cluster, &BTreeSet::new())?;
-    let units = cluster.list(&["units"])?;
-    let owner = units.first().and_then(|unit| unit["node"].as_str()).context("nobody has the unit")?;
+    let unit = wait("the first sweep to end", TRANSITION_TIMEOUT, || {
+        cluster.list(&["units"])?.pop().filter(|unit| unit["state"] == "swept").context("it has not")
+    })?;
+    let owner = unit["node"].as_str().context("the unit has no owner")?;
 
-    // While one sweep runs another is asked for: it is due as soon as the first ends, which is without a quorum.
-    let before = swept(&fleet);
+    // During a second pass another sweep is asked for: it is due as soon as that ends, which is without a quorum.
+    let probes_of_silent = || -> u64 {
+        let rows = fleet.truth().iter().zip(fleet.counts());
+        rows.filter(|(truth, _)| truth.silent).map(|(_, count)| count.received).sum()
+    };
+    let before = probes_of_silent();
     cluster.quire_any(&["sweep"])?.ok()?;
-    sweep_begins(&fleet, before)?;
+    wait("the second pass to begin", TRANSITION_TIMEOUT, || {
+        ensure!(probes_of_silent() >= before + 2, "the silent printer has had no second probe");
+        Ok(())
+    })?;
     cluster.quire_any(&["sweep"])?.ok()?;
     let index = cluster.status_of(&cluster.leader()?)?.applied;
     wait("the owner to hear of it", TRANSITION_TIMEOUT, || {

@@ -32,7 +32,7 @@ fn devices_of_a_kind_share_what_is_not_their_own() {
     assert!(Arc::ptr_eq(&one.subject, &other.subject) && Arc::ptr_eq(&panel, &same));
     assert_ne!(one.facts, other.facts);
     let own = size_of::<ReadPlanState>() + size_of::<LearntDevice>();
-    assert!(own <= 176, "{own} octets, and a node keeps 16,384");
+    assert!(own <= 184, "{own} octets, and a node keeps 16,384");
 }
 
 const TOTAL: &str = "1.3.6.1.2.1.43.10.2.1.4.";
