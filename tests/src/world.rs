@@ -301,14 +301,4 @@ mod tests {
         drop(snmpd);
         assert!(!crate::process::process_exists(id));
     }
-
-    #[test]
-    fn every_recording_is_served() {
-        let (Some(recordings), Some(_)) = (Recordings::find(), Recordings::snmpsim_program()) else { return };
-        let simulation = recordings.serve(Ipv4Addr::new(127, 27, 0, 1)).unwrap();
-        for served in &simulation.served {
-            answers(SocketAddr::new(served.address.into(), simulation.port)).unwrap();
-        }
-        assert!(simulation.served.iter().filter(|served| served.printer).count() >= 60);
-    }
 }

@@ -30,13 +30,13 @@ enum UsageFormat {
 
 #[derive(Args, Debug)]
 pub(super) struct UsageOutputOptions {
-    /// How to print [default: table; with --output, --layout or --delimiter csv, or xlsx for such a file]
+    /// How to print [default: table]
     #[arg(long, value_enum)]
     format: Option<UsageFormat>,
-    /// Write CSV or xlsx to this file instead of standard output
+    /// Write to this file instead of standard output. Without --format it is CSV, or xlsx by its name
     #[arg(long, short, value_name = "FILE", conflicts_with = "sums")]
     output: Option<PathBuf>,
-    /// The columns of this saved layout, in CSV or xlsx
+    /// The columns of this saved layout, in CSV (the default with this option) or xlsx
     #[arg(long, value_name = "NAME", conflicts_with = "sums")]
     layout: Option<String>,
     /// What separates the cells of CSV [default: that of the layout, or comma]
