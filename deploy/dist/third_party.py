@@ -130,8 +130,32 @@ def read_bundled(library: BundledLibrary, directory: Path) -> Component:
     return Component(library.name, ".".join(version.groups()), library.license, library.source, "generic", license_files=files)
 
 
+def mingw_runtime() -> list[Component]:
+    """What MinGW links statically into a program for Windows, with the notices of Debian's packages."""
+    compiler = "x86_64-w64-mingw32-gcc-posix"
+    macros = output_of(compiler, "-E", "-dM", "-include", "_mingw.h", "-x", "c", os.devnull)
+    numbers = dict(re.findall(r"^#define (\w+) (\d+)$", macros, re.MULTILINE))
+    mingw = Component(
+        "mingw-w64 runtime and winpthreads",
+        ".".join(numbers[f"__MINGW64_VERSION_{part}"] for part in ("MAJOR", "MINOR", "BUGFIX")),
+        "ZPL-2.1 AND MIT AND BSD-3-Clause",
+        "https://www.mingw-w64.org",
+        "generic",
+        license_files=[Path("/usr/share/doc/mingw-w64-common/copyright")],
+    )
+    gcc = Component(
+        "libgcc and libstdc++",
+        numbers["__GNUC__"],
+        "GPL-3.0-or-later WITH GCC-exception-3.1",
+        "https://gcc.gnu.org",
+        "generic",
+        license_files=[Path("/usr/share/doc/gcc-mingw-w64-base/copyright")],
+    )
+    return [mingw, gcc]
+
+
 def linked_components(roots: list[str]) -> list[Component]:
-    """The crates `roots` and all that they link, sorted."""
+    """The crates `roots` and all that they link, sorted. CARGO_BUILD_TARGET names another system than this one."""
     rustc = dict(line.split(": ", 1) for line in output_of("rustc", "-vV").splitlines()[1:])
     target = os.environ.get("CARGO_BUILD_TARGET", rustc["host"])
     crates = read_crates(target)
@@ -151,10 +175,11 @@ def linked_components(roots: list[str]) -> list[Component]:
 
     std = Component("rust-std", rustc["release"], "MIT OR Apache-2.0", "https://github.com/rust-lang/rust", "generic")
     std.authors = ["The Rust Project Developers"]
-    found[std.purl] = std
+    runtime = {component.purl: component for component in [std, *(mingw_runtime() if target.endswith("windows-gnu") else [])]}
+    found |= runtime
     pending = [component for component in found.values() if component.name in roots]
     for root in pending:
-        root.depends_on.add(std.purl)
+        root.depends_on.update(runtime)
     linked: dict[str, Component] = {}
     while pending:
         component = pending.pop()
