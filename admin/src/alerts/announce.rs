@@ -88,13 +88,12 @@ pub(super) async fn announce(
     let (announced, quiet_until_ms) = match (open == 1, announced) {
         (true, OPENING_SENT) => return Ok(()),
         (true, _) => {
-            // The time is part of the key that makes a message unique.
             let at_ms = if raises > 1 { now_ms } else { raised_at_ms };
-            queue_alert(tx, site, id, true, at_ms).await?;
+            queue_alert(tx, site, (id, raises), true, at_ms).await?;
             (OPENING_SENT, if raises >= FLAPPING_RAISES { now_ms + FLAPPING_PAUSE_MS } else { 0 })
         }
         (false, OPENING_SENT) => {
-            queue_alert(tx, site, id, false, cleared_at_ms).await?;
+            queue_alert(tx, site, (id, raises), false, cleared_at_ms).await?;
             (NOTHING_OUTSTANDING, 0)
         }
         (false, _) => (NOTHING_OUTSTANDING, 0),

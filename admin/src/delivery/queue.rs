@@ -24,12 +24,12 @@ pub(super) fn now_ms() -> i64 {
     i64::try_from(clock::now().0).unwrap_or(i64::MAX)
 }
 
-/// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. A repeated
-/// call queues nothing.
+/// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. `raises` counts its
+/// openings, of which two may arrive in one millisecond. A repeated call queues nothing.
 pub(crate) async fn queue_alert(
     tx: &mut Transaction<'_, Any>,
     site: i64,
-    alert: &str,
+    (alert, raises): (&str, i64),
     open: bool,
     at_ms: i64,
 ) -> Result<(), sqlx::Error> {
@@ -41,7 +41,7 @@ pub(crate) async fn queue_alert(
         covers_sql!("(SELECT customer FROM sites WHERE key = $3)"),
         " ON CONFLICT (destination, event) DO NOTHING"
     ));
-    let insert = insert.bind(format!("{kind} {site} {at_ms} {alert}")).bind(kind).bind(site);
+    let insert = insert.bind(format!("{kind} {site} {at_ms} {raises} {alert}")).bind(kind).bind(site);
     insert.bind(alert.to_owned()).bind(at_ms).bind(now_ms()).execute(&mut **tx).await.map(drop)
 }
 

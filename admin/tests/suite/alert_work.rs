@@ -189,6 +189,18 @@ async fn only_news_is_queued_and_each_change_once() {
 }
 
 #[tokio::test]
+async fn changes_within_one_millisecond_are_all_queued() {
+    let (dir, admin, cluster) = enrolled().await;
+    add_paused_destination(dir.path()).await;
+    let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+    let cleared_at_ms = now().0;
+    let cleared = |raises| AlertNews { cleared_at_ms, ..fresh("a", false, raises) };
+    site.send(&[fresh("a", true, 1), cleared(1), fresh("a", true, 2), cleared(2), fresh("a", true, 3)]).await;
+    assert_eq!(queued(dir.path()).await, ["open a", "cleared a", "open a", "cleared a", "open a"]);
+    admin.stop().await;
+}
+
+#[tokio::test]
 async fn an_overdue_site_has_one_alert_until_it_is_back() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
