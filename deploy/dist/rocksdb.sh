@@ -22,6 +22,7 @@ zstd=$(crate zstd-sys)
 flags=(-std=c++17 -O2 -w -ffunction-sections -fdata-sections -include cstdint -frandom-seed=rocksdb
     -DNDEBUG=1 -DLZ4=1 -DZSTD=1 -DROCKSDB_SUPPORT_THREAD_LOCAL)
 mapfile -t sources < <(grep -vx util/build_version.cc "$rocksdb/rocksdb_lib_sources.txt" | grep .)
+prelude=
 case $target in
     *-linux-*) flags+=(-fPIC -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX) ;;
     *-mingw32)
@@ -29,6 +30,8 @@ case $target in
             -D_POSIX_C_SOURCE=1 -D_WIN32_WINNT=_WIN32_WINNT_VISTA)
         mapfile -t sources < <(printf '%s\n' "${sources[@]}" | grep -v '_posix\.cc$')
         sources+=(port/win/{env_default,port_win,xpress_win,io_win,win_thread,env_win,win_logger}.cc)
+        # In one translation unit, RocksDB's own CreateFile would hide that of Windows.
+        prelude=$'#include "port/port.h"\nnamespace rocksdb::port { using ::CreateFileA; }'
         ;;
     *) echo "rocksdb.sh: $cxx compiles for $target; set CXX to a compiler for Linux or MinGW" >&2; exit 1 ;;
 esac
@@ -43,7 +46,7 @@ if [ ! -e "$directory/librocksdb.a" ]; then
     echo "rocksdb.sh: compiling RocksDB once, into $directory" >&2
     # Relative names keep this machine's paths out of __FILE__.
     cd "$rocksdb/rocksdb"
-    printf '#include "%s"\n' "${sources[@]}" ../build_version.cc |
+    { echo -n "${prelude:+$prelude$'\n'}"; printf '#include "%s"\n' "${sources[@]}" ../build_version.cc; } |
         "$cxx" "${flags[@]}" -I. -Iinclude -Ithird-party/gtest-1.8.1/fused-src -I"$lz4/liblz4/lib" -I"$zstd/zstd/lib" \
             -x c++ -c - -o "$directory/rocksdb.o"
     cd "$directory"

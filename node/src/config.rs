@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use crate::cluster::{StartOptions, holds_node};
 
 /// Everything that `quire node` was told.
+#[derive(Default)]
 pub(crate) struct NodeOptions {
     /// Where the node keeps everything.
     pub data_dir: PathBuf,
@@ -41,6 +42,11 @@ impl NodeOptions {
     /// Whether this start begins with the set-up page. `--init` and `--join` take precedence.
     pub(crate) fn needs_setup(&self) -> bool {
         self.setup && self.init.is_none() && self.join.is_none() && !holds_node(&self.data_dir)
+    }
+
+    /// The options of a start that recovers. The data directory remembers all others.
+    pub(crate) fn for_recovery(&self) -> NodeOptions {
+        NodeOptions { data_dir: self.data_dir.clone(), recover: true, ..NodeOptions::default() }
     }
 
     /// The options that the cluster needs.

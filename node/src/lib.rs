@@ -45,12 +45,12 @@ pub use quire_snmp as snmp;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, anyhow};
-use metrics_exporter_prometheus::PrometheusBuilder;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use quire_platform::process::{Heap, StopSignals};
 use quire_proto::store::Link;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -67,18 +67,8 @@ use doctor::CheckContext;
 use leader::Leader;
 use snmp::Snmp;
 
-/// The heap of every program of this crate. Under glibc's, three replicas commit a third fewer devices, and a node that knows
-/// 100,000 takes 80 MB more. RocksDB keeps glibc's: with one heap for all, programs hang beside libfaketime, by which tests
-/// make calendars jump.
 #[global_allocator]
-static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// jemalloc's options, which it reads from this symbol. More than two arenas keep what a burst of reads has freed. Memory
-/// that stays unused for a second goes back to the kernel.
-#[expect(unsafe_code, reason = "the name is jemalloc's, which declares it as a weak pointer to a C string")]
-#[unsafe(export_name = "_rjem_malloc_conf")]
-#[used]
-static HEAP_OPTIONS: &u8 = &c"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0".to_bytes_with_nul()[0];
+static HEAP: Heap = Heap;
 
 /// What happens after a node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +114,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         snmp: snmp.clone(),
-        metrics: PrometheusBuilder::new().install_recorder().context("start the metrics")?,
+        metrics: metrics_handle()?,
         sessions: console::ConsoleSessions::open(&data_dir, cluster.me()),
         enroll: enroll_with(cluster.clone()),
         doctor: CheckContext {
@@ -187,6 +177,16 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     browser.close().await;
     cluster.shutdown().await;
     ended.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { AfterStop::Exit })
+}
+
+/// Starts the metrics once. Where a process cannot replace itself, a node runs a second time in it after a recovery.
+fn metrics_handle() -> anyhow::Result<PrometheusHandle> {
+    static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
+    if let Some(handle) = HANDLE.get() {
+        return Ok(handle.clone());
+    }
+    let handle = PrometheusBuilder::new().install_recorder().context("start the metrics")?;
+    Ok(HANDLE.get_or_init(|| handle).clone())
 }
 
 /// Delays a task that contacts devices until this node has caught up and knows which ones it may contact.
@@ -272,16 +272,14 @@ async fn set_up(
     options: &NodeOptions,
     console: SocketAddr,
 ) -> anyhow::Result<Option<(Cluster, tokio::net::TcpListener)>> {
-    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
+    let mut signals = StopSignals::listen().context("listen for signals")?;
     let server = console::SetupServer::bind(options.start_options(), console).await?;
     cli::print_setup_link(server.link(), console);
     let file = options.data_dir.join(console::SETUP_LINK_FILE);
     tracing::info!(file = %file.display(), "waiting to be set up in a browser; the file has the link");
     tokio::select! {
         started = server.run() => started.map(Some),
-        _ = terminate.recv() => Ok(None),
-        _ = interrupt.recv() => Ok(None),
+        _ = signals.recv() => Ok(None),
     }
 }
 
@@ -314,11 +312,9 @@ impl Tasks {
 
     /// Waits for a signal or the first task that ends.
     async fn wait_for_stop(&mut self) -> anyhow::Result<Option<TaskExit>> {
-        let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-        let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
+        let mut signals = StopSignals::listen().context("listen for signals")?;
         Ok(tokio::select! {
-            _ = terminate.recv() => None,
-            _ = interrupt.recv() => None,
+            _ = signals.recv() => None,
             ended = self.0.join_next() => ended,
         })
     }

@@ -1,4 +1,4 @@
-//! Logging to stderr, with the most recent lines kept in memory for support bundles.
+//! Logging to stderr or to the service's files, with the most recent lines kept in memory for support bundles.
 //!
 //! Invariant: no secret is ever logged. The last 2,000 lines, at most 1 MiB, are kept and may leave the host
 //! in a bundle.
@@ -8,7 +8,9 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 
 use clap::ValueEnum;
+use quire_platform::ServiceManager;
 use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
 use tracing_subscriber::fmt::{Layer as Lines, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -34,10 +36,27 @@ const EMPTY_LOG: LogBuffer = LogBuffer { lines: VecDeque::new(), bytes: 0, error
 
 static RECENT_LOG: LogRing = LogRing(Mutex::new(EMPTY_LOG));
 
-/// Starts logging; `RUST_LOG` overrides `default`.
+/// Starts logging to stderr; `RUST_LOG` overrides `default`.
 pub(crate) fn init(format: LogFormat, default: &str) {
+    init_with(format, default, BoxMakeWriter::new(io::stderr));
+}
+
+/// Starts logging to the service's files. Errors and panics also go to the system's log.
+pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'static dyn ServiceManager) {
+    let failures = (move || FailureWriter(service)).with_max_level(Level::ERROR);
+    match service.open_log() {
+        Ok(files) => init_with(format, default, BoxMakeWriter::new(Mutex::new(files).and(failures))),
+        Err(error) => {
+            init_with(format, default, BoxMakeWriter::new(failures));
+            tracing::error!(%error, "the log file cannot be opened");
+        }
+    }
+    std::panic::set_hook(Box::new(move |panic| service.log_failure(&panic.to_string())));
+}
+
+fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-    let shown = Lines::new().with_writer(io::stderr);
+    let shown = Lines::new().with_writer(writer);
     let shown = match format {
         LogFormat::Text => shown.with_ansi(false).boxed(),
         LogFormat::Json => shown.json().boxed(),
@@ -45,6 +64,20 @@ pub(crate) fn init(format: LogFormat, default: &str) {
     let kept = Lines::new().with_ansi(false).with_writer(MakeRingWriter(&RECENT_LOG));
     // A second start in one process (tests) keeps the first.
     drop(tracing_subscriber::registry().with(filter).with(shown).with(kept).try_init());
+}
+
+/// Writes each line to the system's log.
+struct FailureWriter(&'static dyn ServiceManager);
+
+impl io::Write for FailureWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.log_failure(&String::from_utf8_lossy(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The last lines of this process' log, oldest first.

@@ -14,7 +14,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quire_coordinator::settings::PRINTING_PORTS;
 use quire_proto::reading::{Reading, Via};
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
@@ -140,7 +139,7 @@ impl WebProbe {
         let turn = self.attempt_queue.lock().await;
         self.pacer.wait().await;
         drop(turn);
-        matches!(tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peer)).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(CONNECT_TIMEOUT, quire_platform::tcp::connect(peer)).await, Ok(Ok(_)))
     }
 }
 

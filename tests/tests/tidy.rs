@@ -22,6 +22,8 @@ const LAYERS: &[&[&str]] = &[
     &["config", "cli", "fuzz", "sim", "lib", "main"],
 ];
 
+const WINDOWS: &str = "node/platform/src/windows";
+
 /// Lines in one file, without comments and tests.
 const MAX_LINES: usize = 600;
 
@@ -180,7 +182,8 @@ fn every_file_has_a_header() {
 #[test]
 fn no_two_public_types_share_a_name() {
     let mut defined: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for file in all_sources() {
+    // The two systems' modules have the same names on purpose.
+    for file in all_sources().into_iter().filter(|file| !file.starts_with(workspace().join(WINDOWS))) {
         for (n, line) in product_lines(&file) {
             if let Some(name) = public_type(&line) {
                 defined.entry(name.to_owned()).or_default().push(format!("{}:{n}", file.display()));
@@ -223,10 +226,36 @@ fn the_coordinator_only_decides() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
+/// This holds on machines that cannot compile for Windows, too.
+#[test]
+fn only_the_platform_crate_names_a_system() {
+    const NAMES: [&str; 9] = [
+        "os::unix",
+        "os::fd",
+        "os::windows",
+        "signal::unix",
+        "UnixListener",
+        "UnixStream",
+        "target_os",
+        "(unix)",
+        "(windows)",
+    ];
+    let mut broken = Vec::new();
+    for folder in ["proto", "coordinator", "node", "node/snmp", "node/device", "web"] {
+        for file in sources(&workspace().join(folder).join("src")) {
+            let naming = product_lines(&file)
+                .into_iter()
+                .filter(|(_, line)| NAMES.iter().any(|name| line.contains(name)));
+            broken.extend(naming.map(|(n, line)| format!("{}:{n}: {}", file.display(), line.trim())));
+        }
+    }
+    assert!(broken.is_empty(), "move these into node/platform:\n{}", broken.join("\n"));
+}
+
 #[test]
 fn every_queue_has_a_bound() {
     let mut broken = Vec::new();
-    for folder in ["coordinator", "node", "node/snmp", "node/device", "web", "admin"] {
+    for folder in ["coordinator", "node", "node/platform", "node/snmp", "node/device", "web", "admin"] {
         for file in sources(&workspace().join(folder).join("src")) {
             for (n, line) in product_lines(&file) {
                 if line.contains("unbounded_channel(")

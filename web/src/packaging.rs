@@ -1,7 +1,7 @@
-//! What both command lines offer to a package: shell completions, man pages and the service's data directory.
+//! What both command lines offer to a package: shell completions and man pages.
 
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Command, Subcommand};
 use clap_complete::Shell;
@@ -42,12 +42,4 @@ impl ManualCommand {
             }
         }
     }
-}
-
-/// `/var/lib/PROGRAM`, if it exists and this process is the installed `/usr/bin/PROGRAM`. A program that runs from
-/// a build directory therefore never reaches the machine's service by accident.
-#[must_use]
-pub fn service_data_dir(program: &str) -> Option<PathBuf> {
-    let is_installed = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin").join(program));
-    Some(Path::new("/var/lib").join(program)).filter(|dir| is_installed && dir.is_dir())
 }

@@ -229,8 +229,7 @@ pub fn main() -> ExitCode {
         return exit_code(manual.run(Cli::command()).map_err(Into::into));
     }
     // A server that root starts by hand would leave files that the service cannot open.
-    let service = quire_web::packaging::service_data_dir("quire-admin")
-        .filter(|_| !matches!(cli.command, Command::Serve(_)));
+    let service = service_data_dir().filter(|_| !matches!(cli.command, Command::Serve(_)));
     let Some(dir) = cli.data_dir.as_ref().or(service.as_ref()) else {
         let missing = "the option --data-dir D (or QUIRE_DATA_DIR) is required";
         Cli::command().error(ErrorKind::MissingRequiredArgument, missing).exit();
@@ -250,6 +249,13 @@ pub fn main() -> ExitCode {
         .context("start the runtime")
         .and_then(|runtime| runtime.block_on(run(&cli.command, place)));
     exit_code(done)
+}
+
+/// The service's data directory, if this process is the installed program. One that runs from a build directory therefore
+/// never reaches the machine's service by accident.
+fn service_data_dir() -> Option<PathBuf> {
+    let is_installed = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/quire-admin"));
+    Some(PathBuf::from("/var/lib/quire-admin")).filter(|dir| is_installed && dir.is_dir())
 }
 
 fn exit_code(done: anyhow::Result<()>) -> ExitCode {

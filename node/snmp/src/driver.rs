@@ -20,7 +20,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::EngineCore;
 use crate::exchange::Exchange;
-use crate::poll_mode::PollMode;
 use crate::rate::path_stats::PathStats;
 use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
@@ -80,6 +79,7 @@ impl Snmp {
         while options.seed == 0 {
             options.seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         }
+        quire_platform::process::use_fine_timers();
         let sockets = Sockets::open(options.receive_buffer)?;
         let (commands, receiver) = mpsc::channel(options.window.max(MIN_COMMAND_QUEUE));
         let counters = Arc::new(SharedStats::default());
@@ -94,7 +94,6 @@ impl Snmp {
             replies: Replies::default(),
             sweeps: Vec::new(),
             batch: SendBatch::default(),
-            poll_mode: PollMode::new(now),
             drained: DrainMark::new(now),
             send_thread: None,
         };
@@ -226,7 +225,6 @@ struct Driver {
     sweeps: Vec<(u32, mpsc::Sender<SweepEvent>)>,
     /// Packets that the core has given and the kernel not taken yet.
     batch: SendBatch,
-    poll_mode: PollMode,
     drained: DrainMark,
     /// Started with the first full batch; `Some(None)` if the thread could not be spawned.
     send_thread: Option<Option<SendThread>>,
@@ -289,8 +287,6 @@ impl Driver {
             if !self.batch.is_done() {
                 no_later(Instant::now() + RETRY_SEND);
             }
-            // Where packets don't wake, deadlines wait for the next look, which is soon.
-            let wake = self.poll_mode.next_poll().or(wake);
             if let Some(command) = self.wait(wake).await {
                 match command {
                     Some(command) => self.handle_command(command),
@@ -332,33 +328,19 @@ impl Driver {
         }
     }
 
-    /// Takes what has come, if it is time to look; true when there may be more.
+    /// Takes what has come; true when there may be more.
     fn receive(&mut self) -> bool {
         let now = Instant::now();
-        if !self.poll_mode.is_due(now) {
-            return false;
-        }
         // What came while this thread was busy may have woken nobody yet.
         let unasked = self.core.is_overdue(now);
         let core = &mut self.core;
-        let errors = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
-        let datagrams = self
+        let took_errors = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
+        let took_datagrams = self
             .sockets
             .receive(unasked, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
-        let all = errors.drained && datagrams.drained;
+        let all = took_errors && took_datagrams;
         self.drained.record_read(all, now);
-        if !all {
-            // More lies there: nobody has to be woken for it, and the time to look has come.
-            return true;
-        }
-        let looked = self.poll_mode.next_poll().is_some();
-        self.poll_mode.update(errors.count + datagrams.count, self.core.in_flight(), now);
-        let looks = self.poll_mode.next_poll().is_some();
-        if looks != looked && self.sockets.set_watched(!looks) == looks {
-            // Nobody will wake us.
-            self.poll_mode = PollMode::polling(now);
-        }
-        false
+        !all
     }
 
     /// Sends a batch; true when it was sent and there may be more.
@@ -385,7 +367,7 @@ impl Driver {
             return false;
         }
         if self.batch.is_full() && in_haste {
-            // Where no thread can be had, there is no second pair of hands.
+            // Without a thread, this task sends everything.
             let started = || SendThread::start(&self.sockets).ok();
             let helper = self.send_thread.get_or_insert_with(started);
             if helper.as_mut().is_some_and(|helper| helper.try_submit(&mut self.batch)) {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+pub(crate) use quire_platform::IcmpError;
 
 use crate::codec::message::{self, ParsedMessage, ResponsePdu};
 use crate::exchange::Exchange;
@@ -32,18 +33,6 @@ use crate::{
 
 /// Requests that may wait for one peer. A device answers tens a second, so this is about a second's worth.
 const MAX_QUEUED_PER_PEER: usize = 32;
-/// An ICMP error for a packet that did not reach its peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IcmpError {
-    /// The host is there and nobody listens.
-    ClosedPort,
-    /// There is no such host, as far as a router or this machine knows.
-    NoHost,
-    /// A router has no route to the host's network (RFC 1812 section 5.2.7.1 codes 0 and 6; RFC 4443 code 0).
-    NoNetwork,
-    /// A router or firewall does not let it through (RFC 1812 section 5.2.7.1 codes 9, 10 and 13; RFC 4443 code 1).
-    Prohibited,
-}
 
 /// A request's ticket and result. The result is large and most requests are still waiting, so it is boxed.
 pub(crate) type Completion = (u64, Box<Result<SnmpAnswer, SnmpError>>);
@@ -183,11 +172,6 @@ impl EngineCore {
                 self.close_slot(alarm.slot);
             }
         }
-    }
-
-    /// Questions and probes that were begun and not ended.
-    pub(crate) fn in_flight(&self) -> usize {
-        self.table.len()
     }
 
     /// True when a deadline has passed that `handle_timeout` was not told of.

@@ -48,7 +48,6 @@ pub mod fuzz;
 pub mod fuzz_input;
 mod in_flight;
 mod peers;
-mod poll_mode;
 mod rate;
 mod send_thread;
 mod socket;

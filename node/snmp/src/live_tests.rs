@@ -369,7 +369,6 @@ fn responder() -> (u16, std::thread::JoinHandle<()>) {
     (port, std::thread::spawn(answer))
 }
 
-/// The engine stops being woken by packets in between, and must begin to be again.
 #[tokio::test]
 async fn a_crowd_is_answered_and_whoever_asks_behind_it_is_too() {
     let (port, thread) = responder();

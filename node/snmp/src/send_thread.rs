@@ -76,7 +76,7 @@ impl SendThread {
 /// Sends all of a batch, waiting where the kernel has no room.
 fn drain(batch: &mut SendBatch, v4: &socket2::Socket, v6: Option<&socket2::Socket>) -> Vec<UnsentPacket> {
     let mut refused = Vec::new();
-    let of = |peer: SocketAddr| if peer.is_ipv4() { Some(v4) } else { v6 };
+    let of = |peer: SocketAddr| if peer.is_ipv4() { Some(v4) } else { v6 }.map(socket2::SockRef::from);
     while !batch.send(of, |unsent| refused.push(unsent)) {
         std::thread::sleep(FULL_BUFFER_PAUSE);
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
+use quire_platform::advice::SERVICE_DATA_DIR;
 use quire_proto::id::Millis;
 use quire_proto::input::parse_duration;
 
@@ -40,8 +41,9 @@ pub(crate) struct Interrupted {
 #[derive(Debug, Parser)]
 #[command(name = "quire", version, propagate_version = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
-    /// The node's directory; on other commands, of the running node that they speak to [installed: /var/lib/quire]
-    #[arg(long, global = true, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR", help = format!(
+        "The node's directory; on other commands, of the running node that they speak to [installed: {SERVICE_DATA_DIR}]"
+    ))]
     pub(crate) data_dir: Option<PathBuf>,
     /// How listings are printed; json is one object a line
     #[arg(long, global = true, value_enum, default_value_t)]
@@ -261,6 +263,12 @@ pub(crate) enum CliCommand {
     /// The cluster goes on under its name, with its devices, history and settings. Other nodes join it anew, and it is
     /// enrolled anew at the Web Admin, which drops what it has already.
     Restore(Box<RestoreArgs>),
+    /// What the Windows service and its installer run
+    #[command(hide = true)]
+    Service {
+        #[command(subcommand)]
+        command: super::service::ServiceCommand,
+    },
     #[command(flatten)]
     Manual(quire_web::packaging::ManualCommand),
 }
@@ -425,7 +433,7 @@ pub(crate) enum ScriptCommand {
 }
 
 /// `quire node`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct NodeArgs {
     /// The node's name, one of its kind in the cluster [default: the host's name]
     #[arg(long)]
@@ -465,11 +473,20 @@ pub(crate) struct NodeArgs {
     recover: bool,
 }
 
+impl NodeArgs {
+    /// The options of the Windows service.
+    pub(super) fn of_service(config: PathBuf) -> NodeArgs {
+        NodeArgs { config: Some(config).filter(|file| file.exists()), setup: true, ..NodeArgs::default() }
+    }
+}
+
 /// Returns the data directory, which most commands need, or a usage error.
 pub(super) fn require_data_dir<D>(data_dir: Option<D>) -> Result<D, UsageError> {
-    let missing = "--data-dir is missing: it names the node's directory, /var/lib/quire for the service; \
-                   QUIRE_DATA_DIR does, too";
-    data_dir.ok_or_else(|| UsageError(missing.to_owned()))
+    data_dir.ok_or_else(|| {
+        UsageError(format!(
+            "--data-dir is missing: it names the node's directory, {SERVICE_DATA_DIR} for the service; QUIRE_DATA_DIR does, too"
+        ))
+    })
 }
 
 /// Builds the options of `quire node`. Flags override the file that `--config` names.

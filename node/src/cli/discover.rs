@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
+use quire_platform::process::StopSignals;
+use quire_platform::{StopSignal, advice};
 use quire_proto::address::{NON_HOST_PREFIXES, ScanTarget, has_hosts};
 use quire_web::columns::DEVICES;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -102,11 +103,9 @@ async fn print(
 
 /// Stops the pass on SIGINT or SIGTERM, and returns the matching exit status.
 async fn stop_on_signal(stop: CancellationToken) -> anyhow::Result<u8> {
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-    let status = tokio::select! {
-        _ = interrupt.recv() => 130,
-        _ = terminate.recv() => 143,
+    let status = match StopSignals::listen().context("listen for signals")?.recv().await {
+        StopSignal::Interrupt => 130,
+        StopSignal::Terminate => 143,
     };
     stop.cancel();
     Ok(status)
@@ -124,8 +123,9 @@ fn nothing_found(summary: &DiscoverSummary) -> String {
     match summary.responders {
         0 if summary.addresses == 0 => "no printer: no address was asked".to_owned(),
         0 if summary.packets_sent == 0 && summary.packets_unsent > 0 => format!(
-            "nothing was sent, though {asked} to be asked: this machine has no route there (`ip route get ADDRESS`), or its \
-             own firewall forbids it"
+            "nothing was sent, though {asked} to be asked: this machine has no route there ({}), or its \
+             own firewall forbids it",
+            advice::SHOW_ROUTE
         ),
         0 if summary.packets_odd > 0 => {
             let others = if summary.addresses > 1 {

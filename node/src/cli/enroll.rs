@@ -38,6 +38,13 @@ pub(crate) struct EnrollArgs {
     replace: bool,
 }
 
+impl EnrollArgs {
+    /// As `--connect` and `--proxy`.
+    pub(super) fn connecting(connect: String, proxy: Option<SecretText>) -> EnrollArgs {
+        EnrollArgs { connect: Some(connect), upstream: None, code: None, pin: None, proxy, replace: false }
+    }
+}
+
 /// `quire proxy`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProxyCommand {

@@ -3,14 +3,12 @@
 //! An output file is written completely or not at all, is readable by its owner only, and replaces an
 //! existing file only with `--force`.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use quire_platform::files;
 
 /// The text of a file, or of standard input for `-`.
 pub(super) fn read_text(path: &Path, max_bytes: usize) -> anyhow::Result<String> {
@@ -51,8 +49,7 @@ impl<'p> AtomicFile<'p> {
     pub(super) fn create(&self) -> anyhow::Result<File> {
         // Its mode counts for a new file alone.
         drop(fs::remove_file(&self.temp_path));
-        let mut options = OpenOptions::new();
-        let made = options.write(true).create_new(true).mode(0o600).open(&self.temp_path);
+        let made = files::create_new_private(&self.temp_path);
         made.with_context(|| format!("write {}", self.temp_path.display()))
     }
 
@@ -60,30 +57,15 @@ impl<'p> AtomicFile<'p> {
     pub(super) fn persist(self) -> anyhow::Result<u64> {
         let bytes = fs::metadata(&self.temp_path).context("look at the finished file")?.len();
         let renamed = match self.force {
-            true => fs::rename(&self.temp_path, self.path),
-            // Somebody may have made the file meanwhile.
-            false => {
-                let flags = RenameFlags::RENAME_NOREPLACE;
-                self.rename_fallback(renameat2(AT_FDCWD, &self.temp_path, AT_FDCWD, self.path, flags))
-            }
+            true => files::rename(&self.temp_path, self.path),
+            // Another process may have made the file meanwhile.
+            false => files::rename_no_replace(&self.temp_path, self.path),
         };
         renamed.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => anyhow!(exists_message(self.path)),
             _ => anyhow!(error).context(format!("write {}", self.path.display())),
         })?;
         Ok(bytes)
-    }
-
-    /// Takes the result of a `RENAME_NOREPLACE`. If the file system lacks that flag, checks and then renames.
-    fn rename_fallback(&self, done: nix::Result<()>) -> io::Result<()> {
-        match done {
-            // NFS and others look and rename in two steps alone (renameat2(2)).
-            Err(Errno::EINVAL) if fs::symlink_metadata(self.path).is_ok() => {
-                Err(io::ErrorKind::AlreadyExists.into())
-            }
-            Err(Errno::EINVAL) => fs::rename(&self.temp_path, self.path),
-            done => done.map_err(io::Error::from),
-        }
     }
 }
 
@@ -101,9 +83,7 @@ fn exists_message(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::ffi::OsStr;
     use std::io::Write as _;
-    use std::os::unix::ffi::OsStrExt as _;
 
     #[test]
     fn mistakes_stand_below_each_other() {
@@ -121,25 +101,6 @@ mod tests {
         fs::write(&path, "à la\nmode").unwrap();
         assert_eq!(read_text(&path, 10).unwrap(), "à la\nmode");
         assert!(read_text(&path, 9).is_err());
-    }
-
-    /// Their directories may have any name, and be another machine's.
-    #[test]
-    fn backups_are_kept_wherever_they_are_written() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let place = dir.path().join(OsStr::from_bytes(b"caf\xe9"));
-        fs::create_dir(&place).unwrap();
-        let path = place.join("a");
-        let file = AtomicFile::new(&path, false).unwrap();
-        file.create().unwrap().write_all(b"one").unwrap();
-        file.rename_fallback(Err(Errno::EINVAL)).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), "one");
-        drop(file.create().unwrap());
-        assert_eq!(
-            file.rename_fallback(Err(Errno::EINVAL)).unwrap_err().kind(),
-            io::ErrorKind::AlreadyExists
-        );
-        assert_eq!(fs::read_to_string(&path).unwrap(), "one");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::output;
 use super::remote::NodeClient;
@@ -33,13 +33,25 @@ pub(super) async fn print_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::
         output::print_note("this node is not set up yet: the link opens its set-up page");
         return Ok(output::line(&link)?);
     }
-    let name =
-        args.user.or_else(|| ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok()));
-    let body =
-        json!({ "name": name.unwrap_or_default(), "role": args.role, "log_out_all": args.log_out_all });
-    let answer = NodeClient::new(data_dir)?.post("control/login-link", &body).await?;
+    let answer = request_link(data_dir, args).await?;
     output::print_note(&format!("the link works once, within {} minutes", answer["minutes"]));
     Ok(output::line(answer["link"].as_str().unwrap_or_default())?)
+}
+
+/// The set-up link if the node waits for that, else an operator's login link.
+pub(super) async fn console_link(data_dir: &Path) -> anyhow::Result<String> {
+    if let Some(link) = pending_setup_link(data_dir) {
+        return Ok(link);
+    }
+    let args = LoginLinkArgs { user: None, role: "operator".to_owned(), log_out_all: false };
+    Ok(request_link(data_dir, args).await?["link"].as_str().unwrap_or_default().to_owned())
+}
+
+async fn request_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::Result<Value> {
+    let name = args.user.or_else(quire_platform::process::user_name);
+    let body =
+        json!({ "name": name.unwrap_or_default(), "role": args.role, "log_out_all": args.log_out_all });
+    NodeClient::new(data_dir)?.post("control/login-link", &body).await
 }
 
 /// The link of a node that runs and waits to be set up.

@@ -20,6 +20,7 @@ mod remote;
 mod rotate;
 mod script;
 mod secret;
+mod service;
 mod settings;
 mod setup;
 mod status;
@@ -83,39 +84,48 @@ fn exit_status(error: &anyhow::Error) -> u8 {
 fn run(arguments: Arguments) -> anyhow::Result<()> {
     // A second installation in one process (tests) keeps the first.
     drop(rustls::crypto::ring::default_provider().install_default());
-    let default = match arguments.command {
-        // What openraft warns of, such as a heartbeat that took long, the cluster deals with by itself; and a heartbeat
-        // that outlives its leadership by a moment calls that an error. So does a membership change, which the next
-        // leader repeats.
-        CliCommand::Node(_) => {
-            "info,openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off"
+    let Arguments { data_dir, format, log_format, command } = arguments;
+    match command {
+        CliCommand::Service { command } => service::run(command, log_format),
+        CliCommand::Node(node) => {
+            crate::telemetry::init(log_format, NODE_LOG_FILTER);
+            recovery::run_node(args::node_options(data_dir, *node)?, log_format)
         }
-        _ => "warn",
-    };
-    crate::telemetry::init(arguments.log_format, default);
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")?;
-    runtime.block_on(dispatch(arguments))
+        command => {
+            crate::telemetry::init(log_format, "warn");
+            runtime()?.block_on(dispatch(data_dir.or_else(|| default_data_dir(&command)), format, command))
+        }
+    }
+}
+
+/// What openraft warns of, such as a heartbeat that took long, the cluster deals with by itself; and a heartbeat that
+/// outlives its leadership by a moment calls that an error. So does a membership change, which the next leader repeats.
+const NODE_LOG_FILTER: &str =
+    "info,openraft=error,openraft::core::heartbeat=off,openraft::raft::api::management=off";
+
+fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the runtime")
 }
 
 fn default_data_dir(command: &CliCommand) -> Option<PathBuf> {
     match command {
-        // These write the database themselves. Run as root, they would leave files that the service cannot open.
-        CliCommand::Node(_) | CliCommand::Restore(_) | CliCommand::Recover { .. } => None,
+        // Like `node`, these write the database themselves. Run as root, they would leave files that the service cannot open.
+        CliCommand::Restore(_) | CliCommand::Recover { .. } => None,
         // It needs no node, and compares with other profiles if it is given one.
         CliCommand::Script { command: args::ScriptCommand::Test { .. } } => None,
-        _ => quire_web::packaging::service_data_dir("quire"),
+        _ => quire_platform::process::service_data_dir(),
     }
 }
 
-async fn dispatch(arguments: Arguments) -> anyhow::Result<()> {
-    let Arguments { data_dir, format, log_format, command } = arguments;
-    let data_dir = data_dir.or_else(|| default_data_dir(&command));
+async fn dispatch(
+    data_dir: Option<PathBuf>,
+    format: output::OutputFormat,
+    command: CliCommand,
+) -> anyhow::Result<()> {
     match command {
         CliCommand::Manual(manual) => Ok(manual.run(Arguments::command())?),
         CliCommand::Discover(discover) => discover::run(*discover, format).await,
         CliCommand::Record(args) => record::run(*args).await,
-        CliCommand::Node(node) => recovery::run_node(args::node_options(data_dir, *node)?, log_format).await,
         CliCommand::Script { command } => script::run(data_dir.as_deref(), command, format).await,
         command => {
             let data_dir = args::require_data_dir(data_dir)?;

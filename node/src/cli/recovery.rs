@@ -2,7 +2,6 @@
 //!
 //! Also runs `quire node`, because recovery from a lost quorum re-executes the node's process.
 
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,30 +25,42 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two polls of the node's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a node. If the operator asks it to recover, re-executes the program in this process, so that the
-/// supervisor sees no exit.
-pub(super) async fn run_node(options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
-    let data_dir = options.data_dir.clone();
+/// Runs a node. If the operator asks it to recover, it starts again in this process, so that the supervisor sees no exit.
+pub(super) fn run_node(mut options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
+    loop {
+        let again = options.for_recovery();
+        let runtime = super::runtime()?;
+        if runtime.block_on(recover_and_run(options))? == AfterStop::Exit {
+            return Ok(());
+        }
+        execute_again(&again.data_dir, log_format)?;
+        // The system cannot do that. Ending all tasks closes the database and the ports, too.
+        runtime.shutdown_timeout(RECOVERY_TIMEOUT);
+        options = again;
+    }
+}
+
+async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     if options.recover {
-        // Who told it to had the others asked.
-        let name = Cluster::recover(&data_dir, true).await?;
+        // The command that asked for this has checked the other members.
+        let name = Cluster::recover(&options.data_dir, true).await?;
         tracing::warn!(node = %name, "recovered: the only member of its cluster now");
     }
-    match crate::run(options).await? {
-        AfterStop::Exit => Ok(()),
-        AfterStop::Recover => {
-            let program = std::env::current_exe().context("find this program")?;
-            let format = log_format.to_possible_value();
-            let format = format.as_ref().map_or("text", |value| value.get_name());
-            let mut again = std::process::Command::new(program);
-            again.arg("--data-dir").arg(data_dir).args(["--log-format", format, "node", "--recover"]);
-            // What was said of the first start must not be said of this one.
-            for option in ["INIT", "JOIN", "TOKEN"] {
-                again.env_remove(format!("QUIRE_{option}"));
-            }
-            Err(again.exec()).context("start again to recover")
-        }
+    crate::run(options).await
+}
+
+/// Replaces this process with `quire node --recover`, where the system can.
+fn execute_again(data_dir: &Path, log_format: LogFormat) -> anyhow::Result<()> {
+    let program = std::env::current_exe().context("find this program")?;
+    let format = log_format.to_possible_value();
+    let format = format.as_ref().map_or("text", |value| value.get_name());
+    let mut again = std::process::Command::new(program);
+    again.arg("--data-dir").arg(data_dir).args(["--log-format", format, "node", "--recover"]);
+    // What was said of the first start must not be said of this one.
+    for option in ["INIT", "JOIN", "TOKEN"] {
+        again.env_remove(format!("QUIRE_{option}"));
     }
+    quire_platform::process::replace(&mut again).context("start again to recover")
 }
 
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.

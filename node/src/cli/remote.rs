@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
+use quire_platform::advice::{AS_NODE_USER, START_SERVICE};
+use quire_platform::ipc;
 use quire_web::columns::READINGS;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
@@ -97,6 +99,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         | CliCommand::Init(_)
         | CliCommand::Join(_)
         | CliCommand::Manual(_)
+        | CliCommand::Service { .. }
         | CliCommand::LoginLink(_)
         | CliCommand::Script { .. }
         | CliCommand::Doctor
@@ -267,13 +270,13 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
         return anyhow!("no node runs on {shown}, and none can: {damaged}");
     }
     anyhow!(
-        "no node runs on {shown}: start it with `quire node --data-dir {shown}`, or the service with `systemctl start quire`"
+        "no node runs on {shown}: start it with `quire node --data-dir {shown}`, or the service with {START_SERVICE}"
     )
 }
 
 /// The error when the data directory belongs to another user.
 fn permission_error(data_dir: &Path) -> anyhow::Error {
-    anyhow!("{} is another user's: run this as the node's user", data_dir.display())
+    anyhow!("{} is another user's: run this {AS_NODE_USER}", data_dir.display())
 }
 
 /// The error when a process holds the data directory but does not answer.
@@ -324,8 +327,11 @@ impl NodeClient {
     fn on_socket(data_dir: &Path, name: &str) -> anyhow::Result<NodeClient> {
         let socket = data_dir.join(name);
         check_socket(data_dir, socket.try_exists())?;
-        let client = Client::builder().unix_socket(socket).read_timeout(OPERATION_TIMEOUT).build();
-        let client = client.context("prepare to reach the node")?;
+        let client = ipc::connect(Client::builder(), &socket).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => permission_error(data_dir),
+            _ => not_running_error(data_dir),
+        })?;
+        let client = client.read_timeout(OPERATION_TIMEOUT).build().context("prepare to reach the node")?;
         Ok(NodeClient { client, data_dir: data_dir.to_owned(), query_timeout: QUERY_TIMEOUT })
     }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use serde_json::json;
+use quire_platform::advice::{AS_ADMINISTRATOR, START_SERVICE};
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
@@ -96,16 +97,22 @@ fn read_token() -> anyhow::Result<Zeroizing<String>> {
 }
 
 /// Sends the request to the waiting node, and waits until the node runs as a member.
-async fn set_up(data_dir: &Path, request: &SetupRequest) -> anyhow::Result<()> {
+pub(super) async fn set_up(data_dir: &Path, request: &SetupRequest) -> anyhow::Result<()> {
     await_setup_page(data_dir).await?;
     NodeClient::of_waiting_node(data_dir)?.post("setup", &json!(request)).await?;
+    let status = await_quorum(data_dir).await?;
+    let (node, cluster) = (output::cell(&status, "node"), output::cell(&status, "cluster"));
+    Ok(output::line(&format!("{node} is a member of the cluster {cluster}"))?)
+}
+
+/// Waits until the node runs and has contact with a leader, and returns its status.
+pub(super) async fn await_quorum(data_dir: &Path) -> anyhow::Result<Value> {
     let deadline = Instant::now() + START_TIMEOUT;
     while Instant::now() < deadline {
         if let Some((_, status)) = NodeClient::running(data_dir).await
             && status["quorum"] == true
         {
-            let (node, cluster) = (output::cell(&status, "node"), output::cell(&status, "cluster"));
-            return Ok(output::line(&format!("{node} is a member of the cluster {cluster}"))?);
+            return Ok(status);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -119,7 +126,7 @@ async fn set_up(data_dir: &Path, request: &SetupRequest) -> anyhow::Result<()> {
 async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
     let (began, shown) = (Instant::now(), data_dir.display());
     if std::fs::read_dir(data_dir).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-        bail!("{shown} is another user's: run this with sudo");
+        bail!("{shown} is another user's: run this {AS_ADMINISTRATOR}");
     }
     while super::login::pending_setup_link(data_dir).is_none() {
         if holds_node(data_dir) {
@@ -128,7 +135,7 @@ async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
         let timeout = if is_data_dir_locked(data_dir) == Some(true) { START_TIMEOUT } else { LOCK_TIMEOUT };
         if began.elapsed() > timeout {
             bail!(
-                "no node waits to be set up on {shown}: start the service with `systemctl start quire`, or run \
+                "no node waits to be set up on {shown}: start the service with {START_SERVICE}, or run \
                  `quire node --data-dir {shown} --setup`"
             );
         }

@@ -61,7 +61,7 @@ use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use alert_targets::AlertTargets;
-pub(crate) use lifecycle::addresses::{default_name, detect_address};
+pub(crate) use lifecycle::addresses::{DEFAULT_PORT, default_name, detect_address};
 pub use lifecycle::open_error::OpenError;
 pub use pki::cluster_key::{ClusterKeys, KeyError};
 pub use pki::join_token::BadJoinToken;

@@ -1,15 +1,10 @@
-//! The control socket: the HTTP handlers through which the command line changes a running node.
+//! The HTTP handlers of the control socket, through which the command line changes a running node.
 //!
-//! The socket is in the data directory and has mode 0600, so only the node's user can open it. Every client
-//! counts as an administrator. This module also defines [`ApiError`], the error type of the console's
-//! handlers.
+//! Every client counts as an administrator. This module also defines [`ApiError`], the error type of the console's handlers.
 
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -25,7 +20,6 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Ask, UnitRow};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::net::UnixListener;
 
 use super::api::error_response;
 use super::{
@@ -33,9 +27,6 @@ use super::{
 };
 use crate::cluster::ProposeError;
 use crate::net::EnrollRequest;
-
-/// The socket's name in the data directory.
-pub(crate) const CONTROL_SOCKET: &str = "control.sock";
 
 /// How long a change may take before the client is told that it failed.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,37 +38,6 @@ pub(super) const AUDIT_ACTOR: &str = "operator";
 /// import `upstream`.
 pub(crate) type EnrollFn =
     Box<dyn Fn(EnrollRequest) -> BoxFuture<'static, anyhow::Result<String>> + Send + Sync>;
-
-/// The longest path of a Unix socket (unix(7): 108 bytes, including the terminating zero).
-const MAX_SOCKET_PATH_BYTES: usize = 107;
-
-/// Refuses a data directory whose path is too long to hold the control socket.
-///
-/// # Errors
-/// When it is too long. The message gives the limit.
-pub(crate) fn check_socket_path(data_dir: &FilePath) -> anyhow::Result<()> {
-    if data_dir.join(CONTROL_SOCKET).as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
-        return Ok(());
-    }
-    let (length, most) = (data_dir.as_os_str().len(), MAX_SOCKET_PATH_BYTES - 1 - CONTROL_SOCKET.len());
-    bail!(
-        "the path of the data directory has {length} octets, and may have {most}, because the control socket stands in it: \
-         choose a shorter one for --data-dir"
-    )
-}
-
-/// Listens on the socket, replacing what a dead process left.
-pub(super) fn bind(path: &FilePath) -> anyhow::Result<UnixListener> {
-    match std::fs::remove_file(path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error).with_context(|| format!("remove the old {}", path.display())),
-    }
-    let listener = UnixListener::bind(path).with_context(|| format!("listen on {}", path.display()))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("restrict {}", path.display()))?;
-    Ok(listener)
-}
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -258,20 +218,6 @@ mod tests {
     use quire_proto::store::SweepMark;
 
     use super::*;
-
-    #[test]
-    fn a_data_directory_is_refused_where_its_socket_would_be() {
-        for (length, end, fits) in [(94, "", true), (94, "/", true), (95, "", false)] {
-            let dir = format!("/{}{end}", "x".repeat(length - 1));
-            let dir = FilePath::new(&dir);
-            let address = std::os::unix::net::SocketAddr::from_pathname(dir.join(CONTROL_SOCKET));
-            assert_eq!(
-                (address.is_ok(), check_socket_path(dir).is_ok()),
-                (fits, fits),
-                "{length} octets and {end:?}"
-            );
-        }
-    }
 
     #[test]
     fn a_sweep_ends_though_some_units_have_no_node() {

@@ -10,6 +10,7 @@ mod api;
 pub(crate) mod bundle;
 mod certificates;
 mod control;
+mod control_socket;
 mod devices;
 mod explain;
 mod guard;
@@ -34,17 +35,20 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use axum::{Router, middleware};
 use metrics_exporter_prometheus::PrometheusHandle;
+use quire_platform::advice::LIST_PORTS;
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use self::control_socket::ControlListener;
 use crate::cluster::Cluster;
 use crate::device::script::ProfileRegistry;
 use crate::doctor::CheckContext;
 use crate::snmp::Snmp;
 
 pub(crate) use self::metrics::describe_metrics;
-pub(crate) use control::{CONTROL_SOCKET, EnrollFn, check_socket_path};
+pub(crate) use control::EnrollFn;
+pub(crate) use control_socket::{CONTROL_SOCKET, check_socket_path};
 pub(crate) use guard::sessions::ConsoleSessions;
 pub(crate) use setup::join_line::JoinLine;
 pub(crate) use setup::socket::{ClusterChoice, SETUP_SOCKET, SetupRequest};
@@ -83,8 +87,8 @@ fn router(site: Arc<ConsoleState>) -> Router {
 /// # Errors
 /// When the address cannot be listened on.
 pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| {
-        format!("listen on {address} (`ss -ltnp` shows who has the port; --console names another one)")
+    quire_platform::tcp::listen(address).await.with_context(|| {
+        format!("listen on {address} ({LIST_PORTS} shows who has the port; --console names another one)")
     })
 }
 
@@ -117,7 +121,7 @@ pub(crate) async fn serve_control(
     site: Arc<ConsoleState>,
     data_dir: std::path::PathBuf,
 ) -> anyhow::Result<()> {
-    let listener = control::bind(&data_dir.join(CONTROL_SOCKET))?;
+    let listener = ControlListener::bind(&data_dir.join(CONTROL_SOCKET))?;
     let router = api::listing_routes().merge(control::routes());
     let stop = site.stop.clone();
     axum::serve(listener, router.with_state(site))

@@ -10,7 +10,7 @@ pub(super) mod join_line;
 pub(super) mod socket;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +23,13 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use self::join_line::JoinLine;
 use self::socket::{ClusterChoice, SETUP_SOCKET};
+use super::control_socket::ControlListener;
 use super::guard::sessions::{self, ConsoleSessions};
 use super::guard::{self, TokenRole};
 use super::pages::{self, render_page, sentence};
@@ -47,10 +48,14 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A set-up page that listens, but does not answer yet.
 pub(crate) struct SetupServer {
     listener: std::net::TcpListener,
-    socket: std::os::unix::net::UnixListener,
+    socket: ControlListener,
     link: String,
     state: Arc<SetupState>,
+    _files: SetupFiles,
 }
+
+/// Removes the link's file and the socket from this data directory when it is dropped.
+struct SetupFiles(PathBuf);
 
 struct SetupState {
     /// The options of the command line, which the form's fields override.
@@ -107,21 +112,21 @@ impl SetupServer {
         let directory = DataDir::lock(&start.data_dir, true)?;
         let listener = super::listen(console).await?.into_std().context("take the console's socket")?;
         let bound = listener.local_addr().context("find the console's address")?;
-        let socket = super::control::bind(&start.data_dir.join(SETUP_SOCKET))?;
-        let socket = socket.into_std().context("take the set-up socket")?;
+        let socket = ControlListener::bind(&start.data_dir.join(SETUP_SOCKET))?;
         let advertised = start.advertise.clone().or_else(|| detect_address(bound.port()).ok());
         let code = sessions::random_secret()?;
         let link =
             format!("{}/setup?code={code}", sessions::console_url(bound, &advertised.unwrap_or_default()));
         write_file_atomically(&start.data_dir, SETUP_LINK_FILE, format!("{link}\n").as_bytes())
             .with_context(|| format!("write {}", start.data_dir.join(SETUP_LINK_FILE).display()))?;
+        let files = SetupFiles(start.data_dir.clone());
         let state = SetupState {
             start,
             code_sha256: sessions::hash(&code),
             progress: Mutex::new(Progress { directory: Some(directory), ..Progress::default() }),
             finished: CancellationToken::new(),
         };
-        Ok(SetupServer { listener, socket, link, state: Arc::new(state) })
+        Ok(SetupServer { listener, socket, link, state: Arc::new(state), _files: files })
     }
 
     /// The link to print.
@@ -134,7 +139,7 @@ impl SetupServer {
     ///
     /// # Errors
     /// When the node was written to the data directory, but does not start.
-    pub(crate) async fn run(&self) -> anyhow::Result<(Cluster, TcpListener)> {
+    pub(crate) async fn run(self) -> anyhow::Result<(Cluster, TcpListener)> {
         let share = || {
             self.listener.try_clone().and_then(TcpListener::from_std).context("share the console's socket")
         };
@@ -144,10 +149,8 @@ impl SetupServer {
             router(Arc::clone(&self.state)),
         )
         .with_graceful_shutdown(finished.clone().cancelled_owned());
-        let socket = self.socket.try_clone().and_then(UnixListener::from_std);
-        let commands =
-            axum::serve(socket.context("share the set-up socket")?, socket::router(Arc::clone(&self.state)))
-                .with_graceful_shutdown(finished.clone().cancelled_owned());
+        let commands = axum::serve(self.socket, socket::router(Arc::clone(&self.state)))
+            .with_graceful_shutdown(finished.clone().cancelled_owned());
         let serving = futures::future::try_join(serving.into_future(), commands.into_future());
         let overdue = async {
             finished.cancelled().await;
@@ -162,9 +165,9 @@ impl SetupServer {
     }
 }
 
-impl Drop for SetupServer {
+impl Drop for SetupFiles {
     fn drop(&mut self) {
-        remove_setup_link(&self.state.start.data_dir);
+        remove_setup_link(&self.0);
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! A scan has no data directory, so Chromium gets a private temporary one. It starts only when a profile asks for a page.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use crate::device::web::browser::Browser;
@@ -20,7 +19,7 @@ impl ScanBrowser {
             return None;
         }
         let dir = std::env::temp_dir().join(format!("quire-discover-{:016x}", getrandom::u64().ok()?));
-        std::fs::DirBuilder::new().mode(0o700).create(&dir).ok()?;
+        quire_platform::files::create_private_dir(&dir).ok()?;
         Some(ScanBrowser { browser: Browser::new(&dir), dir })
     }
 

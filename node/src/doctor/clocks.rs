@@ -1,5 +1,6 @@
 //! Messages about clock skew: which member's or Web Admin's clock is off, and by how much.
 
+use quire_platform::advice;
 use quire_proto::store::{Member, Meta};
 use quire_web::format_clock_offset;
 
@@ -29,7 +30,7 @@ fn describe_web_admin_skew(meta: &Meta) -> Option<String> {
 
 /// Checks the Web Admin's clock. The doctor checks the members' clocks by probing them directly.
 pub(super) fn check_web_admin(meta: &Meta) -> Option<DoctorFinding> {
-    let fix = "set whichever is wrong, and let NTP keep both (systemd-timesyncd, chrony)";
+    let fix = format!("set whichever is wrong, and let NTP keep both ({})", advice::TIME_SERVICE);
     describe_web_admin_skew(meta).map(|what| DoctorFinding::problem("clock", what, fix))
 }
 

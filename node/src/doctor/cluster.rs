@@ -11,6 +11,7 @@ use quire_coordinator::raft::timing::{
 };
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_platform::advice;
 use quire_proto::store::{Heard, Link, Member, Meta};
 
 use super::{DoctorFinding, certificate, clocks, pluralize, segments};
@@ -79,7 +80,7 @@ fn check_probe((member, look): &MemberProbeResult, me: bool) -> Vec<DoctorFindin
         let shut = if look.quorum.is_none() { ", and by one of both certificates have ended" } else { "" };
         let what =
             format!("its clock is {} by the time of this node{shut}", quire_web::format_clock_offset(ahead));
-        let fix = "let NTP keep both clocks (systemd-timesyncd, chrony)";
+        let fix = format!("let NTP keep both clocks ({})", advice::TIME_SERVICE);
         found.push(DoctorFinding::problem("clock", what, fix).about(&member.name));
     }
     found

@@ -2,11 +2,9 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use nix::sys::statvfs::statvfs;
-use nix::unistd::Uid;
+use quire_platform::{advice, checks, files};
 
 use super::DoctorFinding;
 use crate::cluster::{SECRET_FILES, resume_threshold};
@@ -19,45 +17,26 @@ pub(super) fn check(dir: &Path) -> Vec<DoctorFinding> {
     if let Err(error) = fs::metadata(dir) {
         return vec![unreadable("data-directory", dir, &error)];
     }
-    let mut found = vec![check_owner(dir, Uid::effective().as_raw())];
+    let mut found = vec![check_access(dir)];
     found.extend(check_secret_files(dir));
     found.push(check_space(dir));
-    found.push(match fs::read_to_string("/proc/self/mountinfo") {
-        Ok(mounts) => check_file_system(&mounts, &dir.canonicalize().unwrap_or_else(|_| dir.to_owned())),
-        Err(error) => DoctorFinding::note("file-system", format!("/proc/self/mountinfo: {error}"), ""),
-    });
+    found.push(DoctorFinding::of("file-system", checks::file_system(dir)));
     found
 }
 
-/// Checks the directory's owner and mode.
-fn check_owner(dir: &Path, me: u32) -> DoctorFinding {
+fn check_access(dir: &Path) -> DoctorFinding {
     const CHECK: &str = "data-directory";
-    let shown = dir.display();
-    let meta = match fs::metadata(dir) {
-        Ok(meta) => meta,
-        Err(error) => return unreadable(CHECK, dir, &error),
-    };
-    let mode = meta.permissions().mode() & 0o777;
-    if meta.uid() != me && me != 0 {
-        let what = format!("{shown} belongs to user {}, and this is user {me}", meta.uid());
-        return DoctorFinding::problem(
-            CHECK,
-            what,
-            format!("run as user {}, or `chown -R {me} {shown}`", meta.uid()),
-        );
+    match checks::data_directory(dir) {
+        Ok(diagnosis) => DoctorFinding::of(CHECK, diagnosis),
+        Err(error) => unreadable(CHECK, dir, &error),
     }
-    if mode & 0o077 != 0 {
-        let what = format!("{shown} has mode {mode:03o}: other users of this machine may look into it");
-        return DoctorFinding::problem(CHECK, what, format!("`chmod 700 {shown}`"));
-    }
-    DoctorFinding::ok(CHECK, format!("{shown}, mode {mode:03o}, of user {}", meta.uid()))
 }
 
 fn unreadable(check: &'static str, path: &Path, error: &io::Error) -> DoctorFinding {
     let what = format!("{}: {error}", path.display());
     let fix = match error.kind() {
         io::ErrorKind::NotFound => "name the node's data directory with --data-dir",
-        io::ErrorKind::PermissionDenied => "run this as the user that the node runs as, or as root",
+        io::ErrorKind::PermissionDenied => advice::DENIED_FIX,
         _ => "look at the disk",
     };
     DoctorFinding::problem(check, what, fix)
@@ -69,15 +48,8 @@ fn check_secret_files(dir: &Path) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     for name in SECRET_FILES {
         let path = dir.join(name);
-        match fs::metadata(&path) {
-            Ok(meta) => {
-                let mode = meta.permissions().mode() & 0o777;
-                if mode & 0o077 != 0 {
-                    let what = format!("{} has mode {mode:03o}: other users may read it", path.display());
-                    let fix = format!("`chmod 600 {}`; whoever read it can be this node", path.display());
-                    found.push(DoctorFinding::problem(CHECK, what, fix).about(name));
-                }
-            }
+        match checks::secret_file(&path) {
+            Ok(problem) => found.extend(problem.map(|problem| DoctorFinding::of(CHECK, problem).about(name))),
             Err(error) => found.push(unreadable(CHECK, &path, &error).about(name)),
         }
     }
@@ -88,16 +60,13 @@ fn check_secret_files(dir: &Path) -> Vec<DoctorFinding> {
 }
 
 fn check_space(dir: &Path) -> DoctorFinding {
-    match statvfs(dir) {
-        Ok(disk) => {
-            let block = disk.fragment_size();
-            let free = disk.blocks_available().saturating_mul(block);
-            // Some file systems make inodes as they need them, and count none.
-            let inodes = (disk.files() > 0).then_some(disk.files_available());
-            let enough = resume_threshold(disk.blocks().saturating_mul(block));
-            evaluate_space((free, enough), inodes, dir_bytes(&dir.join("db")))
-        }
-        Err(error) => unreadable("space", dir, &error.into()),
+    match files::disk_stats(dir) {
+        Ok(disk) => evaluate_space(
+            (disk.free, resume_threshold(disk.size)),
+            disk.free_inodes,
+            dir_bytes(&dir.join("db")),
+        ),
+        Err(error) => unreadable("space", dir, &error),
     }
 }
 
@@ -137,69 +106,10 @@ fn dir_bytes(dir: &Path) -> u64 {
     entries.filter_map(|entry| entry.metadata().ok()).map(|meta| meta.len()).sum()
 }
 
-/// Checks the file system that holds the directory, by /proc/self/mountinfo (proc(5)).
-fn check_file_system(mounts: &str, dir: &Path) -> DoctorFinding {
-    const CHECK: &str = "file-system";
-    let mount = mounts.lines().filter_map(Mount::parse).filter(|mount| dir.starts_with(&mount.at));
-    // Of mounts on the same place the last one is seen.
-    let Some(mount) = mount.max_by_key(|mount| mount.at.as_os_str().len()) else {
-        return DoctorFinding::note(CHECK, "not known", "");
-    };
-    let what = format!("{} on {}", mount.kind, mount.at.display());
-    let local = "put the data directory on a local disk (ext4, xfs, btrfs, zfs)";
-    if mount.read_only {
-        return DoctorFinding::problem(CHECK, format!("{what} is mounted read-only"), "mount it for writing");
-    }
-    match mount.kind.as_str() {
-        "tmpfs" | "ramfs" => DoctorFinding::problem(
-            CHECK,
-            format!("{what} is memory: everything is lost with a reboot"),
-            local,
-        ),
-        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "ceph" | "glusterfs" => {
-            DoctorFinding::problem(
-                CHECK,
-                format!("{what} is a network's: locks and fsync are not to be relied on"),
-                local,
-            )
-        }
-        kind if kind.starts_with("fuse") => DoctorFinding::problem(
-            CHECK,
-            format!("{what}: locks and fsync of FUSE are not to be relied on"),
-            local,
-        ),
-        "overlay" | "aufs" => DoctorFinding::note(
-            CHECK,
-            format!("{what} is a container's own layer: the node is lost with its container"),
-            "give the container a volume for the data directory",
-        ),
-        _ => DoctorFinding::ok(CHECK, what),
-    }
-}
-
-struct Mount {
-    at: std::path::PathBuf,
-    kind: String,
-    read_only: bool,
-}
-
-impl Mount {
-    /// `36 35 98:0 / /var rw,noatime shared:1 - ext4 /dev/sda1 rw`.
-    fn parse(line: &str) -> Option<Mount> {
-        let (left, right) = line.split_once(" - ")?;
-        let mut left = left.split(' ').skip(4);
-        let (at, options) = (left.next()?, left.next()?);
-        let mut right = right.split(' ');
-        let kind = right.next()?.to_owned();
-        let whole = right.nth(1).unwrap_or_default();
-        let read_only = [options, whole].iter().any(|options| options.split(',').any(|word| word == "ro"));
-        // Blanks in names are written in octal.
-        Some(Mount { at: at.replace("\\040", " ").into(), kind, read_only })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
     use crate::doctor::FindingState;
 
@@ -218,32 +128,13 @@ mod tests {
     }
 
     #[test]
-    fn the_file_system_below_a_directory_is_told() {
-        let mounts = "21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
-                      30 21 0:26 / /var/lib rw shared:2 - nfs4 host:/x rw\n\
-                      31 21 0:27 / /run rw - tmpfs tmpfs rw\n32 21 0:28 / /ro rw - xfs /dev/sdb ro\n\
-                      33 21 0:29 / /with\\040blank rw - fuse.sshfs x rw\nbroken\n";
-        let state = |dir: &str| {
-            let found = check_file_system(mounts, Path::new(dir));
-            (found.state, found.what)
-        };
-        assert_eq!(state("/srv/quire"), (FindingState::Ok, "ext4 on /".to_owned()));
-        assert_eq!(state("/var/library").0, FindingState::Ok);
-        for bad in ["/var/lib/quire", "/run/quire", "/ro/quire", "/with blank/quire"] {
-            assert_eq!(state(bad).0, FindingState::Problem, "{bad}");
-        }
-        assert_eq!(check_file_system("", Path::new("/x")).state, FindingState::Note);
-    }
-
-    #[test]
     fn what_others_may_read_is_named_with_the_command_that_closes_it() {
         let dir = tempfile::TempDir::new().unwrap();
-        let me = Uid::effective().as_raw();
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         set(dir.path(), 0o755);
-        assert!(check_owner(dir.path(), me).fix.contains("chmod 700"));
+        assert!(check_access(dir.path()).fix.contains("chmod 700"));
         set(dir.path(), 0o700);
-        assert_eq!(check_owner(dir.path(), me).state, FindingState::Ok);
+        assert_eq!(check_access(dir.path()).state, FindingState::Ok);
         assert_eq!(check_secret_files(dir.path()).len(), 3, "all are missing");
         for name in SECRET_FILES {
             fs::write(dir.path().join(name), "x").unwrap();
@@ -253,9 +144,6 @@ mod tests {
         set(&dir.path().join(SECRET_FILES[1]), 0o640);
         let found = check_secret_files(dir.path());
         assert_eq!((found.len(), found[0].about.as_str()), (1, SECRET_FILES[1]));
-        assert_eq!(check_owner(Path::new("/nonexistent"), me).state, FindingState::Problem);
-        if me != 0 {
-            assert_eq!(check_owner(Path::new("/"), me).state, FindingState::Problem, "of root");
-        }
+        assert_eq!(check_access(Path::new("/nonexistent")).state, FindingState::Problem);
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quire_platform::advice::NAME_SERVERS;
+
 use super::DoctorFinding;
 use crate::cluster::Cluster;
 use crate::net::dns::{self, NameState};
@@ -36,7 +38,7 @@ fn check_failure(name: &str, state: &NameState) -> Option<DoctorFinding> {
         true => "This node has no address for it".to_owned(),
         false => format!("This node uses the last known address, {}", cached.join(", ")),
     };
-    let fix = "check the name, and the name servers in /etc/resolv.conf";
+    let fix = format!("check the name, and the name servers in {NAME_SERVERS}");
     Some(DoctorFinding::problem(CHECK, format!("the DNS lookup failed: {error}. {effect}"), fix).about(name))
 }
 
@@ -51,7 +53,9 @@ fn check_speed(states: &[(String, NameState)]) -> Option<DoctorFinding> {
     Some(DoctorFinding::problem(
         CHECK,
         format!("DNS is slow: looking up {} takes {seconds:.1} s or more", names.join(", ")),
-        "a name server in /etc/resolv.conf probably does not answer, usually the first: repair or remove it. Until then \
-         this node uses cached addresses, and notices a changed one late",
+        format!(
+            "a name server in {NAME_SERVERS} probably does not answer, usually the first: repair or remove it. Until then \
+         this node uses cached addresses, and notices a changed one late"
+        ),
     ))
 }

@@ -1,16 +1,12 @@
-//! Checks of the machine: file limit, UDP buffers, links, clock, Chromium, CUPS and this process's log.
+//! Checks of the machine: file limit, UDP buffers, links, clock, browser, print system and this process's log.
 //!
 //! They query only the kernel and local services. One UDP socket is opened to learn its buffer size, and
 //! sends nothing.
 
-use std::fs;
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
 
-use nix::unistd::Uid;
 use quire_coordinator::settings::Settings;
+use quire_platform::{advice, checks, udp};
 use quire_proto::id::Millis;
 use socket2::SockRef;
 
@@ -34,43 +30,22 @@ const MIN_PLAUSIBLE_TIME: Millis = Millis(1_767_225_600_000);
 /// Runs the quick checks. `rate` is the packet rate of the settings, if there are any.
 pub(super) fn check(rate: Option<u32>, local: bool) -> Vec<DoctorFinding> {
     let mut found = vec![
-        check_open_files(&fs::read_to_string("/proc/self/limits").unwrap_or_default()),
+        DoctorFinding::of("open-files", checks::open_files(MIN_OPEN_FILES)),
         check_udp_buffer(rate.unwrap_or(500)),
         check_clock(clock::now()),
-        check_user(Uid::effective().is_root()),
+        DoctorFinding::of("user", checks::user()),
     ];
     found.extend(check_links());
-    found.extend(local.then(|| check_cups(&LocalSources::default().cups)));
+    let print_system = || checks::print_system(&LocalSources::default().cups);
+    found.extend(local.then(|| DoctorFinding::of(checks::PRINT_SYSTEM, print_system())));
     found
-}
-
-fn check_open_files(limits: &str) -> DoctorFinding {
-    const CHECK: &str = "open-files";
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    let soft = line.and_then(|line| line.split_whitespace().next());
-    match soft {
-        None => DoctorFinding::note(CHECK, "the limit is not known", ""),
-        Some("unlimited") => DoctorFinding::ok(CHECK, "no limit"),
-        Some(text) => match text.parse::<u64>() {
-            Ok(limit) if limit < MIN_OPEN_FILES => DoctorFinding::problem(
-                CHECK,
-                format!("at most {limit} files and connections; {MIN_OPEN_FILES} are needed"),
-                "raise it: LimitNOFILE=65536 in the unit, or `ulimit -n 65536`",
-            ),
-            _ => DoctorFinding::ok(CHECK, format!("at most {text} files and connections")),
-        },
-    }
 }
 
 /// Compares the receive buffer that a socket really gets with what the rate needs.
 fn check_udp_buffer(rate: u32) -> DoctorFinding {
     let wanted = crate::snmp::SnmpOptions::default().receive_buffer;
-    let given = UdpSocket::bind("127.0.0.1:0").and_then(|socket| {
-        let socket = SockRef::from(&socket);
-        // The kernel gives what it may.
-        let _ = socket.set_recv_buffer_size(wanted);
-        socket.recv_buffer_size()
-    });
+    let given = UdpSocket::bind("127.0.0.1:0")
+        .and_then(|socket| udp::granted_receive_buffer(&SockRef::from(&socket), wanted));
     match given {
         Ok(given) => evaluate_udp_buffer(rate, given as u64, wanted as u64),
         Err(error) => DoctorFinding::problem(
@@ -92,10 +67,7 @@ fn evaluate_udp_buffer(rate: u32, given: u64, wanted: u64) -> DoctorFinding {
     let kilo = |bytes: u64| bytes >> 10;
     if given < needed {
         let what = format!("sockets get {} KiB; discovery.rate needs {} KiB", kilo(given), kilo(needed));
-        let fix = format!(
-            "`sysctl -w net.core.rmem_max={wanted}` and the same in /etc/sysctl.d, then restart the node; or a lower rate"
-        );
-        return DoctorFinding::problem(CHECK, what, fix);
+        return DoctorFinding::problem(CHECK, what, advice::raise_socket_buffers(wanted));
     }
     DoctorFinding::ok(CHECK, format!("{} KiB, and the rate needs {} KiB", kilo(given), kilo(needed)))
 }
@@ -106,33 +78,17 @@ fn check_clock(now: Millis) -> DoctorFinding {
         return DoctorFinding::problem(
             CHECK,
             format!("it is {} on this machine", now.rfc3339()),
-            "set the clock, and let NTP keep it (systemd-timesyncd, chrony)",
+            format!("set the clock, and let NTP keep it ({})", advice::TIME_SERVICE),
         );
     }
     DoctorFinding::ok(CHECK, now.rfc3339())
-}
-
-fn check_user(root: bool) -> DoctorFinding {
-    const CHECK: &str = "user";
-    if root {
-        return DoctorFinding::note(
-            CHECK,
-            "runs as root, and needs no privilege",
-            "give it a user of its own (deploy/quire.service does)",
-        );
-    }
-    DoctorFinding::ok(CHECK, "not root")
 }
 
 fn check_links() -> Vec<DoctorFinding> {
     const CHECK: &str = "links";
     if routes::links().is_empty() {
         let what = "the kernel does not tell this process its links";
-        return vec![DoctorFinding::problem(
-            CHECK,
-            what,
-            "allow netlink: AF_NETLINK in RestrictAddressFamilies of the unit",
-        )];
+        return vec![DoctorFinding::problem(CHECK, what, advice::ALLOW_LISTING_LINKS)];
     }
     let own = routes::own_view();
     let listed = |items: &mut dyn Iterator<Item = String>| items.take(8).collect::<Vec<_>>().join(", ");
@@ -157,61 +113,21 @@ fn check_links() -> Vec<DoctorFinding> {
     vec![DoctorFinding::ok(CHECK, attached), way]
 }
 
-/// Checks only that CUPS accepts a connection. Sends no request.
-fn check_cups(socket: &Path) -> DoctorFinding {
-    const CHECK: &str = "cups";
-    match UnixStream::connect(socket) {
-        Ok(_) => DoctorFinding::ok(CHECK, format!("{} answers", socket.display())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => DoctorFinding::ok(
-            CHECK,
-            "none on this machine: printers on its own cables are known by their ids alone",
-        ),
-        Err(error) => DoctorFinding::problem(
-            CHECK,
-            format!("{}: {error}", socket.display()),
-            "let the node's user reach CUPS, or set [discovery] local = false",
-        ),
-    }
-}
-
 /// Whether pages that need JavaScript can be shown here.
 pub(super) async fn check_chromium(browser: &Browser, settings: Option<&Settings>) -> Vec<DoctorFinding> {
     if settings.is_some_and(|settings| !settings.http.chromium) {
         return vec![DoctorFinding::ok("chromium", "switched off ([http] chromium = false)")];
     }
-    let started = browser.probe().await;
-    let kernel = |file: &str| fs::read_to_string(file).map(|text| text.trim().to_owned()).unwrap_or_default();
-    vec![evaluate_chromium(started, &kernel)]
+    vec![evaluate_chromium(browser.probe().await)]
 }
 
-fn evaluate_chromium(
-    started: Result<String, BrowserError>,
-    kernel: &dyn Fn(&str) -> String,
-) -> DoctorFinding {
+fn evaluate_chromium(started: Result<String, BrowserError>) -> DoctorFinding {
     const CHECK: &str = "chromium";
-    let why = match started {
-        Ok(version) => return DoctorFinding::ok(CHECK, format!("{version} starts in its sandbox")),
-        Err(BrowserError::Missing) => {
-            let fix = "`apt install chromium util-linux`, where profiles want pages that need JavaScript";
-            return DoctorFinding::note(CHECK, "Chromium or setpriv is not installed", fix);
-        }
-        Err(why) => why,
-    };
-    let seccomp =
-        kernel("/proc/self/status").lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]));
-    let fix = match () {
-        () if kernel("/proc/sys/kernel/unprivileged_userns_clone") == "0" => {
-            "`sysctl -w kernel.unprivileged_userns_clone=1`: its sandbox needs user namespaces"
-        }
-        () if kernel("/proc/sys/kernel/apparmor_restrict_unprivileged_userns") == "1" => {
-            "give Chromium an AppArmor profile with `userns`: its sandbox needs user namespaces"
-        }
-        () if seccomp => {
-            "its sandbox needs user namespaces: RestrictNamespaces=no in an override of the unit (`systemctl edit quire`)"
-        }
-        () => "see that Chromium starts on this machine, or set [http] chromium = false",
-    };
-    DoctorFinding::problem(CHECK, why.to_string(), fix)
+    match started {
+        Ok(version) => DoctorFinding::ok(CHECK, format!("{version} starts in its sandbox")),
+        Err(BrowserError::Missing) => DoctorFinding::of(CHECK, checks::missing_browser()),
+        Err(why) => DoctorFinding::problem(CHECK, why.to_string(), checks::browser_fix()),
+    }
 }
 
 /// Reports whether other machines can reach the console.
@@ -242,24 +158,13 @@ fn evaluate_log((count, last): (u64, Option<String>), now: Millis) -> DoctorFind
     if at.is_some_and(|at| at.has_lasted(RECENT_ERROR_MS, now)) {
         return DoctorFinding::note(CHECK, what, "nothing, if it is over: the last hour had none");
     }
-    DoctorFinding::problem(CHECK, what, "read the node's log (`journalctl -u quire`)")
+    DoctorFinding::problem(CHECK, what, format!("read the node's log ({})", advice::READ_LOG))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::doctor::FindingState;
-
-    #[test]
-    fn too_few_files_are_a_problem() {
-        let limits = |soft: &str| {
-            format!("Limit  Soft Hard Units\nMax open files            {soft}    524288   files\n")
-        };
-        let state = |soft: &str| check_open_files(&limits(soft)).state;
-        assert_eq!(state("256"), FindingState::Problem);
-        assert_eq!((state("1024"), state("unlimited")), (FindingState::Ok, FindingState::Ok));
-        assert_eq!(check_open_files("").state, FindingState::Note);
-    }
 
     #[test]
     fn the_rate_says_what_a_socket_needs() {
@@ -277,19 +182,11 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_that_does_not_start_gets_the_fix_that_this_machine_needs() {
-        let broken = || Err(BrowserError::Broken("No usable sandbox!".to_owned()));
-        let fix = |file: &str, text: &str| {
-            let kernel = |asked: &str| if asked == file { text.to_owned() } else { String::new() };
-            evaluate_chromium(broken(), &kernel).fix
-        };
-        assert!(fix("/proc/sys/kernel/unprivileged_userns_clone", "0").contains("sysctl"));
-        assert!(fix("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1").contains("AppArmor"));
-        assert!(fix("/proc/self/status", "Name:\tquire\nSeccomp:\t2\n").contains("RestrictNamespaces=no"));
-        assert!(fix("", "").contains("chromium = false"));
-        let none = |_: &str| String::new();
-        assert_eq!(evaluate_chromium(Err(BrowserError::Missing), &none).state, FindingState::Note);
-        assert_eq!(evaluate_chromium(Ok("Chromium/140".to_owned()), &none).state, FindingState::Ok);
+    fn only_a_browser_that_does_not_start_is_a_problem() {
+        let broken = BrowserError::Broken("No usable sandbox!".to_owned());
+        assert_eq!(evaluate_chromium(Err(broken)).state, FindingState::Problem);
+        assert_eq!(evaluate_chromium(Err(BrowserError::Missing)).state, FindingState::Note);
+        assert_eq!(evaluate_chromium(Ok("Chromium/140".to_owned())).state, FindingState::Ok);
     }
 
     #[test]
@@ -310,11 +207,6 @@ mod tests {
         assert_eq!(check_clock(Millis(0)).state, FindingState::Problem);
         assert_eq!(check_clock(clock::now()).state, FindingState::Ok);
         assert!(!check_links().is_empty());
-        assert_eq!(check_cups(Path::new("/nonexistent/cups.sock")).state, FindingState::Ok);
-        let dir = tempfile::TempDir::new().unwrap();
-        let socket = dir.path().join("cups.sock");
-        drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
-        assert_eq!(check_cups(&socket).state, FindingState::Problem, "nobody listens");
         assert_eq!(check_console(SocketAddr::from(([127, 0, 0, 1], 1)))[0].state, FindingState::Ok);
         assert_eq!(check_console(SocketAddr::from(([0, 0, 0, 0], 1)))[0].state, FindingState::Note);
     }

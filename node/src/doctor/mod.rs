@@ -24,6 +24,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use futures::future::OptionFuture;
+use quire_platform::Diagnosis;
 use serde::Serialize;
 
 use crate::clock;
@@ -70,6 +71,14 @@ impl DoctorFinding {
         fix: impl Into<String>,
     ) -> DoctorFinding {
         DoctorFinding { check, about: String::new(), state, what: what.into(), fix: fix.into() }
+    }
+
+    fn of(check: &'static str, diagnosis: Diagnosis) -> DoctorFinding {
+        match diagnosis {
+            Diagnosis::Ok(what) => DoctorFinding::ok(check, what),
+            Diagnosis::Note(what, fix) => DoctorFinding::note(check, what, fix),
+            Diagnosis::Problem(what, fix) => DoctorFinding::problem(check, what, fix),
+        }
     }
 
     fn ok(check: &'static str, what: impl Into<String>) -> DoctorFinding {

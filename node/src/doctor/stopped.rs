@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use quire_coordinator::store::rows;
+use quire_platform::advice::{LIST_PORTS, START_SERVICE};
 use quire_proto::id::Millis;
 
 use super::{DoctorFinding, certificate, directory, machine, pluralize, worst_first};
@@ -68,7 +69,7 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
         Some(false) => DoctorFinding::problem(
             CHECK,
             format!("no node runs on {shown}"),
-            format!("start it: `quire node --data-dir {shown}`, or `systemctl start quire`"),
+            format!("start it: `quire node --data-dir {shown}`, or {START_SERVICE}"),
         ),
         None => DoctorFinding::problem(CHECK, format!("no node answers on {shown}"), "see whether it runs"),
     };
@@ -133,7 +134,7 @@ fn check_port(what: &'static str, address: std::net::SocketAddr) -> DoctorFindin
         Err(error) => DoctorFinding::problem(
             "ports",
             format!("{what} {address}: {error}"),
-            format!("end what listens there (`ss -ltnp`), or start the node with another --{what}"),
+            format!("end what listens there ({LIST_PORTS}), or start the node with another --{what}"),
         ),
     }
 }

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::net::{IpAddr, ToSocketAddrs as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -204,8 +203,7 @@ fn save() {
     };
     let draft = path.with_extension("tmp");
     let write = || -> io::Result<()> {
-        let mut out =
-            fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
+        let mut out = quire_platform::files::create_private(&draft)?;
         out.write_all(&serde_json::to_vec(&known)?)?;
         out.sync_all()?;
         fs::rename(&draft, path)

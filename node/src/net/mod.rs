@@ -82,7 +82,7 @@ async fn connect_first(addresses: &[SocketAddr], within: Duration) -> io::Result
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (address, left) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
         let share = until.saturating_duration_since(Instant::now()) / left;
-        match tokio::time::timeout(share, TcpStream::connect(address)).await {
+        match tokio::time::timeout(share, quire_platform::tcp::connect(*address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => failed = error,
             Err(_) => failed = io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")),

@@ -80,7 +80,7 @@ async fn open_tls(
     };
     stream
         .set_nodelay(true)
-        .and_then(|()| socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES))
+        .and_then(|()| quire_platform::tcp::limit_unsent_bytes(&stream, MAX_UNSENT_BYTES))
         .map_err(|error| error.to_string())?;
     let host = super::host_of(target);
     let handshake =

@@ -1,23 +1,20 @@
 //! Traceroute-style measurement of the hop count to an IPv4 address, for routers that do not reveal their
 //! tables.
 //!
-//! UDP datagrams with a growing TTL go to unused ports, until ICMP reports their arrival instead of "time
-//! exceeded". No privilege is needed: the kernel delivers the ICMP messages through IP_RECVERR.
+//! Packets with a growing TTL go to the address, until ICMP reports their arrival instead of "time exceeded".
 //! [`Traceroute`] is the sans-IO state machine; [`measure`] blocks and needs a thread that may block.
 //!
 //! An address gets at most [`MAX_PACKETS`] datagrams, at 20 a second or the node's rate limit if that is
 //! lower. The result is never a guess: a routing loop, a firewall or a NAT-translated reply gives "unknown".
 
 use std::collections::BTreeSet;
-use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
-use std::os::fd::AsRawFd as _;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
-use nix::sys::socket::{
-    ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt::Ipv4RecvErr,
-};
+use quire_platform::HopReply;
+use quire_platform::traceroute::HopProber;
 
 /// Datagrams to one address: 12 routers and two tries for some.
 pub(crate) const MAX_PACKETS: u32 = 24;
@@ -31,23 +28,6 @@ const MAX_HOPS: u32 = 32;
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// At most 20 datagrams a second.
 const MIN_SEND_INTERVAL: Duration = Duration::from_millis(50);
-/// Traceroute's ports since 1987: nobody listens there, and the port tells which datagram an ICMP message is about.
-const FIRST_PORT: u16 = 33_434;
-
-/// The reply to one datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProbeReply {
-    /// ICMP time exceeded about the datagram of this time to live.
-    Exceeded { ttl: u32, from: IpAddr },
-    /// Port unreachable, or a datagram, from the address itself.
-    Arrived { ttl: u32 },
-    /// Host unreachable.
-    NoHost { from: IpAddr },
-    /// Any other ICMP: prohibited, no network, or a port unreachable from somebody else.
-    Refused,
-    /// Nothing came.
-    Silence,
-}
 
 /// One address being measured.
 #[derive(Debug)]
@@ -73,9 +53,9 @@ impl Traceroute {
         more.then_some(self.ttl)
     }
 
-    fn handle(&mut self, heard: ProbeReply) {
+    fn handle(&mut self, heard: HopReply) {
         match heard {
-            ProbeReply::Exceeded { ttl, from } if ttl == self.ttl => {
+            HopReply::Exceeded { ttl, from } if ttl == self.ttl => {
                 self.last = Some((ttl, from));
                 if self.seen.insert(from) {
                     self.next_ttl();
@@ -85,16 +65,16 @@ impl Traceroute {
                     self.end = Some(None);
                 }
             }
-            ProbeReply::Arrived { ttl } => self.end = Some(Some(ttl - 1)),
+            HopReply::Arrived { ttl } => self.end = Some(Some(ttl - 1)),
             // Only the router on the address's own link can know that it is not there, and not before it asked in vain
             // by ARP: one that says so at once has no route, and its neighbours send it whole ranges that nobody has.
-            ProbeReply::NoHost { from } => {
+            HopReply::NoHost { from } => {
                 let last = self.last.filter(|(_, last)| *last == from && self.silent > 0);
                 self.end = Some(last.map(|(ttl, _)| ttl));
             }
-            ProbeReply::Refused => self.end = Some(None),
+            HopReply::Refused => self.end = Some(None),
             // A late answer about an earlier datagram says nothing new.
-            ProbeReply::Exceeded { .. } | ProbeReply::Silence => self.miss(),
+            HopReply::Exceeded { .. } | HopReply::Silence => self.miss(),
         }
     }
 
@@ -155,22 +135,14 @@ fn measure_one(
     stopped: &impl Fn() -> bool,
     sent: &impl Fn() -> Duration,
 ) -> io::Result<Option<u32>> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    setsockopt(&socket, Ipv4RecvErr, &true)?;
-    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    let prober = HopProber::open(to, REPLY_TIMEOUT)?;
     let mut search = Traceroute::new();
     while let Some(ttl) = search.poll() {
         if stopped() {
             return Ok(None);
         }
-        socket.set_ttl(ttl)?;
-        let port = FIRST_PORT + u16::try_from(ttl).unwrap_or(0);
-        // An ICMP message about an earlier datagram may surface here; it is in the queue, too.
-        if let Err(error) = socket.send_to(&[0; 8], SocketAddrV4::new(to, port)) {
-            tracing::trace!(%to, %error, "an earlier error surfaced");
-        }
         let pause = sent().max(MIN_SEND_INTERVAL);
-        search.handle(receive_reply(&socket, to)?);
+        search.handle(prober.probe(ttl)?);
         sleep_unless_stopped(pause, stopped);
     }
     Ok(search.finish())
@@ -183,41 +155,6 @@ fn sleep_unless_stopped(mut left: Duration, stopped: &impl Fn() -> bool) {
         std::thread::sleep(part);
         left -= part;
     }
-}
-
-fn receive_reply(socket: &UdpSocket, to: Ipv4Addr) -> io::Result<ProbeReply> {
-    // Wakes for a datagram, for an ICMP message (as the socket's error), or at the timeout.
-    if let Ok((_, from)) = socket.recv_from(&mut [0; 64])
-        && from.ip() == IpAddr::V4(to)
-    {
-        return Ok(ProbeReply::Arrived { ttl: u32::from(from.port().saturating_sub(FIRST_PORT)).max(1) });
-    }
-    let mut bytes = [0; 64];
-    let mut parts = [IoSliceMut::new(&mut bytes)];
-    let mut space = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in);
-    let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
-    let message = match recvmsg::<SockaddrIn>(socket.as_raw_fd(), &mut parts, Some(&mut space), flags) {
-        Ok(message) => message,
-        Err(nix::errno::Errno::EAGAIN) => return Ok(ProbeReply::Silence),
-        Err(error) => return Err(error.into()),
-    };
-    let ttl = message.address.map_or(0, |asked| u32::from(asked.port().saturating_sub(FIRST_PORT)));
-    let icmp = message.cmsgs()?.find_map(|message| match message {
-        ControlMessageOwned::Ipv4RecvErr(error, Some(from)) => {
-            Some((error.ee_origin, error.ee_type, error.ee_code, SockaddrIn::from(from).ip()))
-        }
-        _ => None,
-    });
-    /// SO_EE_ORIGIN_ICMP of linux/errqueue.h.
-    const ICMP: u8 = 2;
-    Ok(match icmp {
-        // RFC 792: time exceeded in transit; port and host unreachable.
-        Some((ICMP, 11, 0, from)) => ProbeReply::Exceeded { ttl, from: from.into() },
-        Some((ICMP, 3, 3, from)) if from == to && ttl > 0 => ProbeReply::Arrived { ttl },
-        Some((ICMP, 3, 1, from)) => ProbeReply::NoHost { from: from.into() },
-        Some(_) => ProbeReply::Refused,
-        None => ProbeReply::Silence,
-    })
 }
 
 #[cfg(test)]
@@ -236,14 +173,14 @@ mod tests {
         Ipv4Addr::new(10, 0, 0, n).into()
     }
 
-    fn run(way: &[Stop], at_the_end: ProbeReply) -> Option<u32> {
+    fn run(way: &[Stop], at_the_end: HopReply) -> Option<u32> {
         let mut search = Traceroute::new();
         while let Some(ttl) = search.poll() {
             search.handle(match way.get(ttl as usize - 1) {
-                Some(Stop::Router(n)) => ProbeReply::Exceeded { ttl, from: ip(*n) },
-                Some(Stop::Silent) => ProbeReply::Silence,
+                Some(Stop::Router(n)) => HopReply::Exceeded { ttl, from: ip(*n) },
+                Some(Stop::Silent) => HopReply::Silence,
                 None => match at_the_end {
-                    ProbeReply::Arrived { .. } => ProbeReply::Arrived { ttl },
+                    HopReply::Arrived { .. } => HopReply::Arrived { ttl },
                     other => other,
                 },
             });
@@ -254,19 +191,19 @@ mod tests {
     #[test]
     fn known_ways() {
         let chain = [Stop::Router(1), Stop::Router(2)];
-        let arrived = ProbeReply::Arrived { ttl: 0 };
+        let arrived = HopReply::Arrived { ttl: 0 };
         assert_eq!(run(&chain, arrived), Some(2));
         assert_eq!(run(&[Stop::Router(1), Stop::Silent, Stop::Router(3)], arrived), Some(3));
         let in_vain = [Stop::Router(1), Stop::Router(2), Stop::Silent];
         assert_eq!(
-            run(&in_vain, ProbeReply::NoHost { from: ip(2) }),
+            run(&in_vain, HopReply::NoHost { from: ip(2) }),
             Some(2),
             "the last router has no such host"
         );
-        assert_eq!(run(&in_vain, ProbeReply::NoHost { from: ip(1) }), None, "a router before it cannot know");
-        assert_eq!(run(&chain, ProbeReply::NoHost { from: ip(2) }), None, "it has no such network");
-        assert_eq!(run(&chain, ProbeReply::Silence), None);
-        assert_eq!(run(&chain, ProbeReply::Refused), None);
+        assert_eq!(run(&in_vain, HopReply::NoHost { from: ip(1) }), None, "a router before it cannot know");
+        assert_eq!(run(&chain, HopReply::NoHost { from: ip(2) }), None, "it has no such network");
+        assert_eq!(run(&chain, HopReply::Silence), None);
+        assert_eq!(run(&chain, HopReply::Refused), None);
         assert_eq!(run(&[Stop::Router(1), Stop::Router(2), Stop::Router(1)], arrived), None, "a loop");
         assert_eq!(run(&[], arrived), Some(0));
     }
@@ -300,7 +237,7 @@ mod tests {
     fn datagrams_keep_to_the_pace_of_all_packets() {
         let here = Ipv4Addr::new(127, 9, 9, 9);
         // Takes the first datagram and says nothing, or else whoever has the port does.
-        let _silent = UdpSocket::bind((here, FIRST_PORT + 1));
+        let _silent = std::net::UdpSocket::bind((here, 33_435));
         let (sent, looks) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
         let count = || {
             sent.set(sent.get() + 1);
@@ -321,11 +258,11 @@ mod tests {
             while let Some(ttl) = search.poll() {
                 let (kind, other, from) = heard[sent as usize % heard.len()];
                 search.handle(match kind {
-                    0 => ProbeReply::Exceeded { ttl, from: ip(from) },
-                    1 => ProbeReply::Exceeded { ttl: other, from: ip(from) },
-                    2 => ProbeReply::Silence,
-                    3 => ProbeReply::NoHost { from: ip(from) },
-                    _ => ProbeReply::Arrived { ttl },
+                    0 => HopReply::Exceeded { ttl, from: ip(from) },
+                    1 => HopReply::Exceeded { ttl: other, from: ip(from) },
+                    2 => HopReply::Silence,
+                    3 => HopReply::NoHost { from: ip(from) },
+                    _ => HopReply::Arrived { ttl },
                 });
                 sent += 1;
                 prop_assert!(sent <= MAX_PACKETS);

@@ -6,8 +6,8 @@ use std::fs;
 /// `/etc/resolv.conf`, else in `fallback_domain`.
 pub(super) fn of_this_host(fallback_domain: &str) -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let host = read("/proc/sys/kernel/hostname");
-    qualify(host.trim(), &read("/etc/hosts"), &read("/etc/resolv.conf"), fallback_domain)
+    let host = gethostname::gethostname();
+    qualify(&host.to_string_lossy(), &read("/etc/hosts"), &read("/etc/resolv.conf"), fallback_domain)
 }
 
 fn qualify(host: &str, hosts: &str, resolv_conf: &str, fallback_domain: &str) -> String {

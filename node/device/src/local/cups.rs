@@ -64,7 +64,10 @@ fn client(places: &LocalSources) -> Option<(Client, String)> {
     let builder =
         Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(CUPS_TIMEOUT);
     if places.cups.exists() {
-        return Some((builder.unix_socket(places.cups.clone()).build().ok()?, "http://localhost".to_owned()));
+        return Some((
+            quire_platform::ipc::connect(builder, &places.cups).ok()?.build().ok()?,
+            "http://localhost".to_owned(),
+        ));
     }
     let port = places.cups_port?;
     Some((builder.build().ok()?, format!("http://127.0.0.1:{port}")))

@@ -52,6 +52,11 @@ impl LocalPrinterId {
         }
     }
 
+    /// A printer of which at most the model is known, with the make before it.
+    pub(super) fn of_model(model: Option<String>, from: String) -> LocalPrinterId {
+        LocalPrinterId { model, from, ..LocalPrinterId::default() }
+    }
+
     /// What may be said of the printer.
     pub(super) fn reading(&self) -> Reading {
         let mut reading = Reading { via: vec![Via::Usb], ..Reading::default() };

@@ -1,5 +1,5 @@
 //! Printers attached to the node by USB or a parallel port, found through CUPS, ipp-usb and the kernel's
-//! files.
+//! files, or on Windows through the spooler.
 //!
 //! The entry point is [`find`], with the [`LocalSources`] to consult. This folder queries only services on
 //! this machine, and only reads files. It never opens a printer's device file: anything written there is
@@ -7,6 +7,7 @@
 
 mod cups;
 mod ids;
+mod spooler;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -61,6 +62,9 @@ pub struct LocalPrinter {
 
 /// All that are there, each once.
 pub async fn find(places: &LocalSources) -> Vec<LocalPrinter> {
+    if let Some(queues) = quire_platform::system::spooler_queues().await {
+        return spooler::printers(queues);
+    }
     let queues = cups::queues(places).await;
     let mut plugged = Vec::new();
     for id in ids::kernel_printers(&places.root).into_iter().take(MAX_PRINTERS) {

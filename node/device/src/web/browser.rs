@@ -70,7 +70,7 @@ pub enum BrowserError {
     #[error("pages that need JavaScript are switched off ([http] chromium)")]
     Off,
     /// Not installed.
-    #[error("Chromium is not installed on this node (Debian: apt install chromium), or setpriv is not")]
+    #[error("{}", quire_platform::advice::NO_BROWSER)]
     Missing,
     /// It does not start or does not talk.
     #[error("Chromium does not work here: {0}")]
@@ -175,9 +175,9 @@ impl Browser {
         })))
     }
 
-    /// Whether Chromium and setpriv are installed on this machine.
+    /// Whether a browser that can be confined is installed on this machine.
     pub fn is_installed() -> bool {
-        process::find_executables().is_some()
+        quire_platform::browser::BrowserProgram::find().is_some()
     }
 
     /// Renders a page that `visit` fetched; its subresources are fetched by the same session. Returns at most

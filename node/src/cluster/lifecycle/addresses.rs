@@ -8,7 +8,7 @@ use super::join::{check_address, check_name};
 use crate::cluster::{OpenError, StartOptions};
 
 /// The default port for connections between nodes.
-const DEFAULT_PORT: u16 = 7440;
+pub(crate) const DEFAULT_PORT: u16 = 7440;
 
 /// The bound listener, its address, and the address advertised to other nodes.
 pub(crate) struct NodeAddresses {
@@ -27,7 +27,7 @@ impl NodeAddresses {
     ) -> Result<Self, OpenError> {
         let asked = listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT)));
         let refused = |reason| OpenError::Listen(asked, reason);
-        let listener = TcpListener::bind(asked).await.map_err(refused)?;
+        let listener = quire_platform::tcp::listen(asked).await.map_err(refused)?;
         let bound = listener.local_addr().map_err(refused)?;
         let detected = advertise.is_none() && listen.is_none();
         let advertise = match advertise {
@@ -62,7 +62,7 @@ pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
 
 /// The host's name, if it can be a node's.
 pub(crate) fn default_name() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = gethostname::gethostname().to_string_lossy().into_owned();
     let short = host.trim().split('.').next().unwrap_or_default();
     if check_name("the name", short).is_ok() { short.to_owned() } else { "node".to_owned() }
 }

@@ -5,6 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use quire_platform::advice::LIST_PORTS;
+
 use crate::cluster::pki::join_token::BadJoinToken;
 use crate::cluster::storage::newer_format;
 
@@ -59,7 +61,7 @@ pub enum OpenError {
     #[error("{0}")]
     Address(String),
     /// The port cannot be listened on; in the system's words.
-    #[error("listen on {0}: {1}: `ss -ltnp` shows who has the port; --listen names another one")]
+    #[error("listen on {0}: {1}: {LIST_PORTS} shows who has the port; --listen names another one")]
     Listen(SocketAddr, io::Error),
     /// The token's text.
     #[error(transparent)]

@@ -244,7 +244,7 @@ mod tests {
         let alive = said(look(Some(true)), look(Some(true)), &three);
         assert!(alive.contains("(n1, n2)") && alive.ends_with(ADVICE_START), "{alive}");
         assert!(said(silent(), lost(io::ErrorKind::PermissionDenied), &three).contains("was removed"));
-        let forbidden = Err(nix::errno::Errno::EACCES.into());
+        let forbidden = Err(io::Error::from_raw_os_error(13 /* EACCES */));
         assert_eq!(said(silent(), forbidden, &three), "", "this machine's own firewall says so");
         assert!(said(look(None), silent(), &three).contains("clocks"));
         assert!(said(silent(), look(Some(false)), &three).contains("start it"), "two of three");

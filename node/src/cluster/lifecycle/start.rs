@@ -13,6 +13,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quire_coordinator::raft::upgrade;
 use quire_coordinator::store::rows;
+use quire_platform::files::is_environment_error;
 use quire_proto::cluster::{JoinRequest, RaftNode};
 use quire_proto::store::{Bootstrap, Member, Meta, UpdateMember, command};
 use rocksdb::WriteBatch;
@@ -36,22 +37,6 @@ use crate::cluster::{LocalNode, OpenError, StartOptions};
 use crate::tls::ClusterCa;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// RocksDB error texts that mean a problem of the machine, not damaged files.
-const ENVIRONMENT_ERRORS: [&str; 8] = [
-    "LOCK:",
-    "No space left",
-    "Disk quota exceeded",
-    "Read-only file system",
-    "Input/output error",
-    "Permission denied",
-    "Too many open files",
-    "Cannot allocate memory",
-];
-
-fn is_environment_error(reason: &str) -> bool {
-    ENVIRONMENT_ERRORS.iter().any(|sign| reason.contains(sign))
-}
 
 /// The text with which a database names the node that it belongs to.
 pub(crate) fn db_owner_tag(card: &NodeMetadata) -> String {

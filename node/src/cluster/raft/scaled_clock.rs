@@ -24,6 +24,7 @@ use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 
 thread_local! {
     /// The heartbeat interval of the task being polled on this thread, and its value when the poll began.
+    #[allow(clippy::missing_const_for_thread_local, reason = "it is const, which the lint overlooks for MinGW")]
     static CURRENT_SCALE: RefCell<Option<(HeartbeatInterval, u64)>> = const { RefCell::new(None) };
 }
 

@@ -2,15 +2,15 @@
 //!
 //! `node.json` is written last and renamed into place, so a directory without it holds no node. It contains
 //! the SHA-256 of itself and of each key and certificate file, so a damaged file is found and named before
-//! anything runs. Files have mode 0600, the directory 0700.
+//! anything runs. The directory and its files are closed to other users.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use quire_platform::files;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -69,16 +69,14 @@ fn sha256(bytes: &[u8]) -> String {
 /// umask, and the control socket exists for a moment before it is restricted. A directory with unrelated
 /// content is left alone.
 fn restrict_permissions(path: &Path) {
-    let Ok(meta) = fs::metadata(path) else { return };
-    let mode = meta.permissions().mode();
     let ours =
         path.join(NODE_JSON).exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-    let shared = mode & 0o1000 != 0;
-    if mode & 0o077 == 0 || shared || !ours {
+    if !ours {
         return;
     }
-    match fs::set_permissions(path, fs::Permissions::from_mode(0o700)) {
-        Ok(()) => tracing::info!(path = %path.display(), "closed the data directory to other users"),
+    match files::restrict_dir(path) {
+        Ok(false) => {}
+        Ok(true) => tracing::info!(path = %path.display(), "closed the data directory to other users"),
         Err(error) => {
             tracing::warn!(path = %path.display(), %error, "close the data directory to other users")
         }
@@ -95,18 +93,12 @@ impl DataDir {
     pub(crate) fn lock(path: &Path, create: bool) -> Result<Self, OpenError> {
         let failed = |reason: io::Error| OpenError::Directory(path.to_owned(), reason);
         if create {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
+            files::create_private_dir_all(path).map_err(failed)?;
         } else if !path.is_dir() {
             return Err(OpenError::Empty(path.to_owned()));
         }
         restrict_permissions(path);
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(path.join(LOCK))
-            .map_err(failed)?;
+        let lock = files::open_private(&path.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(fs::TryLockError::WouldBlock) => Err(OpenError::InUse(path.to_owned())),
@@ -157,7 +149,7 @@ impl DataDir {
             write_temp(&self.path, name, bytes)?;
             next.files.insert((*name).to_owned(), sha256(bytes));
         }
-        File::open(&self.path)?.sync_all()?;
+        files::sync_dir(&self.path)?;
         next.format = FORMAT;
         let text = serde_json::to_string(&next)?;
         let stored = Stored { node: next.clone(), sha256: sha256(text.as_bytes()) };
@@ -201,15 +193,14 @@ pub(crate) fn write_file_atomically(path: &Path, name: &str, bytes: &[u8]) -> io
 }
 
 fn write_temp(path: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let aside = temp_path(path, name);
-    let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(aside)?;
+    let mut file = files::create_private(&temp_path(path, name))?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
 fn rename_into_place(path: &Path, name: &str) -> io::Result<()> {
-    fs::rename(temp_path(path, name), path.join(name))?;
-    File::open(path)?.sync_all()
+    files::rename(&temp_path(path, name), &path.join(name))?;
+    files::sync_dir(path)
 }
 
 /// Reads and verifies the `node.json` of a directory, locked or not.
@@ -268,6 +259,8 @@ pub(crate) fn decode_hex16(text: &str) -> Option<[u8; 16]> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

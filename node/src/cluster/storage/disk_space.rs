@@ -8,18 +8,15 @@
 //! space runs low, so that it can still write what it needs to step back and to restart, whatever else fills
 //! the disk.
 
-use std::fs::{self, OpenOptions};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
-use nix::sys::statvfs::{Statvfs, statvfs};
-use nix::unistd::Uid;
 use quire_coordinator::metering::history;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
+use quire_platform::files;
 use quire_proto::store::{MakeRoom, Member, UpdateMember, command, outcome};
 use tokio::sync::watch;
 
@@ -71,16 +68,9 @@ struct DiskUsage {
     size: u64,
 }
 
-impl From<Statvfs> for DiskUsage {
-    fn from(disk: Statvfs) -> DiskUsage {
-        let block = disk.fragment_size();
-        DiskUsage { free: disk.blocks_available() * block, size: disk.blocks() * block }
-    }
-}
-
 impl DiskUsage {
     fn of(path: &Path) -> io::Result<DiskUsage> {
-        Ok(statvfs(path)?.into())
+        files::disk_stats(path).map(|disk| DiskUsage { free: disk.free, size: disk.size })
     }
 
     /// Space is low below this, and sufficient again at twice as much.
@@ -230,15 +220,12 @@ impl RemedyTimer {
 /// Refuses a data directory on whose disk no start can work, not even with the room of the reserve.
 pub(crate) fn check_start(dir: &Path) -> Result<(), OpenError> {
     // Where it is not known, the start shows it.
-    let Ok(disk) = statvfs(dir) else { return Ok(()) };
-    // Root may write where the disk is full for all others.
-    let blocks = if Uid::effective().is_root() { disk.blocks_free() } else { disk.blocks_available() };
+    let Ok(disk) = files::disk_stats(dir) else { return Ok(()) };
     let reserve = fs::metadata(dir.join(RESERVE_FILE)).map_or(0, |kept| kept.len());
-    if blocks * disk.fragment_size() + reserve >= MIN_START_BYTES {
+    if disk.writable + reserve >= MIN_START_BYTES {
         return Ok(());
     }
-    let room = DiskUsage::from(disk);
-    Err(OpenError::Full(dir.to_owned(), room.free >> 20, resume_threshold(room.size) >> 20))
+    Err(OpenError::Full(dir.to_owned(), disk.free >> 20, resume_threshold(disk.size) >> 20))
 }
 
 /// Deletes the reserve, so that a node can start on a disk that was full.
@@ -262,10 +249,8 @@ fn create_reserve(dir: &Path) -> io::Result<()> {
     if fs::metadata(&path).is_ok_and(|known| known.len() == RESERVE_BYTES) {
         return Ok(());
     }
-    let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(path)?;
-    // Blocks without a write: nobody's fsync waits for them.
-    let kept = nix::fcntl::posix_fallocate(&file, 0, RESERVE_BYTES as i64);
-    Ok(kept.inspect_err(|_| delete_reserve(dir))?)
+    // Blocks without a write: no fsync waits for them.
+    files::allocate(&files::create_private(&path)?, RESERVE_BYTES).inspect_err(|_| delete_reserve(dir))
 }
 
 /// Monitors the disk of `dir` until dropped. Publishes the state through `tell`, and to the leader through

@@ -3,8 +3,6 @@
 //! Invariant: inspection changes nothing. It takes no lock, creates and writes no file, opens the database
 //! read-only, and never shows the content of a secret file.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use quire_proto::id::Millis;
@@ -119,52 +117,11 @@ impl DataDirInspection {
 
 /// Whether a process holds the data directory's lock. `None` if the kernel does not say.
 pub(crate) fn is_data_dir_locked(data_dir: &Path) -> Option<bool> {
-    is_file_locked(&data_dir.join(LOCK))
-}
-
-/// Whether `file` is locked, according to `/proc/locks` (proc(5)). Trying the lock itself could keep a node
-/// from starting at that moment.
-fn is_file_locked(file: &Path) -> Option<bool> {
-    let Ok(meta) = fs::metadata(file) else { return Some(false) };
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    Some(locks.lines().any(|line| is_lock_on(line, meta.ino())))
-}
-
-/// `1: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF`: the device's number is that of the file system, which an overlay
-/// hides, so the inode has to do.
-fn is_lock_on(line: &str, inode: u64) -> bool {
-    let mut fields = line.split_whitespace().skip_while(|field| *field != "FLOCK");
-    let place = fields.nth(4).unwrap_or_default();
-    place.rsplit(':').next().and_then(|text| text.parse().ok()) == Some(inode)
+    quire_platform::files::is_locked(&data_dir.join(LOCK))
 }
 
 /// When the tables were last known to be current: the leader's last renewal.
 pub(crate) fn last_claim_renewal(view: &DbView) -> Option<Millis> {
     let meta = quire_coordinator::store::rows::meta(view).ok()?;
     (meta.claim_renewed_at_ms > 0).then_some(Millis(meta.claim_renewed_at_ms))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_kernels_list_of_locks_is_understood() {
-        let line = "2: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF";
-        assert!(is_lock_on(line, 123_456) && !is_lock_on(line, 23_456));
-        assert!(is_lock_on("2: -> FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
-        assert!(!is_lock_on("3: POSIX  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
-        assert!(!is_lock_on("FLOCK", 1) && !is_lock_on("", 0));
-    }
-
-    #[test]
-    fn a_lock_is_seen_without_being_taken() {
-        let dir = tempfile::TempDir::new().unwrap();
-        let path = dir.path().join("lock");
-        assert_eq!(is_file_locked(&path), Some(false));
-        let file = fs::File::create(&path).unwrap();
-        assert_eq!(is_file_locked(&path), Some(false));
-        file.lock().unwrap();
-        assert_eq!(is_file_locked(&path), Some(true));
-    }
 }

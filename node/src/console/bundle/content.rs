@@ -1,6 +1,5 @@
 //! The files of a support bundle, in order. This is the only place that defines a bundle's content.
 
-use std::fs;
 use std::io::{self, Write};
 
 use bytes::Bytes;
@@ -263,21 +262,13 @@ fn counts(view: &DbView, meta: &Meta) -> io::Result<Value> {
 
 /// Program, kernel and machine.
 fn version() -> Value {
-    let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
-    let line = |file: &str, key: &str| {
-        let text = read(file);
-        let line = text.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
-        line.trim().trim_matches('"').to_owned()
-    };
-    let own = |key: &str| line("/proc/self/status", key);
+    let machine = quire_platform::system::describe();
     json!({
         "quire": env!("CARGO_PKG_VERSION"), "wire": quire_proto::WIRE_VERSION,
-        "kernel": read("/proc/sys/kernel/osrelease").trim(),
-        "system": line("/etc/os-release", "PRETTY_NAME="),
+        "kernel": machine.kernel, "system": machine.system,
         "processors": std::thread::available_parallelism().map_or(0, usize::from),
-        "memory": line("/proc/meminfo", "MemTotal:"), "memory_available": line("/proc/meminfo", "MemAvailable:"),
-        "load": read("/proc/loadavg").trim(),
-        "process": { "memory": own("VmRSS:"), "threads": own("Threads:"), "seccomp": own("Seccomp:"),
-            "files": fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) },
+        "memory": machine.memory, "memory_available": machine.memory_available, "load": machine.load,
+        "process": { "memory": machine.process_memory, "threads": machine.threads, "seccomp": machine.seccomp,
+            "files": machine.files },
     })
 }

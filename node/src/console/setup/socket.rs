@@ -1,6 +1,6 @@
-//! The Unix socket on which `quire init` and `quire join` set up a waiting node.
+//! The socket on which `quire init` and `quire join` set up a waiting node.
 //!
-//! Like the control socket, it is open only to the data directory's owner and to root, so it asks for no code.
+//! Like the control socket, it is open only to the data directory's owner and to administrators, so it asks for no code.
 
 use std::sync::Arc;
 

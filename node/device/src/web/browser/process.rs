@@ -1,9 +1,7 @@
 //! The Chromium process: confined start, memory measurement, killing its process group, removing its profile.
 //!
-//! Chromium is started through `setpriv --pdeathsig KILL`, so the kernel kills it when this node ends in any
-//! way, `kill -9` included; its children then exit. The signal is tied to the thread that started the
-//! process, so a dedicated thread starts it and waits. A node that runs as root starts Chromium as the user
-//! `nobody`: its own sandbox then works, and code that escapes the sandbox owns nothing.
+//! The browser ends with this node, however that ends (`quire_platform::browser`). On Linux that is tied to the thread that
+//! started the process, so a dedicated thread starts it and waits.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,8 +14,7 @@ use chromiumoxide::cdp::browser_protocol::browser::BrowserContextId;
 use chromiumoxide::cdp::browser_protocol::target::CreateBrowserContextParams;
 use chromiumoxide::handler::{Handler, HandlerConfig};
 use futures::StreamExt as _;
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Gid, Pid, Uid, User};
+use quire_platform::browser::{self, BrowserProgram, ProcessGroup};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -70,21 +67,6 @@ const FLAGS: &[&str] = &[
      HttpsFirstBalancedModeAutoEnable,LocalNetworkAccessChecks,WebRtcHideLocalIpsWithMdns",
 ];
 
-/// Chromium and setpriv, where both are installed. Debian's `chromium` is a script that adds flags of its own, so the
-/// program behind it goes first.
-pub(super) fn find_executables() -> Option<(PathBuf, PathBuf)> {
-    let anywhere = |name: &str| {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())
-    };
-    let fixed = ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser"];
-    let chromium = fixed.iter().map(PathBuf::from).find(|file| file.is_file());
-    let chromium = chromium.or_else(|| {
-        ["chromium", "chromium-browser", "google-chrome-stable"].iter().find_map(|name| anywhere(name))
-    })?;
-    Some((chromium, anywhere("setpriv")?))
-}
-
 /// Connects to the DevTools at this address. Without a timeout, a silent browser would block every page and
 /// every read that waits for one.
 pub(super) async fn connect_devtools(
@@ -113,36 +95,28 @@ pub(super) struct RunningBrowser {
 impl RunningBrowser {
     /// Starts one, with a profile of its own below `place`.
     pub(super) async fn start(place: &Path) -> Result<RunningBrowser, BrowserError> {
-        let (chromium, setpriv) = find_executables().ok_or(BrowserError::Missing)?;
+        let program = BrowserProgram::find().ok_or(BrowserError::Missing)?;
         let broken =
             |what: &str, reason: &dyn std::fmt::Display| BrowserError::Broken(format!("{what}: {reason}"));
         let proxy = RefusingProxy::open(None).await.map_err(|error| broken("open its proxy", &error))?;
         let profile = ProfileDir::create(place).map_err(|error| broken("make a profile", &error))?;
-        let mut command = Command::new(setpriv);
-        command.arg("--pdeathsig").arg("KILL");
-        if let Some((user, group)) = profile.owner {
-            command.arg(format!("--reuid={user}")).arg(format!("--regid={group}")).arg("--clear-groups");
-        }
-        command.arg("--").arg(chromium).args(FLAGS);
+        let mut command = program.command(&profile.path).map_err(|error| broken("find its user", &error))?;
+        command.args(FLAGS);
         command
             .arg(format!("--proxy-server=http://{}", proxy.address))
             .arg(format!("--proxy-bypass-list={NO_PROXY_BYPASS}"));
         command.arg(format!("--user-data-dir={}", profile.path.join("data").display()));
         command.arg(format!("--js-flags=--max-old-space-size={MAX_HEAP_MB}")).arg("about:blank");
-        // Nothing of this node's environment, which may hold secrets.
-        command.env_clear().env("PATH", "/usr/bin:/bin").env("LANG", "C.UTF-8");
-        command.env("HOME", &profile.path).env("TMPDIR", &profile.path);
         let log = std::fs::File::create(profile.path.join("log"))
             .map_err(|error| broken("open its log", &error))?;
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).current_dir("/");
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let process = Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
         let (port, path) = process.devtools().await?;
         let link = DevToolsRelay::open(port).await.map_err(|error| broken("open a way to it", &error))?;
         let (cdp, mut handler) =
             connect_devtools(format!("ws://{}{path}", link.address), START_TIMEOUT).await?;
         let handler = tokio::spawn(async move { while let Some(Ok(())) = handler.next().await {} });
-        tracing::info!(pid = process.pid.as_raw(), "Chromium runs for pages that need JavaScript");
+        tracing::info!(pid = process.pid, "Chromium runs for pages that need JavaScript");
         Ok(RunningBrowser { cdp, process, relay: link, _proxy: proxy, handler })
     }
 
@@ -165,7 +139,7 @@ impl RunningBrowser {
                 () = self.relay.limit_exceeded() => return,
                 _ = look.tick() => {}
             }
-            if self.process.memory_bytes() > most {
+            if self.process.group.memory_bytes() > most {
                 return;
             }
         }
@@ -176,11 +150,11 @@ impl RunningBrowser {
 impl RunningBrowser {
     /// How many processes it has.
     pub(super) fn processes(&self) -> usize {
-        self.process.members().count()
+        self.process.group.members().len()
     }
 
     pub(super) fn group(&self) -> i32 {
-        self.process.pid.as_raw()
+        self.process.pid.cast_signed()
     }
 
     pub(super) fn profile(&self) -> PathBuf {
@@ -252,7 +226,8 @@ async fn dispose(running: &RunningBrowser, id: BrowserContextId) -> bool {
 
 /// Chromium's processes: a group of their own.
 struct Process {
-    pid: Pid,
+    pid: u32,
+    group: ProcessGroup,
     /// Cancelled when the first of them has ended.
     gone: CancellationToken,
     profile: ProfileDir,
@@ -263,10 +238,9 @@ impl Process {
         let gone = CancellationToken::new();
         let (ended, (tell, told)) = (gone.clone(), oneshot::channel());
         std::thread::Builder::new().name("browser".to_owned()).spawn(move || {
-            let started = command.spawn();
-            let child = match started {
-                Ok(child) => {
-                    drop(tell.send(Ok(child.id())));
+            let child = match ProcessGroup::spawn(&mut command) {
+                Ok((child, group)) => {
+                    drop(tell.send(Ok((child.id(), group))));
                     Some(child)
                 }
                 Err(error) => {
@@ -274,13 +248,14 @@ impl Process {
                     None
                 }
             };
+            // Windows cannot remove the log while the command holds it open.
+            drop(command);
             // This thread lives exactly as long as Chromium.
             drop(child.map(|mut child| child.wait()));
             ended.cancel();
         })?;
-        let pid = told.await.map_err(|_| std::io::Error::other("the thread ended"))??;
-        let pid = i32::try_from(pid).map_err(std::io::Error::other)?;
-        Ok(Process { pid: Pid::from_raw(pid), gone, profile })
+        let (pid, group) = told.await.map_err(|_| std::io::Error::other("the thread ended"))??;
+        Ok(Process { pid, group, gone, profile })
     }
 
     /// The port and path where its DevTools listen, as it writes into its profile; or why they do not.
@@ -290,7 +265,7 @@ impl Process {
             loop {
                 let text = tokio::fs::read_to_string(&file).await.unwrap_or_default();
                 if let Some((port, path)) = text.trim_end().split_once('\n')
-                    && let Ok(port) = port.parse::<u16>()
+                    && let Ok(port) = port.trim().parse::<u16>()
                 {
                     return Some((port, path.to_owned()));
                 }
@@ -315,43 +290,18 @@ impl Process {
     }
 
     fn kill(&self) {
-        // A group whose first process was waited for may be somebody else's.
         if !self.gone.is_cancelled() {
-            // What is gone already needs no signal.
-            let _ = killpg(self.pid, Signal::SIGKILL);
+            self.group.kill();
         }
     }
 
     async fn terminate(&self) {
         self.kill();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.gone.cancelled()).await.is_err() {
-            tracing::warn!(pid = self.pid.as_raw(), "Chromium does not end");
+            tracing::warn!(pid = self.pid, "Chromium does not end");
         }
         let path = self.profile.path.clone();
         drop(tokio::task::spawn_blocking(move || remove(&path)).await);
-    }
-
-    /// The `stat` lines of its processes (proc(5)).
-    fn members(&self) -> impl Iterator<Item = PathBuf> {
-        let group = self.pid.as_raw().to_string();
-        let all = std::fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path());
-        all.filter(move |path| {
-            let stat = std::fs::read_to_string(path.join("stat")).unwrap_or_default();
-            // Behind the name, which may hold anything: state, parent, group.
-            let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-            fields.next().is_some_and(|state| state != "Z") && fields.nth(1) == Some(group.as_str())
-        })
-    }
-
-    /// Resident memory of all these processes, without shared pages.
-    fn memory_bytes(&self) -> u64 {
-        const PAGE: u64 = 4096;
-        let own = |path: PathBuf| {
-            let statm = std::fs::read_to_string(path.join("statm")).unwrap_or_default();
-            let mut fields = statm.split_whitespace().skip(1).map(|field| field.parse::<u64>().unwrap_or(0));
-            fields.next().unwrap_or(0).saturating_sub(fields.next().unwrap_or(0))
-        };
-        self.members().map(own).sum::<u64>() * PAGE
     }
 }
 
@@ -362,10 +312,9 @@ impl Drop for Process {
     }
 }
 
-/// The directory that a browser writes to, and the user it runs as if that is not the node's user.
+/// The directory that a browser writes to.
 struct ProfileDir {
     path: PathBuf,
-    owner: Option<(Uid, Gid)>,
 }
 
 const PREFIX: &str = "quire-browser-";
@@ -374,22 +323,13 @@ impl ProfileDir {
     /// Creates a new directory, and removes those that killed nodes left behind.
     fn create(place: &Path) -> std::io::Result<ProfileDir> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let owner = match Uid::effective().is_root() {
-            true => User::from_name("nobody").map_err(std::io::Error::from)?.map(|user| (user.uid, user.gid)),
-            false => None,
-        };
-        // The data directory is closed to everybody else.
-        let place = if owner.is_some() { std::env::temp_dir() } else { place.to_owned() };
+        let place = browser::homes_dir(place)?;
         std::fs::create_dir_all(&place)?;
         remove_stale_profiles(&place);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = place.join(format!("{PREFIX}{}-{count}", std::process::id()));
-        // Fails where it exists: nobody can have prepared it.
-        std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700).create(&path)?;
-        if let Some((user, group)) = owner {
-            std::os::unix::fs::lchown(&path, Some(user.as_raw()), Some(group.as_raw()))?;
-        }
-        Ok(ProfileDir { path, owner })
+        browser::create_home(&path)?;
+        Ok(ProfileDir { path })
     }
 }
 
@@ -399,7 +339,7 @@ fn remove_stale_profiles(place: &Path) {
         let name = entry.file_name();
         let pid =
             name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split('-').next()?.parse::<u32>().ok());
-        if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
+        if pid.is_some_and(|pid| !browser::process_exists(pid)) {
             remove(&entry.path());
         }
     }

@@ -4,6 +4,7 @@
 //! packet is sent to the network.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd as _;
 
@@ -38,15 +39,8 @@ const MAX_PAGES: usize = 1_024;
 /// The kernel answers at once, or something is very wrong.
 const NETLINK_TIMEOUT_MS: i64 = 500;
 
-/// Addresses that answered ARP or ND; empty where the kernel does not tell.
-pub(crate) fn neighbours() -> BTreeSet<IpAddr> {
-    dump().unwrap_or_else(|error| {
-        tracing::debug!(%error, "the kernel's neighbours are not known");
-        BTreeSet::new()
-    })
-}
-
-fn dump() -> nix::Result<BTreeSet<IpAddr>> {
+/// The addresses that answered ARP or ND.
+pub fn neighbours() -> io::Result<BTreeSet<IpAddr>> {
     let kernel = socket(
         AddressFamily::Netlink,
         SockType::Raw,
@@ -172,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_kernel_answers() {
-        assert!(dump().is_ok());
+        assert!(neighbours().is_ok());
     }
 
     proptest! {

@@ -1,0 +1,199 @@
+//! Everything in a node that differs between Linux and Windows.
+//!
+//! `linux/` and `windows/` have the same modules with the same public items, and this file has the types that both use.
+//!
+//! Invariant: no other code of the node is compiled for one system alone. `tests/tests/tidy.rs` enforces this.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "linux")]
+pub use linux::*;
+
+#[cfg(windows)]
+#[expect(unsafe_code, reason = "the Windows API is a C interface")]
+mod windows;
+#[cfg(windows)]
+pub use windows::*;
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use ipnet::IpNet;
+
+/// An ICMP error for a packet that did not reach its peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IcmpError {
+    /// The host is there, and the port is closed.
+    ClosedPort,
+    /// There is no such host, as far as a router or this machine knows.
+    NoHost,
+    /// A router has no route to the host's network (RFC 1812 section 5.2.7.1 codes 0 and 6; RFC 4443 code 0).
+    NoNetwork,
+    /// A router or firewall does not let it through (RFC 1812 section 5.2.7.1 codes 9, 10 and 13; RFC 4443 code 1).
+    Prohibited,
+}
+
+/// Datagrams that one call of [`udp::receive`] delivers at most.
+pub const RECEIVE_BATCH: usize = 16;
+/// The largest UDP payload. [`udp::receive`] needs this much buffer for each datagram of a batch.
+pub const MAX_DATAGRAM_BYTES: usize = 65_535;
+
+/// A network interface of this host.
+#[derive(Clone, Debug)]
+pub struct HostInterface {
+    /// As the system's tools show it.
+    pub name: String,
+    /// It leads to containers or virtual machines, by a rule of this system.
+    pub host_internal: bool,
+}
+
+/// An address of this host.
+#[derive(Clone, Debug)]
+pub struct HostAddress {
+    /// Where it is assigned.
+    pub interface: HostInterface,
+    /// The address, with the length of its prefix.
+    pub network: IpNet,
+    /// The interface is up and has a carrier.
+    pub running: bool,
+    /// The interface is the loopback interface.
+    pub loopback: bool,
+    /// The interface is a tunnel or a dial-up link.
+    pub point_to_point: bool,
+}
+
+/// A route of this host through a gateway.
+#[derive(Clone, Debug)]
+pub struct GatewayRoute {
+    /// Where its packets leave.
+    pub interface: HostInterface,
+    /// The destination.
+    pub to: IpNet,
+    /// The gateway.
+    pub next: IpAddr,
+}
+
+/// The reply to one packet of a traceroute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HopReply {
+    /// ICMP time exceeded.
+    Exceeded {
+        /// The packet's time to live.
+        ttl: u32,
+        /// The router.
+        from: IpAddr,
+    },
+    /// An answer from the address itself.
+    Arrived {
+        /// The packet's time to live.
+        ttl: u32,
+    },
+    /// Host unreachable.
+    NoHost {
+        /// The router.
+        from: IpAddr,
+    },
+    /// Any other ICMP: prohibited, no network, or a port unreachable from another host.
+    Refused,
+    /// Nothing came.
+    Silence,
+}
+
+/// The space of a file system, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskStats {
+    /// Its size.
+    pub size: u64,
+    /// What an ordinary user can still write.
+    pub free: u64,
+    /// What this process can still write. That is more for root.
+    pub writable: u64,
+    /// Free inodes, where the file system counts them.
+    pub free_inodes: Option<u64>,
+}
+
+/// The result of a check of `quire doctor`: what was found, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Diagnosis {
+    /// As it should be.
+    Ok(String),
+    /// Worth knowing.
+    Note(String, String),
+    /// An operator has to act.
+    Problem(String, String),
+}
+
+/// A print queue on a USB or parallel port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SpoolerQueue {
+    /// Such as `USB001`.
+    pub port: String,
+    /// The driver's name, which usually begins with the printer's make and model.
+    pub driver: String,
+}
+
+/// The machine and this process, for support bundles. What the system does not tell is empty.
+#[derive(Clone, Debug, Default)]
+pub struct SystemInfo {
+    /// The kernel's version.
+    pub kernel: String,
+    /// The system's name and version.
+    pub system: String,
+    /// The machine's memory, with its unit.
+    pub memory: String,
+    /// What is available of it.
+    pub memory_available: String,
+    /// The load averages.
+    pub load: String,
+    /// This process's resident memory.
+    pub process_memory: String,
+    /// Its threads.
+    pub threads: String,
+    /// Its seccomp mode.
+    pub seccomp: String,
+    /// Its open descriptors or handles.
+    pub files: usize,
+}
+
+/// A request to stop this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopSignal {
+    /// Ctrl-C.
+    Interrupt,
+    /// SIGTERM, or a request of the service manager.
+    Terminate,
+}
+
+/// Where the installed service keeps its files.
+#[derive(Clone, Debug)]
+pub struct ServicePaths {
+    /// The file of `--config`.
+    pub config: PathBuf,
+    /// The data directory.
+    pub data: PathBuf,
+}
+
+/// A service manager with which the program itself must talk, and what an installer leaves to the program. Under systemd,
+/// the unit and the package do all of this.
+pub trait ServiceManager: Sync {
+    /// Where the service keeps its files.
+    fn paths(&self) -> io::Result<ServicePaths>;
+    /// Creates the directories, closed to all but the service and administrators.
+    fn create_directories(&self) -> io::Result<()>;
+    /// Has the service restarted after a failure, and opens the cluster's port in the firewall.
+    fn configure(&self, port: u16) -> io::Result<()>;
+    /// Closes the port again.
+    fn unconfigure(&self) -> io::Result<()>;
+    /// Runs `node` as the service. It stops on a [`StopSignal`], and returns false after a failure.
+    fn run(&self, node: Box<dyn FnOnce() -> bool + Send>) -> io::Result<()>;
+    /// Opens the rotating log files.
+    fn open_log(&self) -> io::Result<Box<dyn io::Write + Send>>;
+    /// Writes an error to the system's log.
+    fn log_failure(&self, text: &str);
+    /// Opens a page in the user's browser that only an administrator can write. It is written to a private file: by `write`,
+    /// or by this program, started again with an administrator's rights, `arguments` and the file's path.
+    fn open_secret_page(&self, arguments: &str, write: &dyn Fn(&Path)) -> io::Result<()>;
+    /// Shows an error to a user who has no terminal.
+    fn show_error(&self, text: &str);
+}

@@ -1,0 +1,125 @@
+//! Chromium's processes: finding the program, starting it confined, measuring and killing it.
+//!
+//! Chromium is started through `setpriv --pdeathsig KILL`, so the kernel kills it when this node ends in any way, `kill -9`
+//! included; its children then exit. A node that runs as root starts Chromium as an unprivileged user: its own sandbox then
+//! works, and code that escapes the sandbox owns nothing.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::{fs, io};
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::{Pid, Uid, User};
+
+/// An installed browser.
+pub struct BrowserProgram {
+    chromium: PathBuf,
+    setpriv: PathBuf,
+}
+
+impl BrowserProgram {
+    /// Chromium and setpriv, where both are installed. Debian's `chromium` is a script that adds flags of its own, so the
+    /// program behind it goes first.
+    #[must_use]
+    pub fn find() -> Option<BrowserProgram> {
+        let anywhere = |name: &str| {
+            let path = std::env::var_os("PATH").unwrap_or_default();
+            std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())
+        };
+        let fixed = ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser"];
+        let chromium = fixed.iter().map(PathBuf::from).find(|file| file.is_file());
+        let chromium = chromium.or_else(|| {
+            ["chromium", "chromium-browser", "google-chrome-stable"].iter().find_map(|name| anywhere(name))
+        })?;
+        Some(BrowserProgram { chromium, setpriv: anywhere("setpriv")? })
+    }
+
+    /// The command that starts it with `home` for its files, and with nothing of this node's environment, which may hold
+    /// secrets.
+    pub fn command(&self, home: &Path) -> io::Result<Command> {
+        let mut command = Command::new(&self.setpriv);
+        command.arg("--pdeathsig").arg("KILL");
+        if let Some(user) = other_user()? {
+            command
+                .arg(format!("--reuid={}", user.uid))
+                .arg(format!("--regid={}", user.gid))
+                .arg("--clear-groups");
+        }
+        command.arg("--").arg(&self.chromium).current_dir("/");
+        command
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("LANG", "C.UTF-8")
+            .env("HOME", home)
+            .env("TMPDIR", home);
+        Ok(command)
+    }
+}
+
+/// The user that the browser runs as, if that is not the node's.
+fn other_user() -> io::Result<Option<User>> {
+    Ok(if Uid::effective().is_root() { User::from_name("nobody")? } else { None })
+}
+
+/// Where the browser's directories go: in `private`, unless it runs as another user.
+pub fn homes_dir(private: &Path) -> io::Result<PathBuf> {
+    Ok(if other_user()?.is_some() { std::env::temp_dir() } else { private.to_owned() })
+}
+
+/// Creates a directory for the browser alone. Fails if it exists, because another user may have prepared it.
+pub fn create_home(path: &Path) -> io::Result<()> {
+    super::files::create_private_dir(path)?;
+    let Some(user) = other_user()? else { return Ok(()) };
+    std::os::unix::fs::lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
+}
+
+/// Whether a process with this id exists.
+#[must_use]
+pub fn process_exists(id: u32) -> bool {
+    Path::new("/proc").join(id.to_string()).exists()
+}
+
+/// A process and all that it starts.
+pub struct ProcessGroup(Pid);
+
+impl ProcessGroup {
+    /// Starts the first process. It is killed when the calling thread ends, so that thread has to wait for it.
+    pub fn spawn(command: &mut Command) -> io::Result<(Child, ProcessGroup)> {
+        let child = command.process_group(0).spawn()?;
+        let group = ProcessGroup(Pid::from_raw(child.id().cast_signed()));
+        Ok((child, group))
+    }
+
+    /// Kills them all. Must not be called after the first process was waited for: its id may be another group's by then.
+    pub fn kill(&self) {
+        // What is gone already needs no signal.
+        let _ = killpg(self.0, Signal::SIGKILL);
+    }
+
+    /// The ids of those that run (proc(5)).
+    #[must_use]
+    pub fn members(&self) -> Vec<u32> {
+        let group = self.0.to_string();
+        let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let is_member = |id: &u32| {
+            let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
+            // Behind the name, which may hold anything: state, parent, group.
+            let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+            fields.next().is_some_and(|state| state != "Z") && fields.nth(1) == Some(group.as_str())
+        };
+        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_member).collect()
+    }
+
+    /// Their resident memory, without shared pages.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        const PAGE: u64 = 4096;
+        let own = |id: u32| {
+            let statm = fs::read_to_string(format!("/proc/{id}/statm")).unwrap_or_default();
+            let mut fields = statm.split_whitespace().skip(1).map(|field| field.parse::<u64>().unwrap_or(0));
+            fields.next().unwrap_or(0).saturating_sub(fields.next().unwrap_or(0))
+        };
+        self.members().into_iter().map(own).sum::<u64>() * PAGE
+    }
+}

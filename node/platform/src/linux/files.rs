@@ -1,0 +1,167 @@
+//! Private files, durable renames, disk space and locks.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, RenameFlags, posix_fallocate, renameat2};
+use nix::sys::statvfs::statvfs;
+use nix::unistd::Uid;
+
+use crate::DiskStats;
+
+/// Opens a file for writing and empties it. A new one is closed to other users.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
+}
+
+/// Like [`create_private`], but fails if the file exists.
+pub fn create_new_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Like [`create_private`], but keeps the file's content.
+pub fn open_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// Creates a directory that is closed to other users. Fails if it exists.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)
+}
+
+/// Like [`create_private_dir`], with its parents, unless it exists.
+pub fn create_private_dir_all(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Closes an existing directory to other users. False if there was nothing to do.
+pub fn restrict_dir(path: &Path) -> io::Result<bool> {
+    let mode = fs::metadata(path)?.permissions().mode();
+    // A sticky directory is shared on purpose.
+    if mode & 0o077 == 0 || mode & 0o1000 != 0 {
+        return Ok(false);
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map(|()| true)
+}
+
+/// Makes the names in a directory durable.
+pub fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Renames a file, replacing `to`.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)
+}
+
+/// Renames a file, unless `to` exists.
+pub fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE) {
+        // NFS and others lack the flag (renameat2(2)).
+        Err(Errno::EINVAL) => check_then_rename(from, to),
+        done => Ok(done?),
+    }
+}
+
+fn check_then_rename(from: &Path, to: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(to).is_ok() {
+        Err(io::ErrorKind::AlreadyExists.into())
+    } else {
+        fs::rename(from, to)
+    }
+}
+
+/// The space of the file system that holds a directory.
+pub fn disk_stats(path: &Path) -> io::Result<DiskStats> {
+    let disk = statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    let writable = if Uid::effective().is_root() { disk.blocks_free() } else { disk.blocks_available() };
+    Ok(DiskStats {
+        size: bytes(disk.blocks()),
+        free: bytes(disk.blocks_available()),
+        writable: bytes(writable),
+        // Some file systems make inodes as they need them, and count none.
+        free_inodes: (disk.files() > 0).then_some(disk.files_available()),
+    })
+}
+
+/// Gives an empty file its blocks without writing them.
+pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    Ok(posix_fallocate(file, 0, bytes.cast_signed())?)
+}
+
+/// Whether a process holds the file's lock, according to `/proc/locks` (proc(5)). `None` if the system does not say. Trying
+/// the lock itself could keep a node from starting at that moment.
+#[must_use]
+pub fn is_locked(path: &Path) -> Option<bool> {
+    let Ok(meta) = fs::metadata(path) else { return Some(false) };
+    let locks = fs::read_to_string("/proc/locks").ok()?;
+    Some(locks.lines().any(|line| is_lock_on(line, meta.ino())))
+}
+
+/// `1: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF`: the device's number is that of the file system, which an overlay
+/// hides, so the inode has to do.
+fn is_lock_on(line: &str, inode: u64) -> bool {
+    let mut fields = line.split_whitespace().skip_while(|field| *field != "FLOCK");
+    let place = fields.nth(4).unwrap_or_default();
+    place.rsplit(':').next().and_then(|text| text.parse().ok()) == Some(inode)
+}
+
+/// Whether an error text of RocksDB means a problem of the machine, not damaged files.
+#[must_use]
+pub fn is_environment_error(text: &str) -> bool {
+    const SIGNS: [&str; 8] = [
+        "LOCK:",
+        "No space left",
+        "Disk quota exceeded",
+        "Read-only file system",
+        "Input/output error",
+        "Permission denied",
+        "Too many open files",
+        "Cannot allocate memory",
+    ];
+    SIGNS.iter().any(|sign| text.contains(sign))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt as _;
+
+    use super::*;
+
+    /// A backup's directory may have any name, and be another machine's.
+    #[test]
+    fn a_rename_in_two_steps_replaces_nothing() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let (from, to) = (dir.path().join("a"), dir.path().join(OsStr::from_bytes(b"caf\xe9")));
+        fs::write(&from, "one").unwrap();
+        check_then_rename(&from, &to).unwrap();
+        fs::write(&from, "two").unwrap();
+        assert_eq!(check_then_rename(&from, &to).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(fs::read_to_string(&to).unwrap(), "one");
+    }
+
+    #[test]
+    fn the_kernels_list_of_locks_is_understood() {
+        let line = "2: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF";
+        assert!(is_lock_on(line, 123_456) && !is_lock_on(line, 23_456));
+        assert!(is_lock_on("2: -> FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
+        assert!(!is_lock_on("3: POSIX  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
+        assert!(!is_lock_on("FLOCK", 1) && !is_lock_on("", 0));
+    }
+
+    #[test]
+    fn a_lock_is_seen_without_being_taken() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let path = dir.path().join("lock");
+        assert_eq!(is_locked(&path), Some(false));
+        let file = fs::File::create(&path).unwrap();
+        assert_eq!(is_locked(&path), Some(false));
+        file.lock().unwrap();
+        assert_eq!(is_locked(&path), Some(true));
+    }
+}

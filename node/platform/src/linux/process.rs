@@ -1,0 +1,74 @@
+//! This process: its heap, its signals, and who runs it.
+
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::advice::SERVICE_DATA_DIR;
+use crate::{ServiceManager, StopSignal};
+
+/// The node's heap. Under glibc's, three replicas commit a third fewer devices, and a node that knows 100,000 takes 80 MB
+/// more. RocksDB keeps glibc's: with one heap for all, programs hang beside libfaketime, by which tests make calendars jump.
+pub use tikv_jemallocator::Jemalloc as Heap;
+
+/// jemalloc's options, which it reads from this symbol. More than two arenas keep what a burst of reads has freed. Memory
+/// that stays unused for a second goes back to the kernel.
+#[expect(unsafe_code, reason = "the name is jemalloc's, which declares it as a weak pointer to a C string")]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+#[used]
+static HEAP_OPTIONS: &u8 = &c"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0".to_bytes_with_nul()[0];
+
+/// Makes timers accurate to a millisecond, which they are already.
+pub fn use_fine_timers() {}
+
+/// Receives SIGINT and SIGTERM, which then no longer end the process.
+pub struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    /// Starts to listen.
+    pub fn listen() -> io::Result<StopSignals> {
+        Ok(StopSignals {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Waits for the next signal.
+    pub async fn recv(&mut self) -> StopSignal {
+        tokio::select! {
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
+            _ = self.terminate.recv() => StopSignal::Terminate,
+        }
+    }
+}
+
+/// Runs another program in this process. Returns only if that fails; `Ok` means that the system cannot do it.
+pub fn replace(command: &mut Command) -> io::Result<()> {
+    Err(command.exec())
+}
+
+/// The login name of the person who started this process.
+#[must_use]
+pub fn user_name() -> Option<String> {
+    ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok())
+}
+
+/// The service's data directory, if this process is the installed program. One that runs from a build directory
+/// therefore never reaches the machine's service by accident.
+#[must_use]
+pub fn service_data_dir() -> Option<PathBuf> {
+    let is_installed = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/quire"));
+    Some(PathBuf::from(SERVICE_DATA_DIR)).filter(|dir| is_installed && dir.is_dir())
+}
+
+/// None: systemd runs an ordinary process.
+#[must_use]
+pub fn service_manager() -> Option<&'static dyn ServiceManager> {
+    None
+}

@@ -1,0 +1,176 @@
+//! UDP sockets that very many peers share.
+//!
+//! Packets are sent with `sendmmsg`: 4.8 us of CPU a packet, against 5.5 us one by one (over loopback, where nearly all of
+//! it is kernel time). `sendmmsg` comes from rustix, because nix's reads uninitialised addresses when the sent packets are
+//! counted. ICMP errors come from the sockets' error queues (IP_RECVERR), where the kernel names the peer that they concern.
+
+use std::cell::RefCell;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::sys::socket::{
+    ControlMessageOwned, MsgFlags, MultiHeaders, RecvMsg, SockaddrIn, SockaddrIn6, SockaddrLike, recvmmsg,
+    recvmsg, setsockopt, sockopt,
+};
+use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
+use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
+use socket2::Socket;
+
+use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
+
+thread_local! {
+    /// Where `recvmmsg` puts addresses and lengths, made once and not for every look. It is full of pointers, so it cannot
+    /// go with the engine from thread to thread. Each family has its own: the length that the kernel leaves with an
+    /// address is the room for the next one. So it is with control messages, and each datagram brings just one.
+    static FROM_V4: RefCell<MultiHeaders<SockaddrIn>> = RefCell::new(headers());
+    static FROM_V6: RefCell<MultiHeaders<SockaddrIn6>> = RefCell::new(headers());
+}
+
+/// Room for addresses, and for the time to live.
+fn headers<S: SockaddrLike + Copy>() -> MultiHeaders<S> {
+    MultiHeaders::preallocate(RECEIVE_BATCH, Some(nix::cmsg_space!(libc::c_int)))
+}
+
+/// Sets the options of a new socket.
+pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::Result<()> {
+    if is_ipv6 {
+        setsockopt(socket, sockopt::Ipv6RecvErr, &true)?;
+        setsockopt(socket, sockopt::Ipv6RecvHopLimit, &true)?;
+    } else {
+        setsockopt(socket, sockopt::Ipv4RecvErr, &true)?;
+        setsockopt(socket, sockopt::Ipv4RecvTtl, &true)?;
+        // All requests are shorter than any link's packet. Saying so spares the kernel an identifier a packet, which is a
+        // twentieth of what a packet costs.
+        let _ = set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::PROBE);
+    }
+    // Only a process that may set up networks gets more than `rmem_max`. A smaller buffer loses answers to a fast sweep or
+    // to very many reads, nothing else.
+    if setsockopt(socket, sockopt::RcvBufForce, &receive_buffer).is_err() {
+        let _ = socket.set_recv_buffer_size(receive_buffer);
+    }
+    Ok(())
+}
+
+/// The receive buffer that an unprivileged socket gets when it asks for `wanted` bytes: twice that, at most.
+pub fn granted_receive_buffer(socket: &Socket, wanted: usize) -> io::Result<usize> {
+    let _ = socket.set_recv_buffer_size(wanted);
+    socket.recv_buffer_size()
+}
+
+/// Sends packets of one address family, and returns how many the system took. An error is about the first of them, or an
+/// ICMP error about an earlier packet, that the kernel reports on whichever call comes next.
+pub fn send(socket: &Socket, packets: &[(SocketAddr, Vec<u8>)]) -> io::Result<usize> {
+    if let [(peer, packet)] = packets {
+        return Ok(rustix::net::sendto(socket, packet, SendFlags::empty(), peer).map(|_| 1)?);
+    }
+    let peers: Vec<_> = packets.iter().map(|(peer, _)| SocketAddrAny::from(*peer)).collect();
+    let slices: Vec<_> = packets.iter().map(|(_, packet)| [IoSlice::new(packet)]).collect();
+    let mut controls: Vec<_> = packets.iter().map(|_| SendAncillaryBuffer::default()).collect();
+    let mut headers: Vec<_> = (peers.iter().zip(&slices).zip(&mut controls))
+        .map(|((peer, slice), control)| MMsgHdr::new_with_addr(peer, slice, control))
+        .collect();
+    Ok(sendmmsg(socket, &mut headers, SendFlags::empty())?)
+}
+
+/// Whether an error of [`send`] may be an ICMP error for an earlier packet.
+#[must_use]
+pub fn may_concern_earlier_packet(error: &io::Error) -> bool {
+    is_unreachable(error.raw_os_error())
+}
+
+/// Whether an error of [`send`] says that a queue is full.
+#[must_use]
+pub fn is_queue_full(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::ENOBUFS)
+}
+
+/// EACCES is what the kernel makes of some prohibitions.
+fn is_unreachable(errno: Option<i32>) -> bool {
+    matches!(errno, Some(libc::ECONNREFUSED | libc::EHOSTUNREACH | libc::ENETUNREACH | libc::EACCES))
+}
+
+/// Passes waiting datagrams to `take`, each with its sender and its remaining time to live. True if none is left.
+pub fn receive(
+    socket: &Socket,
+    is_ipv6: bool,
+    buffer: &mut [u8],
+    take: impl FnMut(SocketAddr, Option<u8>, &[u8]),
+) -> bool {
+    match is_ipv6 {
+        false => FROM_V4.with_borrow_mut(|headers| receive_batch(socket, headers, buffer, take)),
+        true => FROM_V6.with_borrow_mut(|headers| receive_batch(socket, headers, buffer, take)),
+    }
+}
+
+fn receive_batch<S: SockaddrLike + Copy + Into<SocketAddr>>(
+    socket: &Socket,
+    headers: &mut MultiHeaders<S>,
+    buffer: &mut [u8],
+    mut take: impl FnMut(SocketAddr, Option<u8>, &[u8]),
+) -> bool {
+    let parts = buffer.chunks_mut(MAX_DATAGRAM_BYTES).take(RECEIVE_BATCH).map(|part| [IoSliceMut::new(part)]);
+    let mut parts = parts.collect::<Vec<_>>();
+    let messages = match recvmmsg(socket.as_raw_fd(), headers, parts.iter_mut(), MsgFlags::MSG_DONTWAIT, None)
+    {
+        Ok(messages) => messages,
+        // Any other is an ICMP error, which the error queue tells in full.
+        Err(errno) => return errno == Errno::EAGAIN,
+    };
+    let mut count = 0;
+    for message in messages {
+        count += 1;
+        if let (Some(from), Some(datagram)) = (message.address, message.iovs().next()) {
+            take(from.into(), ttl(&message), datagram);
+        }
+    }
+    count < RECEIVE_BATCH
+}
+
+/// What was left of a datagram's time to live, or hop limit.
+fn ttl<S>(message: &RecvMsg<'_, '_, S>) -> Option<u8> {
+    message.cmsgs().ok()?.find_map(|control| match control {
+        ControlMessageOwned::Ipv4Ttl(ttl) | ControlMessageOwned::Ipv6HopLimit(ttl) => u8::try_from(ttl).ok(),
+        _ => None,
+    })
+}
+
+/// Takes one ICMP error, with the peer that it concerns; `None` where the packet may have arrived.
+pub fn take_error(socket: &Socket, is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
+    if is_ipv6 { read_error_queue::<SockaddrIn6>(socket) } else { read_error_queue::<SockaddrIn>(socket) }
+}
+
+fn read_error_queue<S: SockaddrLike + Copy + Into<SocketAddr>>(
+    socket: &Socket,
+) -> io::Result<Option<(SocketAddr, IcmpError)>> {
+    let mut quoted = [0; 64];
+    let mut buffers = [IoSliceMut::new(&mut quoted)];
+    // The error, whom it is from, and the time to live.
+    let mut control = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6, libc::c_int);
+    let message = recvmsg::<S>(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::MSG_ERRQUEUE)?;
+    let icmp = message.cmsgs()?.find_map(|control| match control {
+        ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
+            icmp(&error)
+        }
+        _ => None,
+    });
+    Ok(message.address.map(Into::into).zip(icmp))
+}
+
+/// What an ICMP error says; `None` where the packet may have arrived.
+fn icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
+    const DESTINATION_UNREACHABLE: u8 = 3;
+    const V6_DESTINATION_UNREACHABLE: u8 = 1;
+    let errno = i32::try_from(error.ee_errno).ok();
+    match (error.ee_origin, error.ee_type, error.ee_code) {
+        // RFC 1812 section 5.2.7.1; RFC 4443 section 3.1: prohibited, and failed by a policy.
+        (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 9 | 10 | 13) => Some(IcmpError::Prohibited),
+        (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 1 | 5) => Some(IcmpError::Prohibited),
+        (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 0 | 6)
+        | (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 0) => Some(IcmpError::NoNetwork),
+        _ if errno == Some(libc::ECONNREFUSED) => Some(IcmpError::ClosedPort),
+        _ => is_unreachable(errno).then_some(IcmpError::NoHost),
+    }
+}

@@ -1,0 +1,88 @@
+//! What the Start menu entry does on the user's desktop: elevation, the default browser and a message box.
+
+use std::os::windows::io::AsRawHandle as _;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io, ptr};
+
+use windows_sys::Win32::Foundation::ERROR_CANCELLED;
+use windows_sys::Win32::Storage::FileSystem::CREATE_NEW;
+use windows_sys::Win32::System::Console::FreeConsole;
+use windows_sys::Win32::System::Threading::{INFINITE, WaitForSingleObject};
+use windows_sys::Win32::UI::Shell::{
+    SEE_MASK_CLASSNAME, SEE_MASK_FLAG_NO_UI, SEE_MASK_NOASYNC, SEE_MASK_NOCLOSEPROCESS, SHELLEXECUTEINFOW,
+    ShellExecuteExW,
+};
+use windows_sys::Win32::UI::WindowsAndMessaging::{
+    MB_ICONERROR, MB_SETFOREGROUND, MessageBoxW, SW_HIDE, SW_SHOWNORMAL,
+};
+
+use super::access::{self, PrivateAccess};
+use super::ffi::{self, check, size_u32, wide};
+use super::files;
+
+/// How long the browser has to load the page's file.
+const PAGE_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The user's own process creates the file and starts the browser, because the administrator may be another account.
+pub(super) fn open_secret_page(arguments: &str, write: &dyn Fn(&Path)) -> io::Result<()> {
+    // SAFETY: the call has no precondition. It closes the window that a shortcut opened.
+    unsafe { FreeConsole() };
+    let path = std::env::temp_dir().join(format!("quire-console-{}.html", ffi::random_hex()?));
+    drop(files::open(&path, CREATE_NEW, &PrivateAccess::with_user()?)?);
+    let open = || {
+        if access::is_elevated() {
+            write(&path);
+        } else {
+            run_elevated(&format!("{arguments} \"{}\"", path.display()))?;
+        }
+        // After a failure the file is empty, and the user has seen why.
+        if fs::metadata(&path)?.len() > 0 {
+            // The program for .html files may be an editor.
+            open_with(&path, Some("http")).or_else(|_| open_with(&path, None))?;
+            std::thread::sleep(PAGE_LIFETIME);
+        }
+        Ok(())
+    };
+    let opened = open();
+    drop(fs::remove_file(&path));
+    opened
+}
+
+fn request(mask: u32) -> SHELLEXECUTEINFOW {
+    let mask = mask | SEE_MASK_NOASYNC | SEE_MASK_FLAG_NO_UI;
+    SHELLEXECUTEINFOW { cbSize: size_u32::<SHELLEXECUTEINFOW>(), fMask: mask, ..Default::default() }
+}
+
+/// Runs this program as an administrator, and waits for it. The user may decline.
+fn run_elevated(arguments: &str) -> io::Result<()> {
+    let (verb, program, arguments) = (wide("runas"), wide(std::env::current_exe()?), wide(arguments));
+    let mut start = request(SEE_MASK_NOCLOSEPROCESS);
+    (start.lpVerb, start.lpFile, start.lpParameters) = (verb.as_ptr(), program.as_ptr(), arguments.as_ptr());
+    start.nShow = SW_HIDE;
+    // SAFETY: the strings outlive the call, which opens a handle of the process.
+    unsafe {
+        match check(ShellExecuteExW(&raw mut start)) {
+            Err(error) if ffi::is(&error, ERROR_CANCELLED) => return Ok(()),
+            started => started?,
+        }
+        WaitForSingleObject(ffi::own(start.hProcess)?.as_raw_handle(), INFINITE);
+    }
+    Ok(())
+}
+
+/// Opens a file with the program for a protocol, or with that for its extension.
+fn open_with(path: &Path, protocol: Option<&str>) -> io::Result<()> {
+    let (path, class) = (wide(path), protocol.map(wide));
+    let mut start = request(if class.is_some() { SEE_MASK_CLASSNAME } else { 0 });
+    (start.lpFile, start.lpClass) = (path.as_ptr(), class.as_ref().map_or(ptr::null(), Vec::as_ptr));
+    start.nShow = SW_SHOWNORMAL;
+    // SAFETY: the strings outlive the call.
+    check(unsafe { ShellExecuteExW(&raw mut start) })
+}
+
+pub(super) fn show_error(title: &str, text: &str) {
+    let (text, title) = (wide(text), wide(title));
+    // SAFETY: the strings outlive the call.
+    unsafe { MessageBoxW(ptr::null_mut(), text.as_ptr(), title.as_ptr(), MB_ICONERROR | MB_SETFOREGROUND) };
+}

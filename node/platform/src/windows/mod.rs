@@ -1,0 +1,19 @@
+//! The platform layer for Windows.
+
+mod access;
+mod desktop;
+mod ffi;
+mod service;
+mod spooler;
+
+pub mod advice;
+pub mod browser;
+pub mod checks;
+pub mod files;
+pub mod ipc;
+pub mod process;
+pub mod routes;
+pub mod system;
+pub mod tcp;
+pub mod traceroute;
+pub mod udp;

@@ -1,0 +1,75 @@
+//! This process: its heap, its signals, and who runs it.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::LazyLock;
+
+use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
+use tokio::sync::watch;
+use windows_sys::Win32::Media::timeBeginPeriod;
+
+use super::service::WindowsService;
+use crate::{ServiceManager, StopSignal};
+
+/// The node's heap.
+pub use std::alloc::System as Heap;
+
+/// Whether the service manager has asked this process to stop.
+pub(super) static SERVICE_STOP: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
+
+/// Makes timers accurate to a millisecond. With the usual 15.6 ms, a sweep would send at a fraction of its rate.
+pub fn use_fine_timers() {
+    // SAFETY: the call has no precondition, and its effect ends with the process.
+    unsafe { timeBeginPeriod(1) };
+}
+
+/// Receives Ctrl-C, Ctrl-Break, the closing of the terminal, and the service manager's request to stop.
+pub struct StopSignals {
+    interrupt: CtrlC,
+    stop: CtrlBreak,
+    close: CtrlClose,
+    service: watch::Receiver<bool>,
+}
+
+impl StopSignals {
+    /// Starts to listen.
+    pub fn listen() -> io::Result<StopSignals> {
+        let service = SERVICE_STOP.subscribe();
+        Ok(StopSignals { interrupt: ctrl_c()?, stop: ctrl_break()?, close: ctrl_close()?, service })
+    }
+
+    /// Waits for the next signal.
+    pub async fn recv(&mut self) -> StopSignal {
+        tokio::select! {
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
+            _ = self.stop.recv() => StopSignal::Terminate,
+            _ = self.close.recv() => StopSignal::Terminate,
+            _ = self.service.wait_for(|stop| *stop) => StopSignal::Terminate,
+        }
+    }
+}
+
+/// Runs another program in this process. Returns only if that fails; `Ok` means that the system cannot do it.
+pub fn replace(_command: &mut Command) -> io::Result<()> {
+    Ok(())
+}
+
+/// The login name of the person who started this process.
+#[must_use]
+pub fn user_name() -> Option<String> {
+    std::env::var("USERNAME").ok()
+}
+
+/// The service's data directory, if this process is the installed program. One that runs from a build directory
+/// therefore never reaches the machine's service by accident.
+#[must_use]
+pub fn service_data_dir() -> Option<PathBuf> {
+    WindowsService::is_this_program().then(|| WindowsService.paths().ok()).flatten().map(|paths| paths.data)
+}
+
+/// The service control manager.
+#[must_use]
+pub fn service_manager() -> Option<&'static dyn ServiceManager> {
+    Some(&WindowsService)
+}

@@ -1,0 +1,46 @@
+//! Facts about the machine.
+
+use windows_sys::Wdk::System::SystemServices::RtlGetVersion;
+use windows_sys::Win32::System::SystemInformation::{GlobalMemoryStatusEx, MEMORYSTATUSEX, OSVERSIONINFOW};
+use windows_sys::Win32::System::Threading::{GetCurrentProcess, GetProcessHandleCount};
+
+use super::ffi::{self, size_u32};
+use crate::{SpoolerQueue, SystemInfo};
+
+/// Describes the machine and this process.
+#[must_use]
+pub fn describe() -> SystemInfo {
+    let mut version =
+        OSVERSIONINFOW { dwOSVersionInfoSize: size_u32::<OSVERSIONINFOW>(), ..Default::default() };
+    let mut memory = MEMORYSTATUSEX { dwLength: size_u32::<MEMORYSTATUSEX>(), ..Default::default() };
+    let mut handles = 0;
+    // SAFETY: each call fills a value of the size that it is given, or fails and leaves it.
+    let own = unsafe {
+        RtlGetVersion(&raw mut version);
+        GlobalMemoryStatusEx(&raw mut memory);
+        GetProcessHandleCount(GetCurrentProcess(), &raw mut handles);
+        ffi::process_memory(GetCurrentProcess())
+    };
+    let kilobytes = |bytes: u64| format!("{} kB", bytes >> 10);
+    SystemInfo {
+        kernel: format!("{}.{}.{}", version.dwMajorVersion, version.dwMinorVersion, version.dwBuildNumber),
+        system: ffi::registry_text(r"SOFTWARE\Microsoft\Windows NT\CurrentVersion", "ProductName")
+            .unwrap_or_default(),
+        memory: kilobytes(memory.ullTotalPhys),
+        memory_available: kilobytes(memory.ullAvailPhys),
+        process_memory: own.map(|own| kilobytes(own.WorkingSetSize as u64)).unwrap_or_default(),
+        files: handles as usize,
+        ..SystemInfo::default()
+    }
+}
+
+/// The spooler's queues whose printers are attached to this machine and online; none if the spooler does not run.
+pub async fn spooler_queues() -> Option<Vec<SpoolerQueue>> {
+    Some(
+        tokio::task::spawn_blocking(super::spooler::attached_queues)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or_default(),
+    )
+}

@@ -1,0 +1,41 @@
+//! TCP connections and listeners.
+
+use std::io;
+use std::net::SocketAddr;
+
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use windows_sys::Win32::Networking::WinSock::{SIO_TCP_INITIAL_RTO, TCP_INITIAL_RTO_PARAMETERS};
+
+/// Windows repeats a SYN even after a reset, half a second apart. Its usual four repeats outlast the callers' timeouts.
+const SYN_RETRANSMISSIONS: u8 = 2;
+const BACKLOG: u32 = 1024;
+
+fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
+    if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
+}
+
+/// Connects. A closed port is reported within about a second.
+pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = socket_for(address)?;
+    // The largest round-trip time means the system's own.
+    let repeats = TCP_INITIAL_RTO_PARAMETERS { Rtt: u16::MAX, MaxSynRetransmissions: SYN_RETRANSMISSIONS };
+    // SAFETY: the operation takes these parameters, and gives nothing.
+    drop(unsafe { super::udp::ioctl(&SockRef::from(&socket), SIO_TCP_INITIAL_RTO, &repeats, &mut 0_u32) });
+    socket.connect(address).await
+}
+
+/// Listens. `[::]` includes IPv4.
+pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket_for(address)?;
+    if address.is_ipv6() {
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Windows has no such limit. It sizes the send buffer by the path's speed instead.
+pub fn limit_unsent_bytes(_stream: &TcpStream, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! The packets of a traceroute: ICMP echo requests, the only kind whose errors Windows shows to an unprivileged process.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use windows_sys::Win32::Foundation::{HANDLE, INVALID_HANDLE_VALUE};
+use windows_sys::Win32::NetworkManagement::IpHelper::{
+    ICMP_ECHO_REPLY, IP_DEST_HOST_UNREACHABLE, IP_OPTION_INFORMATION, IP_REQ_TIMED_OUT, IP_SUCCESS,
+    IP_TTL_EXPIRED_TRANSIT, IcmpCloseHandle, IcmpCreateFile, IcmpSendEcho,
+};
+
+use super::ffi::{self, size_u32};
+use crate::HopReply;
+
+/// A reply, and room for its data and for an ICMP error.
+#[derive(Default)]
+#[repr(C)]
+struct ReplyBuffer {
+    reply: ICMP_ECHO_REPLY,
+    data: [u64; 32],
+}
+
+/// Sends packets with a limited time to live to one address.
+pub struct HopProber {
+    icmp: HANDLE,
+    to: Ipv4Addr,
+    timeout_ms: u32,
+}
+
+impl HopProber {
+    /// Prepares the packets to `to`, whose replies may take `timeout`.
+    pub fn open(to: Ipv4Addr, timeout: Duration) -> io::Result<HopProber> {
+        // SAFETY: the call has no precondition.
+        let icmp = unsafe { IcmpCreateFile() };
+        if icmp == INVALID_HANDLE_VALUE {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(HopProber { icmp, to, timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX) })
+    }
+
+    /// Sends one packet, and blocks until a reply or the timeout.
+    pub fn probe(&self, ttl: u32) -> io::Result<HopReply> {
+        let options =
+            IP_OPTION_INFORMATION { Ttl: u8::try_from(ttl).unwrap_or(u8::MAX), ..Default::default() };
+        let (to, data, mut buffer) =
+            (u32::from_ne_bytes(self.to.octets()), [0_u8; 8], ReplyBuffer::default());
+        // SAFETY: the handle is open, and both buffers have the sizes that are given.
+        let replies = unsafe {
+            let (out, size) = ((&raw mut buffer).cast(), size_u32::<ReplyBuffer>());
+            IcmpSendEcho(
+                self.icmp,
+                to,
+                data.as_ptr().cast(),
+                8,
+                &raw const options,
+                out,
+                size,
+                self.timeout_ms,
+            )
+        };
+        if replies == 0 {
+            let timed_out = ffi::is(&io::Error::last_os_error(), IP_REQ_TIMED_OUT);
+            return Ok(if timed_out { HopReply::Silence } else { HopReply::Refused });
+        }
+        let from = Ipv4Addr::from(buffer.reply.Address.to_ne_bytes());
+        Ok(match buffer.reply.Status {
+            IP_SUCCESS if from == self.to => HopReply::Arrived { ttl },
+            IP_TTL_EXPIRED_TRANSIT => HopReply::Exceeded { ttl, from: from.into() },
+            IP_DEST_HOST_UNREACHABLE => HopReply::NoHost { from: from.into() },
+            IP_REQ_TIMED_OUT => HopReply::Silence,
+            _ => HopReply::Refused,
+        })
+    }
+}
+
+impl Drop for HopProber {
+    fn drop(&mut self) {
+        // SAFETY: the handle is open, and is not used again.
+        unsafe { IcmpCloseHandle(self.icmp) };
+    }
+}

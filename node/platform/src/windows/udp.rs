@@ -1,0 +1,151 @@
+//! UDP sockets that very many peers share.
+//!
+//! Windows reports an ICMP error for one peer as the failure of a later receive, and does not reliably say which peer it
+//! concerns. These reports are switched off, and one that still comes is skipped. A closed port thus looks like silence.
+
+use std::net::SocketAddr;
+use std::os::windows::io::AsRawSocket as _;
+use std::sync::OnceLock;
+use std::{io, ptr};
+
+use socket2::{SockAddr, Socket};
+use windows_sys::Win32::Networking::WinSock::{
+    CMSGHDR, IP_HOPLIMIT, IP_RECVTTL, IP_TTL, IPPROTO_IP, IPPROTO_IPV6, IPV6_HOPLIMIT, LPFN_WSARECVMSG,
+    SIO_GET_EXTENSION_FUNCTION_POINTER, SIO_UDP_CONNRESET, SIO_UDP_NETRESET, SOCKET, WSABUF, WSAECONNRESET,
+    WSAENETRESET, WSAENOBUFS, WSAID_WSARECVMSG, WSAIoctl, WSAMSG, setsockopt,
+};
+
+use super::ffi::size_u32;
+use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
+
+/// `WSARecvMsg`, the only call that gives a datagram's time to live. It has to be looked up.
+static RECEIVE_MESSAGE: OnceLock<LPFN_WSARECVMSG> = OnceLock::new();
+
+/// The first control message of a datagram, which is the only one that was asked for.
+#[derive(Default)]
+#[repr(C)]
+struct TtlMessage {
+    header: CMSGHDR,
+    value: i32,
+    spare: [u64; 8],
+}
+
+fn raw(socket: &Socket) -> SOCKET {
+    socket.as_raw_socket() as SOCKET
+}
+
+fn check(result: i32) -> io::Result<()> {
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// # Safety
+/// `I` and `O` are the types of the operation `code`.
+pub(super) unsafe fn ioctl<I, O>(socket: &Socket, code: u32, input: &I, output: &mut O) -> io::Result<()> {
+    let (input, output, mut written) = (ptr::from_ref(input).cast(), ptr::from_mut(output).cast(), 0);
+    // SAFETY: both buffers have the sizes that are given.
+    check(unsafe {
+        WSAIoctl(
+            raw(socket),
+            code,
+            input,
+            size_u32::<I>(),
+            output,
+            size_u32::<O>(),
+            &raw mut written,
+            ptr::null_mut(),
+            None,
+        )
+    })
+}
+
+/// Sets the options of a new socket.
+pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::Result<()> {
+    let mut receive_message: LPFN_WSARECVMSG = None;
+    let (level, option) = if is_ipv6 { (IPPROTO_IPV6, IPV6_HOPLIMIT) } else { (IPPROTO_IP, IP_RECVTTL) };
+    // SAFETY: the operations take a GUID and give a function pointer, or take a BOOL; the option is a DWORD.
+    unsafe {
+        ioctl(socket, SIO_GET_EXTENSION_FUNCTION_POINTER, &WSAID_WSARECVMSG, &mut receive_message)?;
+        // The socket works without any of these.
+        for report in [SIO_UDP_CONNRESET, SIO_UDP_NETRESET] {
+            drop(ioctl(socket, report, &0_i32, &mut 0_i32));
+        }
+        setsockopt(raw(socket), level, option, 1_u32.to_ne_bytes().as_ptr(), 4);
+    }
+    RECEIVE_MESSAGE.get_or_init(|| receive_message);
+    // Linux doubles the size that it is given, and the callers count on that.
+    drop(socket.set_recv_buffer_size(2 * receive_buffer));
+    Ok(())
+}
+
+/// The receive buffer that an unprivileged socket gets when it asks for `wanted` bytes: twice that, at most.
+pub fn granted_receive_buffer(socket: &Socket, wanted: usize) -> io::Result<usize> {
+    drop(socket.set_recv_buffer_size(2 * wanted));
+    socket.recv_buffer_size()
+}
+
+/// Sends packets of one address family, and returns how many the system took. An error is about the first of them.
+pub fn send(socket: &Socket, packets: &[(SocketAddr, Vec<u8>)]) -> io::Result<usize> {
+    let Some((peer, packet)) = packets.first() else { return Ok(0) };
+    socket.send_to(packet, &(*peer).into()).map(|_| 1)
+}
+
+/// Whether an error of [`send`] may be an ICMP error for an earlier packet.
+#[must_use]
+pub fn may_concern_earlier_packet(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(WSAECONNRESET | WSAENETRESET))
+}
+
+/// Whether an error of [`send`] says that a queue is full.
+#[must_use]
+pub fn is_queue_full(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(WSAENOBUFS)
+}
+
+/// Passes waiting datagrams to `take`, each with its sender and its remaining time to live. True if none is left.
+pub fn receive(
+    socket: &Socket,
+    _is_ipv6: bool,
+    buffer: &mut [u8],
+    mut take: impl FnMut(SocketAddr, Option<u8>, &[u8]),
+) -> bool {
+    let buffer = &mut buffer[..MAX_DATAGRAM_BYTES];
+    for _ in 0..RECEIVE_BATCH {
+        match receive_one(socket, buffer) {
+            Ok((Some(from), ttl, bytes)) => take(from, ttl, &buffer[..bytes]),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
+            Ok(_) | Err(_) => {}
+        }
+    }
+    false
+}
+
+fn receive_one(socket: &Socket, buffer: &mut [u8]) -> io::Result<(Option<SocketAddr>, Option<u8>, usize)> {
+    let receive_message = RECEIVE_MESSAGE.get().copied().flatten().ok_or(io::ErrorKind::WouldBlock)?;
+    let (mut control, mut bytes) = (TtlMessage::default(), 0);
+    let mut data = WSABUF { len: buffer.len() as u32, buf: buffer.as_mut_ptr() };
+    // SAFETY: each buffer of the message has the length that it is given, and the call sets that of the address.
+    let (control_bytes, from) = unsafe {
+        SockAddr::try_init(|address, length| {
+            let mut message = WSAMSG {
+                name: address.cast(),
+                namelen: *length,
+                lpBuffers: &raw mut data,
+                dwBufferCount: 1,
+                Control: WSABUF { len: size_u32::<TtlMessage>(), buf: (&raw mut control).cast() },
+                dwFlags: 0,
+            };
+            check(receive_message(raw(socket), &raw mut message, &raw mut bytes, ptr::null_mut(), None))?;
+            *length = message.namelen;
+            Ok(message.Control.len)
+        })
+    }?;
+    let kind = (control.header.cmsg_level, control.header.cmsg_type);
+    let has_ttl = control_bytes > size_u32::<CMSGHDR>()
+        && matches!(kind, (IPPROTO_IP, IP_TTL | IP_HOPLIMIT) | (IPPROTO_IPV6, IPV6_HOPLIMIT));
+    Ok((from.as_socket(), u8::try_from(control.value).ok().filter(|_| has_ttl), bytes as usize))
+}
+
+/// Takes one ICMP error, with the peer that it concerns. There is never one.
+pub fn take_error(_socket: &Socket, _is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
+    Err(io::ErrorKind::WouldBlock.into())
+}

@@ -1,0 +1,246 @@
+//! `quire service`: the hidden commands that the Windows service, its installer and its Start menu entry run.
+//!
+//! None of them has a terminal, so their errors go to the log files and the event log, or to a message box.
+
+use std::ffi::OsStr;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::{Args, Subcommand};
+use quire_platform::ServiceManager;
+
+use super::args::{NodeArgs, UsageError, node_options};
+use super::enroll::{self, EnrollArgs};
+use super::remote::NodeClient;
+use super::secret::{SecretParser, SecretText};
+use super::{NODE_LOG_FILTER, login, recovery, runtime, setup};
+use crate::cluster::{DEFAULT_PORT, default_name, holds_node};
+use crate::config::ConfigFile;
+use crate::console::{ClusterChoice, JoinLine, SetupRequest};
+use crate::telemetry::{self, LogFormat};
+
+/// The service's `--config` file as the installer creates it.
+const CONFIG_TEMPLATE: &str = "\
+# Options of the Quire service. Restart the service after a change.\r
+# After a change of the port in `listen`, also run `quire service configure`, which opens it in the firewall.\r
+\r
+# name = \"quire1\"\r
+# zone = \"default\"\r
+# listen = \"0.0.0.0:7440\"\r
+# advertise = \"192.0.2.11:7440\"\r
+# console = \"127.0.0.1:7480\"\r
+";
+
+/// `quire service`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServiceCommand {
+    /// Run the node; only the service control manager can start this
+    Run,
+    /// Create the service's directories, have it restarted after a failure, and open its port in the firewall
+    Configure,
+    /// Close the port in the firewall
+    Unconfigure,
+    /// Create or join a cluster, and enrol it, as far as that is not done yet
+    SetUp(Box<InstallerProperties>),
+    /// Open the console, or the set-up page, in a browser
+    Open {
+        /// Only write the page that leads there to this file
+        #[arg(hide = true)]
+        page: Option<PathBuf>,
+    },
+}
+
+/// The installer's properties. It passes all of them, so an empty one counts as absent.
+#[derive(Debug, Default, Args)]
+pub(crate) struct InstallerProperties {
+    /// CLUSTER: the name of a new cluster
+    #[arg(long)]
+    cluster: Option<String>,
+    /// JOIN: a member of the cluster to join
+    #[arg(long)]
+    join: Option<String>,
+    /// TOKEN: the join token, or @FILE
+    #[arg(long)]
+    token: Option<String>,
+    /// NODENAME: the node's name
+    #[arg(long)]
+    name: Option<String>,
+    /// ZONE: where the node stands
+    #[arg(long)]
+    zone: Option<String>,
+    /// ADVERTISE: where other nodes reach it
+    #[arg(long)]
+    advertise: Option<String>,
+    /// ENROLL: the Web Admin's connection string, or @FILE
+    #[arg(long)]
+    enroll: Option<String>,
+    /// PROXY: an HTTP proxy for the Web Admin, or @FILE
+    #[arg(long)]
+    proxy: Option<String>,
+}
+
+fn given(property: &Option<String>) -> Option<String> {
+    property.as_deref().map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned)
+}
+
+fn given_secret(name: &str, property: &Option<String>) -> anyhow::Result<Option<SecretText>> {
+    let secret = given(property).map(|text| SecretParser::ONE_LINE.read(OsStr::new(&text)));
+    secret.transpose().map_err(|why| anyhow!("{name}: {why}"))
+}
+
+impl InstallerProperties {
+    fn setup_request(&self) -> anyhow::Result<SetupRequest> {
+        let cluster = match (given(&self.cluster), given(&self.join), given_secret("TOKEN", &self.token)?) {
+            (name, None, None) => ClusterChoice::New(name.unwrap_or_else(default_name)),
+            (None, Some(member), Some(token)) => {
+                ClusterChoice::Existing(JoinLine { member, token: token.into_inner() })
+            }
+            (Some(_), Some(_), _) => {
+                bail!("CLUSTER creates a cluster, and JOIN joins one: give only one of them")
+            }
+            (_, Some(_), None) => bail!("JOIN needs TOKEN, which `quire token create` prints on a member"),
+            (_, None, Some(_)) => bail!("TOKEN needs JOIN, the address and port of a member"),
+        };
+        let (name, zone, advertise) = (given(&self.name), given(&self.zone), given(&self.advertise));
+        Ok(SetupRequest { cluster, name, zone, advertise, witness: false })
+    }
+}
+
+pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Result<()> {
+    let unsupported = || UsageError("`quire service` is for Windows; systemd runs `quire node`".to_owned());
+    let service = quire_platform::process::service_manager().ok_or_else(unsupported)?;
+    let paths = service.paths().context("find the service's directory")?;
+    let start_log = || telemetry::init_for_service(log_format, NODE_LOG_FILTER, service);
+    let log_error = |error: &anyhow::Error| tracing::error!("{error:#}");
+    match command {
+        ServiceCommand::Run => {
+            start_log();
+            let node = move || {
+                let options = node_options(Some(paths.data), NodeArgs::of_service(paths.config));
+                let ended = options.and_then(|options| recovery::run_node(options, log_format));
+                ended.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
+            };
+            service
+                .run(Box::new(node))
+                .context("connect to the service control manager; in a terminal, use `quire node`")
+        }
+        ServiceCommand::Configure => {
+            let created = service.create_directories().context("create the service's directories");
+            created.inspect_err(|error| service.log_failure(&format!("{error:#}")))?;
+            start_log();
+            configure(service, &paths.config).inspect_err(log_error)
+        }
+        ServiceCommand::Unconfigure => service.unconfigure().context("close the port in the firewall"),
+        ServiceCommand::SetUp(properties) => {
+            start_log();
+            let done = runtime()?.block_on(set_up(&paths.data, &properties));
+            done.context("the installer could not set this node up").inspect_err(log_error)
+        }
+        ServiceCommand::Open { page } => {
+            let show = |error: anyhow::Error| {
+                service.show_error(&format!("The console cannot be opened: {error:#}"))
+            };
+            let write = |page: &Path| write_redirect(&paths.data, page).unwrap_or_else(show);
+            match page {
+                Some(page) => write(&page),
+                None => service
+                    .open_secret_page("service open", &write)
+                    .unwrap_or_else(|error| show(error.into())),
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Fills an existing file with a page that leads to the console. A link on a browser's command line would be in the process
+/// list.
+fn write_redirect(data_dir: &Path, page: &Path) -> anyhow::Result<()> {
+    let link =
+        runtime()?.block_on(login::console_link(data_dir))?.replace('&', "&amp;").replace('"', "&quot;");
+    let text = format!(
+        "<!doctype html><title>Quire</title><meta http-equiv=\"refresh\" content=\"0;url={link}\">\
+         <a href=\"{link}\">Open the Quire console</a>"
+    );
+    let mut file = std::fs::OpenOptions::new()
+        .write(true)
+        .open(page)
+        .with_context(|| format!("open {}", page.display()))?;
+    Ok(file.write_all(text.as_bytes())?)
+}
+
+fn configure(service: &dyn ServiceManager, config: &Path) -> anyhow::Result<()> {
+    if !config.exists() {
+        std::fs::write(config, CONFIG_TEMPLATE).with_context(|| format!("write {}", config.display()))?;
+    }
+    let port = ConfigFile::read(config)?.listen.map_or(DEFAULT_PORT, |listen| listen.port());
+    service.configure(port).context("configure the service")
+}
+
+async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Result<()> {
+    let was_member = holds_node(data_dir);
+    if !was_member {
+        setup::set_up(data_dir, &properties.setup_request()?).await?;
+    }
+    let Some(connect) = given(&properties.enroll) else { return Ok(()) };
+    let status = match setup::await_quorum(data_dir).await {
+        // An upgrade must not fail because other members are down.
+        Err(error) if was_member => {
+            tracing::warn!("ENROLL is ignored: {error:#}");
+            return Ok(());
+        }
+        status => status?,
+    };
+    if status["upstream"]["state"] != "disabled" {
+        return Ok(());
+    }
+    let args = EnrollArgs::connecting(connect, given_secret("PROXY", &properties.proxy)?);
+    enroll::enroll(&NodeClient::new(data_dir)?, args).await.context("ENROLL")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(cluster: &str, join: &str, token: &str) -> anyhow::Result<SetupRequest> {
+        let [cluster, join, token, zone] = [cluster, join, token, ""].map(|text| Some(text.to_owned()));
+        InstallerProperties { cluster, join, token, zone, ..InstallerProperties::default() }.setup_request()
+    }
+
+    #[test]
+    fn empty_properties_count_as_absent() {
+        let new = request(" Acme ", "", "").unwrap();
+        assert!(matches!(new.cluster, ClusterChoice::New(name) if name == "Acme") && new.zone.is_none());
+        assert!(
+            matches!(request("", "", "").unwrap().cluster, ClusterChoice::New(name) if name == default_name())
+        );
+    }
+
+    #[test]
+    fn a_token_is_read_from_a_file_of_windows() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let utf16: Vec<u8> = "\u{feff}quire1.abc\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, utf16).unwrap();
+        let joined = request("", "n1:7440", &format!("@{}", file.path().display())).unwrap();
+        assert!(matches!(joined.cluster, ClusterChoice::Existing(line) if *line.token == "quire1.abc"));
+    }
+
+    #[test]
+    fn contradicting_properties_are_named_without_the_token() {
+        for (cluster, join, token, named) in [
+            ("a", "n1:7440", "secret", "only one"),
+            ("", "n1:7440", "", "needs TOKEN"),
+            ("", "", "secret", "needs JOIN"),
+        ] {
+            let error = request(cluster, join, token).err().unwrap().to_string();
+            assert!(error.contains(named) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn every_option_of_the_template_is_known() {
+        let options = CONFIG_TEMPLATE.lines().filter(|line| line.contains(" = ")).map(|line| &line[2..]);
+        let file: ConfigFile = toml::from_str(&options.collect::<Vec<_>>().join("\n")).unwrap();
+        assert_eq!(file.listen.unwrap().port(), DEFAULT_PORT);
+    }
+}

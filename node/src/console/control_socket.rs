@@ -1,0 +1,82 @@
+//! The listener of the control socket, which is a named pipe on Windows. Its file is in the data directory, and only the
+//! node's user and administrators can open it.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use quire_platform::ipc::{IpcListener, IpcStream, MAX_PATH_BYTES};
+
+/// The socket's name in the data directory.
+pub(crate) const CONTROL_SOCKET: &str = "control.sock";
+
+/// The pause after a failed `accept`, such as for lack of descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Refuses a data directory whose path is too long to hold the control socket.
+///
+/// # Errors
+/// When it is too long. The message gives the limit.
+pub(crate) fn check_socket_path(data_dir: &Path) -> anyhow::Result<()> {
+    if data_dir.join(CONTROL_SOCKET).as_os_str().len() <= MAX_PATH_BYTES {
+        return Ok(());
+    }
+    let (length, most) = (data_dir.as_os_str().len(), MAX_PATH_BYTES - 1 - CONTROL_SOCKET.len());
+    bail!(
+        "the path of the data directory has {length} octets, and may have {most}, because the control socket stands in it: \
+         choose a shorter one for --data-dir"
+    )
+}
+
+pub(super) struct ControlListener(IpcListener);
+
+impl ControlListener {
+    /// Listens at `path`, replacing what a dead process left.
+    pub(super) fn bind(path: &Path) -> anyhow::Result<ControlListener> {
+        match std::fs::remove_file(path) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error).with_context(|| format!("remove the old {}", path.display())),
+        }
+        IpcListener::bind(path).map(ControlListener).with_context(|| format!("listen on {}", path.display()))
+    }
+}
+
+impl axum::serve::Listener for ControlListener {
+    type Io = IpcStream;
+    type Addr = ();
+
+    async fn accept(&mut self) -> (IpcStream, ()) {
+        loop {
+            match self.0.accept().await {
+                Ok(stream) => return (stream, ()),
+                Err(error) => tracing::debug!(%error, "accept a connection of the command line"),
+            }
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_data_directory_is_refused_where_its_socket_would_be() {
+        for (length, end, fits) in [(94, "", true), (94, "/", true), (95, "", false)] {
+            let dir = format!("/{}{end}", "x".repeat(length - 1));
+            let dir = Path::new(&dir);
+            let address = std::os::unix::net::SocketAddr::from_pathname(dir.join(CONTROL_SOCKET));
+            assert_eq!(
+                (address.is_ok(), check_socket_path(dir).is_ok()),
+                (fits, fits),
+                "{length} octets and {end:?}"
+            );
+        }
+    }
+}
