@@ -12,9 +12,7 @@ use windows_sys::Win32::NetworkManagement::IpHelper::{
     MIB_IPNET_ROW2, MIB_UNICASTIPADDRESS_ROW,
 };
 use windows_sys::Win32::NetworkManagement::Ndis::{IfOperStatusUp, NET_LUID_LH};
-use windows_sys::Win32::Networking::WinSock::{
-    ADDRESS_FAMILY, AF_INET, AF_INET6, AF_UNSPEC, NlnsProbe, SOCKADDR_INET,
-};
+use windows_sys::Win32::Networking::WinSock::{ADDRESS_FAMILY, AF_INET, AF_INET6, NlnsProbe, SOCKADDR_INET};
 
 use super::ffi::{check_code, text_in};
 use crate::{GatewayRoute, HostAddress, HostInterface};
@@ -31,22 +29,29 @@ struct Table<Row> {
     first: [Row; 0],
 }
 
-/// Copies a table, for both address families.
+/// Copies the tables of both address families. That of IPv6 may be missing.
 ///
 /// # Safety
 /// `T` is a table of `Row`s, and `get` allocates one.
 unsafe fn rows<T, Row: Copy>(
     get: unsafe extern "system" fn(ADDRESS_FAMILY, *mut *mut T) -> u32,
 ) -> io::Result<Vec<Row>> {
-    let mut table = ptr::null_mut();
-    // SAFETY: a table has as many rows as it says, and is freed after they were copied.
-    unsafe {
-        check_code(get(AF_UNSPEC, &raw mut table))?;
-        let table = table.cast::<Table<Row>>();
-        let rows =
-            std::slice::from_raw_parts((&raw const (*table).first).cast(), (*table).count as usize).to_vec();
-        FreeMibTable(table.cast());
-        Ok(rows)
+    let copy = |family| -> io::Result<Vec<Row>> {
+        let mut table = ptr::null_mut();
+        // SAFETY: a table has as many rows as it says, and is freed after they were copied.
+        unsafe {
+            check_code(get(family, &raw mut table))?;
+            let table = table.cast::<Table<Row>>();
+            let rows =
+                std::slice::from_raw_parts((&raw const (*table).first).cast(), (*table).count as usize)
+                    .to_vec();
+            FreeMibTable(table.cast());
+            Ok(rows)
+        }
+    };
+    match (copy(AF_INET), copy(AF_INET6)) {
+        (Err(error), Err(_)) => Err(error),
+        (v4, v6) => Ok(v4.into_iter().chain(v6).flatten().collect()),
     }
 }
 
