@@ -24,6 +24,8 @@ done
 if [ -z "${WINDOWS_CERTIFICATE:-}" ] && [ -n "${WINDOWS_PASSWORD_FILE:-}${WINDOWS_TIMESTAMP_URL:-}" ]; then
     fail "WINDOWS_PASSWORD_FILE and WINDOWS_TIMESTAMP_URL need WINDOWS_CERTIFICATE"
 fi
+imports=$(x86_64-w64-mingw32-objdump -p "$exe" | sed -n 's/^\tDLL Name: //p')
+if missing=$(grep -i '^lib' <<<"$imports"); then fail "$exe needs a DLL of MinGW, which Windows lacks: $missing"; fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

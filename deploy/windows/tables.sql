@@ -1,7 +1,7 @@
 -- The rows that wixl 0.101 cannot write. A statement ends with a semicolon at the end of a line.
 
--- Properties that the installer's client passes on to its service.
-UPDATE `Property` SET `Value` = 'REPLACED;NEWER_FOUND;WINDOWS_MAJOR;CLUSTER;JOIN;TOKEN;NODENAME;ZONE;ADVERTISE;ENROLL;PROXY'
+-- Properties that the installer's client passes on to its service. ADVERTISE cannot be one: Windows Installer has its own.
+UPDATE `Property` SET `Value` = 'REPLACED;NEWER_FOUND;WINDOWS_MAJOR;CLUSTER;JOIN;TOKEN;NODENAME;ZONE;NODEADDRESS;ENROLL;PROXY'
     WHERE `Property` = 'SecureCustomProperties';
 
 -- `#%` marks an expandable string.
@@ -45,6 +45,6 @@ INSERT INTO `InstallExecuteSequence` (`Action`, `Condition`, `Sequence`) VALUES 
 -- Never in a repair: any user may start one, and could then enrol the node with a Web Admin of their own.
 INSERT INTO `CustomAction` (`Action`, `Type`, `Source`, `Target`) VALUES ('SetUpNode', 11282, 'quire.exe',
     'service set-up --cluster="[CLUSTER]" --join="[JOIN]" --token="[TOKEN]" --name="[NODENAME]" --zone="[ZONE]"
-    --advertise="[ADVERTISE]" --enroll="[ENROLL]" --proxy="[PROXY]"');
+    --advertise="[NODEADDRESS]" --enroll="[ENROLL]" --proxy="[PROXY]"');
 INSERT INTO `InstallExecuteSequence` (`Action`, `Condition`, `Sequence`)
     VALUES ('SetUpNode', 'NOT Installed AND (CLUSTER OR JOIN OR ENROLL)', 5950);
