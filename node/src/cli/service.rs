@@ -69,7 +69,7 @@ pub(crate) struct InstallerProperties {
     /// ZONE: where the node stands
     #[arg(long)]
     zone: Option<String>,
-    /// ADVERTISE: where other nodes reach it
+    /// NODEADDRESS: where other nodes reach it
     #[arg(long)]
     advertise: Option<String>,
     /// ENROLL: the Web Admin's connection string, or @FILE

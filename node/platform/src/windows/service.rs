@@ -16,6 +16,7 @@ use windows_service::service::{
 };
 use windows_service::service_control_handler::{self, ServiceControlHandlerResult};
 use windows_service::service_manager::{self, ServiceManagerAccess};
+use windows_sys::Win32::Foundation::ERROR_INVALID_LEVEL;
 use windows_sys::Win32::Storage::FileSystem::FILE_ATTRIBUTE_REPARSE_POINT;
 use windows_sys::Win32::System::EventLog::{
     DeregisterEventSource, EVENTLOG_ERROR_TYPE, RegisterEventSourceW, ReportEventW,
@@ -231,7 +232,11 @@ fn restart_after_failure() -> windows_service::Result<()> {
         command: None,
         actions: Some(RESTART_DELAYS.map(restart).into()),
     })?;
-    service.set_failure_actions_on_non_crash_failures(true)
+    match service.set_failure_actions_on_non_crash_failures(true) {
+        // Wine lacks this setting.
+        Err(windows_service::Error::Winapi(error)) if ffi::is(&error, ERROR_INVALID_LEVEL) => Ok(()),
+        set => set,
+    }
 }
 
 fn firewall(verb: &str, options: &str) -> io::Result<()> {
