@@ -126,8 +126,9 @@ impl Collector {
         self.cross_sweeps.stop();
         if settings.http.chromium && !Browser::is_installed() {
             tracing::info!(
-                "[http] chromium is on, and Chromium or setpriv is not installed here: pages that need \
-                JavaScript are handed to a node of this cluster that has them, if there is one"
+                "[http] chromium is on, but {}. Pages that need JavaScript are handed to a node of this cluster that has a \
+                 browser, if there is one",
+                quire_platform::advice::NO_BROWSER
             );
         }
         let (credentials, numbers) = credentials::numbered(&settings, meta);
