@@ -28,7 +28,7 @@ export CC_x86_64_pc_windows_gnu=$mingw-gcc-posix CXX_x86_64_pc_windows_gnu=$ming
 # libclang, which generates RocksDB's bindings, does not find its own headers for this target.
 BINDGEN_EXTRA_CLANG_ARGS_x86_64_pc_windows_gnu=-I$("$mingw-gcc-posix" -print-file-name=include)
 export BINDGEN_EXTRA_CLANG_ARGS_x86_64_pc_windows_gnu
-export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$root/deploy/windows/link.sh
+export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$root/deploy/windows/link-gcc.sh
 # A directory of its own, so that these settings never make Cargo rebuild for Linux.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target}/windows
 if [ "$1" = check ] || [ "$1" = clippy ]; then
