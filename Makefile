@@ -4,10 +4,12 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test upgrade-test build dist dist-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
+.PHONY: help demo test upgrade-test build dist dist-test windows windows-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
 
 # Cargo with a compiled RocksDB: Debian's, or with --release a static one.
 CARGO := deploy/cargo.sh
+WINDOWS_CARGO := deploy/windows/cargo.sh
+WINDOWS_EXE := target/windows/x86_64-pc-windows-gnu/release/quire.exe
 # Programs are selected with --bin, not --package, so that all targets use the same features and share what is compiled.
 PRODUCTS := --bin quire --bin quire-admin
 
@@ -23,7 +25,7 @@ test: lint ## everything that CI runs
 	@deploy/setup.sh test
 	$(CARGO) test --workspace --doc --locked
 	@# Last, so that its summary is the last line.
-	tests/run.sh
+	tests/run.sh --windows-check
 
 upgrade-test: ## upgrade a cluster of release 0.1.0 node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
@@ -43,6 +45,17 @@ dist-test: dist ## install the packages in clean containers with systemd: cluste
 	$(CARGO) build --locked --bin quire --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist
+
+windows: ## quire.exe and its MSI in target/dist; WINDOWS_CERTIFICATE=FILE signs them (deploy/README.md)
+	@deploy/setup.sh windows
+	$(WINDOWS_CARGO) build --release --locked -p quire-node --bin quire
+	deploy/windows/msi.sh $(WINDOWS_EXE) target/dist
+
+windows-test: windows ## quire.exe and its MSI under Wine, beside Linux nodes; PARTS="discover" for a part; as root
+	@deploy/setup.sh windows-test
+	@tests/python-setup.sh
+	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
+	tests/windows/run.sh $(WINDOWS_EXE) target/debug $(PARTS)
 
 image: dist ## container images from the packages: quire and quire-compose; CHROMIUM=1 adds quire:chromium
 	@docker info >/dev/null || { echo "image: no Docker engine answers" >&2; exit 1; }
@@ -84,8 +97,8 @@ lint: deny ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
 	$(CARGO) fmt --all --check
 	shellcheck .ci/run deploy/dist/debian/post* $$(find deploy tests -name '*.sh' -not -path '*/target/*')
 	@tests/python-setup.sh
-	target/ruff-venv/bin/ruff check --no-cache tests/openapi deploy/dist
-	target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist
+	target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
+	target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 fmt: ## format the sources

@@ -1,5 +1,7 @@
 #!/bin/bash
-# Installs what one of the Makefile's targets needs: `setup.sh build|dist|dist-test|lint|test|demo|bench|accidents|fuzz`.
+# Installs what one of the Makefile's targets needs:
+#
+#     setup.sh build|dist|dist-test|lint|test|demo|bench|accidents|fuzz|windows|windows-test
 #
 # Takes well under a second when nothing is missing, and then needs neither root nor the network. It must never
 # start a system service (snmpd's package would), and never touch a package that is already there.
@@ -17,6 +19,9 @@ lint=(shellcheck python3-venv)
 accidents=(iproute2 libfaketime)
 # Network namespaces, and who is measured beside Quire. A peer that this release lacks is left out: its row says so.
 bench=(iproute2 snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter postgresql)
+# The cross compiler, and what makes and signs the installer. `make test` does without them.
+windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
+windows_test=(wine wine64 iproute2 openssl zstd python3-venv)
 optional=()
 
 case "${1:-build}" in
@@ -28,7 +33,9 @@ case "${1:-build}" in
     test) wanted=("${build[@]}" "${dist[@]}" lintian "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
-    *) echo "usage: $0 build|dist|dist-test|lint|test|demo|bench|accidents|fuzz" >&2; exit 2 ;;
+    windows) wanted=("${build[@]}" "${windows[@]}") ;;
+    windows-test) wanted=("${build[@]}" "${windows[@]}" "${windows_test[@]}") ;;
+    *) echo "usage: $0 build|dist|dist-test|lint|test|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
 esac
 
 command -v cargo >/dev/null || {
@@ -40,6 +47,28 @@ command -v cargo >/dev/null || {
 cargo_tool() {
     cargo "$1" --version >/dev/null 2>&1 ||
         CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug "cargo-$1" "${@:2}"
+}
+
+# Rust's standard library for Windows: from rustup, or else its source, which deploy/windows/cargo.sh then compiles.
+windows_std() {
+    local cargo target=x86_64-pc-windows-gnu version prefix
+    cargo=$(dirname "${BASH_SOURCE[0]}")/windows/cargo.sh
+    ! "$cargo" installed || return 0
+    command -v x86_64-w64-mingw32-g++-posix >/dev/null || {
+        echo "setup: x86_64-w64-mingw32-g++-posix is not in PATH; install MinGW-w64 with POSIX threads" >&2
+        exit 1
+    }
+    if command -v rustup >/dev/null && rustup target add "$target" && "$cargo" installed; then return 0; fi
+
+    version=$(rustc -V | cut -d' ' -f2)
+    prefix=${QUIRE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/quire}/rust-src-$version
+    if command -v micromamba >/dev/null; then
+        echo "setup: rustup cannot add $target; installing the source of Rust $version from conda-forge" >&2
+        if micromamba create -y -q -p "$prefix" -c conda-forge --no-deps "rust-src=$version" && "$cargo" installed; then return 0; fi
+    fi
+    echo "setup: Rust $version has no standard library for Windows. Make \`rustup target add $target\` work," \
+        "or install micromamba, with which this script fetches the library's source" >&2
+    exit 1
 }
 
 apt() { "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=120 "$@"; }
@@ -115,6 +144,7 @@ install_packages
 case "${1:-build}" in
     lint | test) cargo_tool deny --version 0.19.0 ;;
     fuzz) cargo_tool fuzz ;;
+    windows | windows-test) windows_std ;;
 esac
 # It calls the system's xz and gzip, so it needs no optimised compressor of its own.
 case "${1:-build}" in
