@@ -18,6 +18,7 @@ pub mod job_cipher;
 pub mod oid;
 pub mod origin;
 pub mod reading;
+mod release;
 pub mod shared;
 pub mod text;
 pub mod usm;

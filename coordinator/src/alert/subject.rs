@@ -205,7 +205,7 @@ fn node_value<'a>((member, is_new): (&'a Member, bool), meta: &'a Meta, field: N
         NodeField::Alive => FieldValue::Truth(heard.is_some()),
         NodeField::Lag => FieldValue::number(heard.map(|heard| heard.lag)),
         NodeField::Draining => FieldValue::Truth(member.draining),
-        NodeField::Version => FieldValue::text(Some(&member.version)),
+        NodeField::Version => FieldValue::text(Some(member.release())),
     }
 }
 

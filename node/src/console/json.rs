@@ -202,7 +202,7 @@ fn member(
         "devices": own.map(|unit| u64::from(unit.devices)).sum::<u64>(),
         // What the last leader said is old news.
         "lag": heard.filter(|_| standing.quorum).map(|heard| heard.lag),
-        "version": member.version,
+        "version": member.release(),
         "draining": member.draining,
         "capabilities": member.capabilities,
         "trouble": non_empty(&member.trouble),

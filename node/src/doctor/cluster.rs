@@ -112,9 +112,9 @@ fn explain_unreachable(at: &str, error: &io::Error) -> (String, String) {
 }
 
 fn check_versions(members: &[&Member]) -> Vec<DoctorFinding> {
-    let known: BTreeSet<&str> = members.iter().map(|member| member.version.as_str()).collect();
+    let known: BTreeSet<&str> = members.iter().map(|member| member.release()).collect();
     let each = |version: &str| {
-        let names = members.iter().filter(|member| member.version == version);
+        let names = members.iter().filter(|member| member.release() == version);
         format!("{version} ({})", names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", "))
     };
     let listed: Vec<String> = known.iter().map(|version| each(version)).collect();
@@ -558,6 +558,10 @@ mod tests {
         assert_eq!(check_versions(&members.each_ref())[0].state, FindingState::Ok);
         members[1].version = "2".into();
         assert_eq!(check_versions(&members.each_ref())[0].what, "1 (n1, n3); 2 (n2)");
+        for (member, knows) in members.iter_mut().zip([8, 9, 9]) {
+            (member.version, member.cluster_version) = ("0.1.0".into(), knows);
+        }
+        assert_eq!(check_versions(&members.each_ref())[0].what, "0.1.0 (n1); 0.2.0 (n2, n3)");
     }
 
     #[test]

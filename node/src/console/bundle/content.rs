@@ -182,7 +182,7 @@ fn count(view: &DbView, table: Table) -> Result<usize, TableError> {
 
 fn member(member: &Member) -> Value {
     json!({ "id": member.id, "name": member.name, "zone": member.zone, "address": member.address,
-        "version": member.version, "witness": member.witness, "draining": member.draining,
+        "version": member.release(), "witness": member.witness, "draining": member.draining,
         "capabilities": member.capabilities, "enrolled": !member.upstream_certificate_der.is_empty() })
 }
 

@@ -115,7 +115,7 @@ fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode
             leader: member.id == cluster.me().id.0,
             alive: cluster.is_alive(meta, NodeId(member.id)),
             draining: member.draining,
-            version: member.version.clone(),
+            version: member.release().to_owned(),
             trouble: hidden.redact(&member.trouble),
         }
     };
