@@ -300,16 +300,16 @@ impl AdminStore {
         if status.jobs.is_some() {
             Self::put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
         }
-        if let Some(report) = report {
+        if let Some((sent, report)) = report.zip(status.report.clone().map(SiteReport::with_releases)) {
             sqlx::query(
                 "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5
                  WHERE site = $4",
             )
-            .bind(secret::sha256(&report))
-            .bind(report)
+            .bind(secret::sha256(&sent))
+            .bind(report.encode_to_vec())
             .bind(int(now.0)?)
             .bind(holder.site)
-            .bind(status.report.as_ref().map(node_versions))
+            .bind(node_versions(&report))
             .execute(&mut *tx)
             .await?;
         }

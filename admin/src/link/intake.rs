@@ -70,7 +70,7 @@ impl AdminStore {
     ) -> Result<(AdmittedLink, Welcome), LinkError> {
         let mut tx = self.begin().await?;
         sqlx::query("UPDATE sites SET version = $1, last_message_ms = $2, check_in_ms = $3 WHERE key = $4")
-            .bind(&hello.version)
+            .bind(hello.release())
             .bind(int(now.0)?)
             .bind(int(hello.check_in_ms)?)
             .bind(site.key)
