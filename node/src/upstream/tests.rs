@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use prost::Message as _;
 use quire_coordinator::alert;
 use quire_coordinator::settings::Settings;
+use quire_coordinator::store::tables::{Table, TableRead as _};
 use quire_proto::convert;
-use quire_proto::reading::{Facts, Reading, Via};
+use quire_proto::reading::{Counters, Facts, Reading, Via};
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
@@ -19,7 +20,7 @@ use quire_proto::upstream::from_site::What as Up;
 use quire_proto::upstream::job::What as JobWhat;
 use quire_proto::upstream::link_server::{Link as Service, LinkServer};
 use quire_proto::upstream::to_site::What as Down;
-use quire_proto::upstream::{FromSite, Job, Received, Refused, Signed, ToSite, Welcome};
+use quire_proto::upstream::{FromSite, Job, JobResult, Received, Refused, Signed, ToSite, Welcome};
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -28,6 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
 use crate::cluster::tests::init;
+use crate::cluster::{READ_TIMEOUT, SettingsChange, SettingsOrigin};
 use crate::tls::{Acceptor, CertNames, ClusterCa, TlsKeyPair};
 
 /// What a site says, and where it is answered.
@@ -196,8 +198,13 @@ async fn a_web_admin_that_stores_nothing_is_asked_ever_more_seldom() {
 
 /// One more reading for the outbox.
 fn reading(seq: u64) -> Kind {
-    let facts = Facts { serial: Some("CNB1234567".into()), ..Facts::default() };
-    let reading = Reading { facts: facts.into(), via: vec![Via::Usb], ..Reading::default() };
+    reading_of(seq, "CNB1234567", Counters::default())
+}
+
+/// A reading of the printer with this serial number, at 127.0.0.9.
+fn reading_of(seq: u64, serial: &str, counters: Counters) -> Kind {
+    let facts = Facts { serial: Some(serial.into()), model: Some("Laser 400".into()), ..Facts::default() };
+    let reading = Reading { facts: facts.into(), counters, via: vec![Via::Usb], ..Reading::default() };
     let observation = Observation {
         seq,
         unit: "any:127.0.0.9/32".into(),
@@ -396,6 +403,49 @@ async fn jobs_take_the_names_that_people_write() {
         _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
     }
     tools.cluster.shutdown().await;
+}
+
+/// The result of a job that reads the printer of [`reading`], at whose address the node then reads `serial`.
+async fn read_job(settings: &str, serial: &str, counters: Counters) -> JobResult {
+    let dir = TempDir::new().unwrap();
+    let (tools, epoch, mut streams) = enrolled(&dir).await;
+    let cluster = &tools.cluster;
+    let settings = format!("[upstream]\nmode = \"service\"\n{settings}");
+    let change = SettingsChange::new(&settings, "test", SettingsOrigin::Site);
+    cluster.change_settings(change, Duration::from_secs(20)).await.unwrap();
+    propose(cluster, reading(1)).await;
+    let admin = async {
+        let (mut input, answers) = welcomed(&mut streams).await;
+        let job =
+            Job { id: "1".into(), what: Some(JobWhat::ReadDevice("CNB1234567".into())), ..Job::default() };
+        answers.send(to_site(Down::Job(job))).await.unwrap();
+        let is_asked = |_: &_| cluster.view().get(Table::Jobs, b"1").unwrap().is_some();
+        cluster.watch_status().wait_for(is_asked).await.unwrap();
+        propose(cluster, reading_of(2, serial, counters)).await;
+        loop {
+            if let Some(Up::JobResult(result)) = input.message().await.unwrap().unwrap().what {
+                return result;
+            }
+        }
+    };
+    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+    let result = tokio::select! {
+        // Only a hang can make it fail.
+        result = tokio::time::timeout(2 * READ_TIMEOUT, admin) => result.unwrap(),
+        _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
+    };
+    tools.cluster.shutdown().await;
+    result
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_job_returns_the_counters_of_a_printer_that_counts_sheets() {
+    let unit = Some("sheets".to_owned());
+    let counters = Counters { total: Some(900), scans: Some(7), unit, ..Counters::default() };
+    let result = read_job("", "CNB1234567", counters).await;
+    assert!(result.ok && result.detail.ends_with("(serial CNB1234567): total 900 sheets"), "{result:?}");
+    let counters = BTreeMap::from_iter(result.read.unwrap().counters);
+    assert_eq!(counters, [("scans".to_owned(), 7), ("total".to_owned(), 900)].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,12 +2,12 @@
 //!
 //! The tasks end with the stream. The Web Admin then sends the open jobs to the next leader.
 
-use std::collections::BTreeMap;
-
 use quire_coordinator::identity::lookup;
+use quire_coordinator::metering::meters;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::convert;
+use quire_proto::reading::Counters;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Ask, DeviceRow};
@@ -98,26 +98,25 @@ async fn wait_for_meters(
     }
     let row = outcome.into_result()?;
     let reading = convert::decode(&row.reading).map_err(|error| error.to_string())?;
-    let counters: BTreeMap<String, u64> = serde_json::to_value(&reading.counters)
-        .and_then(serde_json::from_value)
-        .map_err(|error| error.to_string())?;
     let serial =
         reading.facts.serial.as_ref().map(|serial| format!(" (serial {serial})")).unwrap_or_default();
-    let detail = format!("read device {}{serial}: {}", row.id, describe(&counters));
-    Ok((
-        detail,
-        ReadResult { device: row.id, at_ms: row.metered_at_ms, counters: counters.into_iter().collect() },
-    ))
+    let detail = format!("read device {}{serial}: {}", row.id, describe(&reading.counters));
+    let counters = known(&reading.counters).map(|(name, count)| (name.to_owned(), count)).collect();
+    Ok((detail, ReadResult { device: row.id, at_ms: row.metered_at_ms, counters }))
 }
 
-fn describe(counters: &BTreeMap<String, u64>) -> String {
-    let mut shown: Vec<(&String, &u64)> =
-        MAIN_COUNTERS.iter().filter_map(|name| counters.get_key_value(*name)).collect();
-    if shown.is_empty() {
-        shown.extend(counters);
-    }
-    if shown.is_empty() {
-        return "it reports no meters".to_owned();
-    }
-    shown.iter().map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")
+/// The counters that have a value, by name.
+fn known(counters: &Counters) -> impl Iterator<Item = (&'static str, u64)> {
+    meters::fields(counters).into_iter().filter_map(|(name, count)| Some((name, count?)))
+}
+
+fn describe(counters: &Counters) -> String {
+    let has_main = known(counters).any(|(name, _)| MAIN_COUNTERS.contains(&name));
+    let shown = known(counters).filter(|(name, _)| !has_main || MAIN_COUNTERS.contains(name));
+    let words = shown.map(|(name, count)| match &counters.unit {
+        Some(unit) if name == "total" => format!("{name} {count} {unit}"),
+        _ => format!("{name} {count}"),
+    });
+    let text = words.collect::<Vec<_>>().join(", ");
+    if text.is_empty() { "it reports no meters".to_owned() } else { text }
 }
