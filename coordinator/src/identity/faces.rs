@@ -12,6 +12,7 @@
 pub(crate) mod agents;
 pub(crate) mod fast_path;
 mod linked;
+mod shared_evidence;
 mod sightings;
 
 use std::borrow::Cow;
@@ -32,7 +33,7 @@ use crate::identity::{self, IdentityDecision, ReviewCase, controller, epson};
 use crate::metering::expiry;
 use crate::metering::history;
 use crate::metering::meters;
-use crate::raft::upgrade::VERSION_9;
+use crate::raft::upgrade::{VERSION_9, VERSION_10};
 use crate::state::events::{self, IdAllocator};
 use crate::state::prefetch::{ObservedIdentity, ParsedObservation};
 use crate::store::projection::{DecisionView, FaceDeviceView};
@@ -107,6 +108,12 @@ fn record_strong_face(
         evidence.to_mut().engine = None;
         key = evidence.face().map_or(key, Cow::Owned);
     }
+    let has_version_10 = meta.cluster_version >= VERSION_10;
+    if has_version_10
+        && let Some(own) = shared_evidence::face_of_model(tables, (&evidence, &key), place, reading)?
+    {
+        key = Cow::Owned(own);
+    }
     // What it saw before comes first: of two sightings at one time the later one counts.
     fast_path::flush_by_face(tables, &key)?;
     let known: Option<FaceRow> = tables.row(Table::Faces, key.as_bytes())?;
@@ -120,6 +127,7 @@ fn record_strong_face(
         first_ms: place.at_ms,
         ..FaceRow::default()
     });
+    let stay = shared_evidence::stay(&face, place);
     record_sighting(&mut face, (node, place), reading);
     if meta.cluster_version >= VERSION_9 {
         // A later reading that lacks the name does not make it a press.
@@ -141,10 +149,18 @@ fn record_strong_face(
             }
             tables.put(Table::Keys, evidence.as_bytes(), &row);
         }
+        if has_version_10
+            && !row.common
+            && shared_evidence::is_shown_by_another_machine(tables, &row, &face, &stay)?
+        {
+            row.common = true;
+            around.extend(row.faces.iter().cloned());
+            tables.put(Table::Keys, evidence.as_bytes(), &row);
+        }
         alone &= row.common || row.faces.len() == 1;
     }
     let settles = alone && face.last_ms == place.at_ms;
-    if !is_new && alone {
+    if !is_new && alone && around.len() == 1 {
         return Ok((key.into_owned(), settles));
     }
     resolve_around(tables, meta, clerk, &around)?;

@@ -25,6 +25,9 @@
 //! 4. A face without strong evidence belongs to the face that it later became, or else stands alone.
 //! 5. Operators' decisions apply last, oldest first. A merge joins two devices. A split separates the faces
 //!    that show the named evidence from those that do not.
+//!
+//! Rules 1 to 3 ignore *common* evidence, which `faces` marks for good: too many faces show it, or machines of
+//! two models did at the same time.
 
 pub(crate) mod addresses;
 pub mod billed_agent;

@@ -23,9 +23,12 @@ use crate::store::tables::{Overlay, TableError};
 /// `Upgrade` fills in the row fields that the version adds, because an upgrade does not reapply the settings.
 pub const MIN_CLUSTER_VERSION: u32 = 8;
 
-/// Adds meters and alert fields for `large_mono` and `large_color`, a device's `web_problem`, the identity
-/// rules for print controllers, discovery without SNMP, and sweeps in two passes.
+/// Release 0.2.0. Adds meters and alert fields for `large_mono` and `large_color`, a device's `web_problem`, the
+/// identity rules for print controllers, discovery without SNMP, and sweeps in two passes.
 pub const VERSION_9: u32 = 9;
+
+/// Release 0.3.0. Adds the identity rule for machines of different models that show the same serial number or MAC address.
+pub const VERSION_10: u32 = 10;
 
 /// The latest version that all members know, if that is later than the cluster's.
 pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {

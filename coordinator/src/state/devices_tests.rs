@@ -20,6 +20,7 @@ mod displaced;
 mod epson;
 mod events;
 mod merged_meters;
+mod shared_evidence;
 mod unchanged;
 
 /// One sighting. Its time determines the reporting node. It is submitted late, so that its own time counts.
