@@ -45,7 +45,7 @@ mod record;
 mod recordings;
 mod recovery;
 mod recut;
-mod release_v8;
+mod releases;
 mod rotation;
 mod scripts;
 mod settings;

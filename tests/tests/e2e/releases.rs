@@ -1,7 +1,9 @@
-//! Data that release 0.1.0 stored (`tests/fixtures/v8`), opened by this build: data directories, backups, SQLite and PostgreSQL.
+//! Data that the releases stored (`tests/fixtures`), opened by this build: data directories, backups, SQLite and PostgreSQL.
 //!
 //! The programs run in a network namespace, because the data names fixed ports. They see the date on which the fixture was made,
 //! so that retention removes nothing. A listing may gain keys, but must keep every row and value.
+
+mod dealer;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,8 +16,22 @@ use quire_tests::lab::{CommandLine, DirectLab};
 use quire_tests::process::{ChildProcess, CommandOutput, faketime, run, wait};
 use serde_json::{Value, json};
 
-/// Shortly after the last entry of the fixture.
-const FIXTURE_TIME: &str = "2026-12-26T08:00:00Z";
+/// The fixture of one release.
+#[derive(Clone, Copy)]
+struct Release {
+    folder: &'static str,
+    /// Shortly after the last entry of the data directories, and of the PostgreSQL dump.
+    time: &'static str,
+    postgres_time: &'static str,
+}
+
+const V8: Release =
+    Release { folder: "v8", time: "2026-12-26T08:00:00Z", postgres_time: "2026-12-26T08:00:00Z" };
+const V9: Release =
+    Release { folder: "v9", time: "2026-12-26T21:02:00Z", postgres_time: "2027-02-10T14:05:00Z" };
+const RELEASES: [Release; 2] = [V8, V9];
+
+const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// A listing that shows stored rows.
@@ -55,71 +71,68 @@ const ADMIN_LISTINGS: &[Listing] = &[
 
 #[test]
 fn the_data_directories_of_three_nodes_open_whole() -> Result<()> {
-    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
-    let _nodes = NODES.iter().map(|name| site.start("quire", name, &["node"])).collect::<Result<Vec<_>>>()?;
-    for name in NODES {
-        site.await_quorum(name)?;
-        site.compare_node(name)?;
-    }
-    Ok(())
+    for_each_release(|site| {
+        let _nodes =
+            NODES.iter().map(|name| site.start("quire", name, &["node"])).collect::<Result<Vec<_>>>()?;
+        for name in NODES {
+            site.await_quorum(name)?;
+            site.compare_node(name)?;
+        }
+        Ok(())
+    })
 }
 
 #[test]
 fn backups_restore_whole() -> Result<()> {
-    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
-    let passphrase = format!("@{}", fixture("passphrase"));
-    for (name, options) in [("backup", &[][..]), ("backup-sealed", &["--passphrase", &passphrase])] {
-        let restore = ["restore", &fixture(name), "--name", "r1", "--listen", "127.0.0.1:7449"];
-        site.run("quire", name, &[&restore, options].concat())?.ok()?;
-        let _node = site.start("quire", name, &["node", "--console", "127.0.0.1:7489"])?;
-        site.await_quorum(name)?;
-        site.compare_node(name)?;
-    }
-    Ok(())
+    for_each_release(|site| {
+        let passphrase = format!("@{}", site.fixture("passphrase"));
+        for (name, options) in [("backup", &[][..]), ("backup-sealed", &["--passphrase", &passphrase])] {
+            let restore = ["restore", &site.fixture(name), "--name", "r1", "--listen", "127.0.0.1:7449"];
+            site.run("quire", name, &[&restore, options].concat())?.ok()?;
+            let _node = site.start("quire", name, &["node", "--console", "127.0.0.1:7489"])?;
+            site.await_quorum(name)?;
+            site.compare_node(name)?;
+        }
+        Ok(())
+    })
 }
 
 #[test]
 fn the_settings_of_the_release_can_be_rolled_back_to() -> Result<()> {
-    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
-    let quire = |args: &[&str]| site.run("quire", "r1", args)?.ok();
-    quire(&["restore", &fixture("backup"), "--name", "r1", "--listen", "127.0.0.1:7449"])?;
-    let _node = site.start("quire", "r1", &["node", "--console", "127.0.0.1:7489"])?;
-    site.await_quorum("r1")?;
-    let before = site.rows("quire", "r1", &["settings", "history"])?;
-    ensure!(before.len() == 1 && before[0]["what"] == "applied settings", "{before:?}");
-    let file = site.lab.scratch("other.toml").display().to_string();
-    fs::write(&file, "[remote]\n")?;
-    wait("the cluster to be upgraded", TRANSITION_TIMEOUT, || quire(&["settings", "apply", &file]))?;
-    quire(&["rotate", "key"])?;
-    ensure!(site.rows("quire", "r1", &["settings", "history"])?[0] == before[0]);
-    quire(&["settings", "rollback", &before[0]["version"].to_string()])?;
-    let verdict = quire(&["settings", "validate", &fixture("settings.toml")])?;
-    ensure!(verdict.contains("would change nothing"), "{verdict}");
-    Ok(())
+    for_each_release(|site| {
+        let quire = |args: &[&str]| site.run("quire", "r1", args)?.ok();
+        quire(&["restore", &site.fixture("backup"), "--name", "r1", "--listen", "127.0.0.1:7449"])?;
+        let _node = site.start("quire", "r1", &["node", "--console", "127.0.0.1:7489"])?;
+        site.await_quorum("r1")?;
+        let before = site.rows("quire", "r1", &["settings", "history"])?;
+        ensure!(before.len() == 1 && before[0]["by"] == "operator", "{before:?}");
+        let file = site.lab.scratch("other.toml").display().to_string();
+        fs::write(&file, "[remote]\n")?;
+        wait("the cluster to be upgraded", TRANSITION_TIMEOUT, || quire(&["settings", "apply", &file]))?;
+        quire(&["rotate", "key"])?;
+        ensure!(site.rows("quire", "r1", &["settings", "history"])?[0] == before[0]);
+        quire(&["settings", "rollback", &before[0]["version"].to_string()])?;
+        let verdict = quire(&["settings", "validate", &site.fixture("settings.toml")])?;
+        ensure!(verdict.contains("would change nothing"), "{verdict}");
+        Ok(())
+    })
 }
 
 #[test]
 fn the_web_admins_sqlite_database_opens_whole() -> Result<()> {
-    let Some(site) = FixtureSite::unpack()? else { return Ok(()) };
-    site.compare_admin("admin", "listings")
+    for_each_release(|site| {
+        let _server = site.start_admin("admin")?;
+        site.compare_admin("admin", "listings")
+    })
 }
 
 #[test]
 fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
-    let Some(mut site) = FixtureSite::unpack()? else { return Ok(()) };
-    let Some(server) = Postgres::start()? else { return Ok(()) };
-    let (url, dump) = (server.url("postgres"), fixture("postgres/dump.sql"));
-    run(
-        &server.psql(),
-        &["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &url],
-        COMMAND_TIMEOUT,
-    )?
-    .ok()?;
-    let data = site.lab.scratch("on-postgres");
-    fs::create_dir(&data)?;
-    fs::copy(fixture("postgres/ca.pem"), data.join("ca.pem"))?;
-    site.environment.push(format!("QUIRE_DATABASE={url}"));
-    site.compare_admin("on-postgres", "postgres/listings")
+    for_each_release(|site| {
+        let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };
+        let _server = site.start_admin("on-postgres")?;
+        site.compare_admin("on-postgres", "postgres/listings")
+    })
 }
 
 #[test]
@@ -131,8 +144,12 @@ fn a_listing_may_gain_keys_but_keeps_its_values() {
     assert!(!contains(&json!({"counters": {"total": 5}, "supplies": []}), &old));
 }
 
-fn fixture(name: &str) -> String {
-    format!("{}/fixtures/v8/{name}", env!("CARGO_MANIFEST_DIR"))
+fn for_each_release(test: impl Fn(&mut FixtureSite) -> Result<()>) -> Result<()> {
+    for release in RELEASES {
+        let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
+        test(&mut site).with_context(|| format!("with the fixture {}", release.folder))?;
+    }
+    Ok(())
 }
 
 /// Whether `new` has every value of `old`.
@@ -153,7 +170,7 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value]) -> Result<()> {
     for row in rows {
         by_id.entry(id(row)).or_default().push(row);
     }
-    let text = fs::read_to_string(fixture(file))?;
+    let text = fs::read_to_string(file)?;
     ensure!(!text.is_empty(), "{file} is empty");
     for line in text.lines() {
         let mut old: Value = serde_json::from_str(line)?;
@@ -171,35 +188,70 @@ fn compare_rows(listing: &Listing, file: &str, rows: &[Value]) -> Result<()> {
 
 /// A copy of the fixture's data directories, and the environment in which programs open them.
 struct FixtureSite {
+    release: Release,
     lab: DirectLab,
     programs: Programs,
-    environment: Vec<String>,
+    environment: BTreeMap<&'static str, String>,
 }
 
 impl FixtureSite {
-    fn unpack() -> Result<Option<FixtureSite>> {
+    fn unpack(release: Release) -> Result<Option<FixtureSite>> {
         let Some(library) = faketime() else { return Ok(None) };
         let lab = DirectLab::start()?;
         if !lab.uses_namespaces() {
             skip(Need::Root, "no network namespaces");
             return Ok(None);
         }
-        let (archive, to) = (fixture("data.tar.gz"), lab.scratch("").display().to_string());
-        run(Path::new("tar"), &["-xzf", &archive, "-C", &to], COMMAND_TIMEOUT)?.ok()?;
-        let offset =
-            FIXTURE_TIME.parse::<jiff::Timestamp>()?.as_second() - jiff::Timestamp::now().as_second();
-        let environment = vec![
-            format!("LD_PRELOAD={}", library.display()),
-            format!("FAKETIME={offset:+}"),
-            "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
-            "FAKETIME_DISABLE_SHM=1".to_owned(),
-        ];
-        Ok(Some(FixtureSite { lab, programs: Programs::find()?, environment }))
+        let environment = BTreeMap::from([
+            ("LD_PRELOAD", library.display().to_string()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            ("FAKETIME_DISABLE_SHM", "1".to_owned()),
+        ]);
+        let mut site = FixtureSite { release, lab, programs: Programs::find()?, environment };
+        site.set_time(release.time)?;
+        site.extract("data.tar.gz", "")?;
+        Ok(Some(site))
+    }
+
+    fn fixture(&self, name: &str) -> String {
+        format!("{}/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), self.release.folder)
+    }
+
+    fn extract(&self, archive: &str, folder: &str) -> Result<()> {
+        let to = self.lab.scratch(folder).display().to_string();
+        fs::create_dir_all(&to)?;
+        run(Path::new("tar"), &["-xf", &self.fixture(archive), "-C", &to], COMMAND_TIMEOUT)?.ok().map(drop)
+    }
+
+    /// Sets the clock of the programs that start from now on.
+    fn set_time(&mut self, time: &str) -> Result<()> {
+        let offset = time.parse::<jiff::Timestamp>()?.as_second() - jiff::Timestamp::now().as_second();
+        self.environment.insert("FAKETIME", format!("{offset:+}"));
+        Ok(())
+    }
+
+    /// Loads the dump, and makes the data directory `data` of a Web Admin that uses it. `None` without PostgreSQL.
+    fn load_postgres(&mut self, data: &str) -> Result<Option<Postgres>> {
+        let Some(server) = Postgres::start()? else { return Ok(None) };
+        let (url, dump) = (server.url("postgres"), self.fixture("postgres/dump.sql"));
+        run(
+            &server.psql(),
+            &["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &url],
+            COMMAND_TIMEOUT,
+        )?
+        .ok()?;
+        let data = self.lab.scratch(data);
+        fs::create_dir(&data)?;
+        fs::copy(self.fixture("postgres/ca.pem"), data.join("ca.pem"))?;
+        self.environment.insert("QUIRE_DATABASE", url);
+        self.set_time(self.release.postgres_time)?;
+        Ok(Some(server))
     }
 
     fn command_line(&self, program: &str, data: &str, args: &[&str]) -> CommandLine {
         let text = |path: PathBuf| path.display().to_string();
-        let mut words = self.environment.clone();
+        let mut words: Vec<String> =
+            self.environment.iter().map(|(name, value)| format!("{name}={value}")).collect();
         words.extend([
             text(self.programs.path(program)),
             "--data-dir".to_owned(),
@@ -239,30 +291,36 @@ impl FixtureSite {
 
     fn compare_node(&self, node: &str) -> Result<()> {
         for listing in NODE_LISTINGS {
-            let file = format!("listings/quire_{}.json", listing.command[0]);
+            let file = self.fixture(&format!("listings/quire_{}.json", listing.command[0]));
             compare_rows(listing, &file, &self.rows("quire", node, listing.command)?)
                 .with_context(|| format!("on {node}"))?;
         }
-        let old: Value = toml::from_str(&fs::read_to_string(fixture("listings/quire_settings_show.toml"))?)?;
+        let old: Value =
+            toml::from_str(&fs::read_to_string(self.fixture("listings/quire_settings_show.toml"))?)?;
         let new: Value = toml::from_str(&self.run("quire", node, &["settings", "show"])?.ok()?)?;
         ensure!(contains(&new, &old), "the settings on {node}:\nwere {old}\nare {new}");
         // `show` masks the secrets; `validate` compares them with those of the file.
-        let verdict = self.run("quire", node, &["settings", "validate", &fixture("settings.toml")])?.ok()?;
+        let verdict =
+            self.run("quire", node, &["settings", "validate", &self.fixture("settings.toml")])?.ok()?;
         ensure!(verdict.contains("would change nothing"), "the secrets on {node}: {verdict}");
         Ok(())
     }
 
-    fn compare_admin(&self, data: &str, listings: &str) -> Result<()> {
-        let serve = ["serve", "--listen", "127.0.0.1:8443", "--console", "127.0.0.1:8480"];
+    fn start_admin(&self, data: &str) -> Result<ChildProcess> {
+        let serve = ["serve", "--listen", "127.0.0.1:8443", "--console", ADMIN_CONSOLE];
         let mut server = self.start("quire-admin", data, &serve)?;
         wait("the Web Admin to be ready", TRANSITION_TIMEOUT, || {
             server.ensure_running()?;
-            let (status, _) = self.lab.http_get("127.0.0.1:8480".parse()?, "/readyz")?;
+            let (status, _) = self.lab.http_get(ADMIN_CONSOLE.parse()?, "/readyz")?;
             ensure!(status == 200, "/readyz answers {status}");
             Ok(())
         })?;
+        Ok(server)
+    }
+
+    fn compare_admin(&self, data: &str, listings: &str) -> Result<()> {
         for listing in ADMIN_LISTINGS {
-            let file = format!("{listings}/quire-admin_{}.json", listing.command[0]);
+            let file = self.fixture(&format!("{listings}/quire-admin_{}.json", listing.command[0]));
             compare_rows(listing, &file, &self.rows("quire-admin", data, listing.command)?)?;
         }
         Ok(())

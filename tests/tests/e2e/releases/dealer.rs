@@ -1,0 +1,134 @@
+//! What a dealer's staff entered at a Web Admin of release 0.2.0: customers, users, bills, typed meters, orders and layouts.
+//!
+//! An `expected.json` has the rows that the release gave for each question: a command, a path of the API, or a login.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use nix::sched::{CloneFlags, setns};
+use quire_tests::cluster::COMMAND_TIMEOUT;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{ADMIN_CONSOLE, FixtureSite, V9, contains};
+
+const LOGIN: &str = "email=clerk%40example.com&password=the+fixture%27s+password";
+/// Keys that describe the present or are an estimate, not what was stored.
+const LIVE_KEYS: [&str; 11] = [
+    "connected",
+    "overdue",
+    "problems",
+    "earlier_release",
+    "last_login",
+    "pending",
+    "last_error",
+    "days_left",
+    "empty_at",
+    "empty_earliest",
+    "empty_latest",
+];
+
+#[derive(Deserialize)]
+struct Expected {
+    facts: Facts,
+    rows: BTreeMap<String, Vec<Value>>,
+}
+
+#[derive(Deserialize)]
+struct Facts {
+    /// An API token for one customer.
+    token: String,
+}
+
+#[test]
+fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
+    let Some(site) = FixtureSite::unpack(V9)? else { return Ok(()) };
+    site.extract("portal/data.tar.xz", "portal")?;
+    compare(&site, "portal/admin", "portal/expected.json")
+}
+
+#[test]
+fn a_dealers_data_in_postgres_opens_whole() -> Result<()> {
+    let Some(mut site) = FixtureSite::unpack(V9)? else { return Ok(()) };
+    let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };
+    compare(&site, "on-postgres", "postgres/expected.json")
+}
+
+/// Checks that every row of the release is still there, with its values.
+fn compare(site: &FixtureSite, data: &str, file: &str) -> Result<()> {
+    let Expected { facts, mut rows } = serde_json::from_str(&fs::read_to_string(site.fixture(file))?)?;
+    let server = site.start_admin(data)?;
+    // The rest of this test's thread runs where it reaches the server.
+    setns(File::open(format!("/proc/{}/ns/net", server.id()))?, CloneFlags::CLONE_NEWNET)?;
+    // Last, because a login is stored.
+    let login = rows.remove_entry("login").context("the fixture has no login")?;
+    for (question, old_rows) in rows.into_iter().chain([login]) {
+        let mut new_rows = ask(site, data, &facts, &question).with_context(|| question.clone())?;
+        ensure!(!old_rows.is_empty(), "{file} has no rows for {question}");
+        for mut old in old_rows {
+            old.as_object_mut()
+                .context("a row is an object")?
+                .retain(|key, _| !LIVE_KEYS.contains(&key.as_str()));
+            let at = new_rows.iter().position(|new| contains(new, &old));
+            new_rows.remove(at.with_context(|| {
+                format!("{question}: no row like {old} in {:.2000}", json!(new_rows).to_string())
+            })?);
+        }
+    }
+    Ok(())
+}
+
+fn ask(site: &FixtureSite, data: &str, facts: &Facts, question: &str) -> Result<Vec<Value>> {
+    let get = |path: &str| -> Result<Value> {
+        let answer = http(&format!("GET {path}"), &format!("Authorization: Bearer {}", facts.token), "")?;
+        let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP response")?;
+        ensure!(head.contains(" 200 OK"), "{answer}");
+        Ok(serde_json::from_str(body)?)
+    };
+    let words: Vec<&str> = question.split(' ').collect();
+    Ok(match question {
+        "login" => {
+            let answer = http("POST /login", "Content-Type: application/x-www-form-urlencoded", LOGIN)?;
+            vec![json!({"accepted": answer.contains(" 303 See Other") && answer.contains("set-cookie")})]
+        }
+        "OpenAPI" => routes(&get("/api/v1/openapi.json")?),
+        path if path.starts_with('/') => match get(path)? {
+            Value::Array(rows) => rows,
+            row => vec![row],
+        },
+        _ if words.contains(&"csv") => {
+            let cells = |line: &str| {
+                line.split([',', ';']).enumerate().map(|(n, cell)| (n.to_string(), cell)).collect()
+            };
+            site.run("quire-admin", data, &words)?.ok()?.lines().map(cells).collect()
+        }
+        _ => site.rows("quire-admin", data, &words)?,
+    })
+}
+
+fn http(request: &str, header: &str, body: &str) -> Result<String> {
+    let (mut stream, mut answer) = (TcpStream::connect(ADMIN_CONSOLE)?, String::new());
+    stream.set_read_timeout(Some(COMMAND_TIMEOUT))?;
+    let head =
+        format!("Host: {ADMIN_CONSOLE}\r\nConnection: close\r\nContent-Length: {}\r\n{header}", body.len());
+    stream.write_all(format!("{request} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())?;
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
+/// One row for each operation of an OpenAPI document, and one for each of its parameters.
+fn routes(document: &Value) -> Vec<Value> {
+    let mut routes = Vec::new();
+    for (path, methods) in document["paths"].as_object().into_iter().flatten() {
+        for (method, operation) in methods.as_object().into_iter().flatten() {
+            let names =
+                operation["parameters"].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str());
+            let ends = names.map(|name| format!(" ?{name}")).chain([String::new()]);
+            routes.extend(ends.map(|end| json!({"route": format!("{method} {path}{end}")})));
+        }
+    }
+    routes
+}
