@@ -27,7 +27,7 @@ test: lint ## everything that CI runs
 	@# Last, so that its summary is the last line.
 	tests/run.sh --windows-check
 
-upgrade-test: ## upgrade a cluster of release 0.1.0 node by node, with its real programs; the first run builds them
+upgrade-test: ## upgrade a cluster of each release node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
 	@exec tests/upgrade-test.sh
 

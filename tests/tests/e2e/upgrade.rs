@@ -1,12 +1,15 @@
-//! A rolling upgrade from the real programs of release 0.1.0 (commit 3c79560) to this build.
+//! A rolling upgrade from the real programs of a release to this build.
 //!
-//! `make upgrade-test` builds the old programs and runs these tests. `QUIRE_OLD_PROGRAMS` names their directory.
+//! `make upgrade-test` builds the programs of each release and runs these tests. `QUIRE_OLD_PROGRAMS` names their directory.
+//! Releases 0.1.0 and 0.2.0 both report "0.1.0", so the version of the cluster that they form tells which one it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
+use quire_coordinator::raft::upgrade::VERSION_9;
+use quire_proto::CLUSTER_VERSION;
 use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{CommandOutput, free_udp_port, print_stderr, wait};
@@ -28,7 +31,7 @@ fn old_programs() -> Result<Programs> {
 }
 
 #[test]
-#[ignore = "needs the programs of release 0.1.0: run `make upgrade-test`"]
+#[ignore = "needs the programs of a release: run `make upgrade-test`"]
 fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()> {
     let base = Ipv4Addr::new(127, 91, 0, 1);
     let port = free_udp_port(base.into())?;
@@ -47,36 +50,44 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     let serial = fleet.printers().find_map(|printer| printer.serial.clone()).context("no serial")?;
     let mut site = UpgradedSite { cluster, settings, serial, rate: 500, readings: BTreeSet::new() };
     site.check("all programs are old")?;
+    let old_version = site.cluster_version()?;
+    let old_release = if old_version < VERSION_9 { "0.1.0" } else { "0.2.0" };
+    print_stderr(&format!("upgrading from release {old_release}"));
 
     site.cluster.kill_admin()?;
     site.cluster.set_programs("admin", Programs::find()?);
     site.cluster.start_admin()?;
     site.check("the Web Admin is new")?;
+    site.await_release_at_admin(old_release)?;
 
     let leader = site.cluster.leader()?;
     let followers: Vec<&str> = NODES.into_iter().filter(|name| *name != leader).collect();
     for name in &followers {
         site.upgrade(name)?;
         site.check_new_features_are_refused(name)?;
+        let members = site.cluster.quire(name, &["members", "--format", "json"])?.json()?;
+        let old = members.iter().find(|member| member["name"] == leader.as_str()).context("no leader")?;
+        ensure!(old["version"] == old_release, "{old}");
         site.check(&format!("{name} is new"))?;
     }
     site.cluster.quire(&leader, &["transfer-leader", followers[0]])?.ok()?;
     site.check_new_features_are_refused(followers[0])?;
     site.check("a new node leads an old one")?;
     site.cluster.quire(&leader, &["transfer-leader", &leader])?.ok()?;
-    ensure!(!site.is_at_version_9()?, "the version rose beside an old node");
+    ensure!(site.cluster_version()? == old_version, "the version rose beside an old node");
 
     site.upgrade(&leader)?;
-    wait("cluster version 9", TRANSITION_TIMEOUT, || {
-        site.is_at_version_9()?.then_some(()).context("not yet")
+    wait("the cluster version of this build", TRANSITION_TIMEOUT, || {
+        (site.cluster_version()? == CLUSTER_VERSION).then_some(()).context("not yet")
     })?;
     site.check("all programs are new")?;
+    site.await_release_at_admin(env!("CARGO_PKG_VERSION"))?;
     site.check_new_features_work()?;
     site.cluster.finish()
 }
 
 #[test]
-#[ignore = "needs the programs of release 0.1.0: run `make upgrade-test`"]
+#[ignore = "needs the programs of a release: run `make upgrade-test`"]
 fn a_new_node_enrols_at_an_old_web_admin_by_its_host_name() -> Result<()> {
     let mut cluster = TestCluster::empty(Ipv4Addr::LOCALHOST.into(), Ports::Free)?;
     cluster.set_programs("admin", old_programs()?);
@@ -156,7 +167,11 @@ impl UpgradedSite {
         NODES.into_iter().try_for_each(|name| self.await_settings(name, &rate))
     }
 
+    /// Beside a node of release 0.1.0. This build has no setting or job that release 0.2.0 lacks.
     fn check_new_features_are_refused(&self, new_node: &str) -> Result<()> {
+        if self.cluster_version()? >= VERSION_9 {
+            return Ok(());
+        }
         let is_refusal = |output: &CommandOutput| output.code == 1 && output.stderr.contains("upgrade");
         for key in NEW_KEYS {
             let file = self.write(&with_key(&self.settings, key))?;
@@ -192,8 +207,16 @@ impl UpgradedSite {
         })
     }
 
-    fn is_at_version_9(&self) -> Result<bool> {
-        Ok(self.cluster.list(&["audit"])?.iter().any(|row| row["what"] == "cluster version 9 (was 8)"))
+    fn await_release_at_admin(&self, release: &str) -> Result<()> {
+        wait(&format!("the Web Admin to name release {release}"), TRANSITION_TIMEOUT, || {
+            let sites = self.cluster.quire_admin(&["site", "list", "--format", "json"])?.json()?;
+            ensure!(sites[0]["version"] == release, "{}", sites[0]);
+            Ok(())
+        })
+    }
+
+    fn cluster_version(&self) -> Result<u32> {
+        Ok(serde_json::from_value(self.cluster.list(&["status"])?[0]["cluster_version"].clone())?)
     }
 
     fn write(&self, settings: &str) -> Result<String> {
