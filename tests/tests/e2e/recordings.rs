@@ -3,6 +3,8 @@
 //! snmpsim serves each recording on its own address, `quire discover` reads them, and the results are
 //! compared with `expected.json`. The test is skipped without the recordings or snmpsim.
 
+mod chain;
+
 use anyhow::{Context, Result, ensure};
 use quire_tests::cluster::Programs;
 use quire_tests::process::{print_stderr, run};
