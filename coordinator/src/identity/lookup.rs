@@ -13,8 +13,8 @@ use quire_proto::input;
 use quire_proto::reading::Via;
 use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, KeyRow, Meta, UnitRow};
 
-use crate::identity::evidence;
 use crate::identity::faces::fast_path;
+use crate::identity::{addresses, evidence};
 use crate::planner::ip_set;
 use crate::planner::ip_set::IpSet;
 use crate::planner::unit_index::{self, UnreadReason};
@@ -76,10 +76,7 @@ pub fn find_readable_device(
     };
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(Ok(id)) };
     if row.address.is_empty() {
-        return Ok(Err(format!(
-            "device {id} has no address now: another one answers at its last one, and it was not found elsewhere yet; \
-             `quire sweep` looks for it everywhere"
-        )));
+        return explain_displaced(tables, &row).map(Err);
     }
     let meta = rows::meta(tables)?;
     let why = match unit_index::unread_reason(tables, &rows::excluded_prefixes(&meta), &row)? {
@@ -95,6 +92,34 @@ pub fn find_readable_device(
         Some(UnreadReason::Unowned) => "no node can have its unit now; `quire doctor` says why",
     };
     Ok(Err(format!("nobody reads device {id} at {}: {why}", row.address)))
+}
+
+/// The message for a device that has lost its address, with the device that answers there now. Hiding goes by
+/// address, so whoever may hear of the one may hear of the other.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn explain_displaced(
+    tables: &(impl TableRead + ?Sized),
+    device: &DeviceRow,
+) -> Result<String, TableError> {
+    let last = rows::last_address(device);
+    let holder = addresses::device_at(tables, &evidence::address_key(&device.zone, last))?;
+    let answered = match holder {
+        Some(id) => {
+            let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
+            let facts = convert::decode(&row.reading).unwrap_or_default().facts;
+            let serial = facts.serial.as_ref().map(|serial| format!("serial {serial}"));
+            let names = [facts.model.clone(), serial, Some(format!("device {id}"))];
+            format!("answers at {last} ({})", names.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        }
+        None => format!("answered at {last}"),
+    };
+    Ok(format!(
+        "device {} has no address now: another printer {answered}. It was replaced or has moved; a sweep looks for it \
+         everywhere",
+        device.id
+    ))
 }
 
 /// Whether a device speaks SNMPv3, and the user that it last accepted has since been refused or removed from
@@ -359,7 +384,7 @@ mod tests {
         let named = |text| find_readable_device(&tables, &Settings::default(), text, false).unwrap();
         assert_eq!(named("10.0.0.7").as_deref(), Ok("d"));
         for (text, why) in [
-            ("lost", "device lost has no address now"),
+            ("lost", "device lost has no address now: another printer answered at 10.0.0.5:161"),
             ("excluded", "nobody reads device excluded at 10.0.0.8:161: the settings exclude"),
             ("refused", "nobody reads device refused at 10.0.0.9:161: its address is in no segment"),
             ("c", "nobody reads device c at 10.0.0.6:161: no node can have"),

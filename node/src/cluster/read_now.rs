@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_coordinator::identity::lookup;
 use quire_coordinator::schedule::scheduler::CLOCK_TOLERANCE_MS;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::Millis;
@@ -24,6 +25,8 @@ pub enum ReadResult {
     Read(Box<DeviceRow>),
     /// The device did not answer; its row has the previous reading.
     Silent(Box<DeviceRow>),
+    /// Another device has answered at its address: its row, and the message that names the other one.
+    Displaced(Box<DeviceRow>, String),
     /// No result was committed in time.
     TimedOut,
     /// The device was merged into another one, or deleted.
@@ -49,6 +52,7 @@ impl ReadResult {
                     row.id, row.address
                 ))
             }
+            ReadResult::Displaced(_, message) => Err(message),
             ReadResult::TimedOut => {
                 Err("no reading arrived in time: the device does not answer, or the node that reads it is down or busy"
                     .to_owned())
@@ -107,9 +111,14 @@ impl Cluster {
                 let is_device =
                     |(table, key): &super::ChangedRow| *table == Table::Devices && key == device.as_bytes();
                 if changed.everything || changed.rows.iter().any(is_device) {
-                    let Some(row) = self.view().row::<DeviceRow>(Table::Devices, device.as_bytes())? else {
+                    let tables = self.view();
+                    let Some(row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())? else {
                         return Ok(ReadResult::Gone);
                     };
+                    if row.address.is_empty() {
+                        let message = lookup::explain_displaced(&tables, &row)?;
+                        return Ok(ReadResult::Displaced(Box::new(row), message));
+                    }
                     if let Some(outcome) = outcome(asked.get_or_insert_with(|| row.clone()), row) {
                         return Ok(outcome);
                     }

@@ -449,6 +449,17 @@ async fn a_read_job_returns_the_counters_of_a_printer_that_counts_sheets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_read_job_names_the_printer_that_answers_instead() {
+    for (settings, place) in [("", "127.0.0.9:161"), ("[privacy]\nmask = [\"address\"]", "masked-")] {
+        let JobResult { ok, detail, read, .. } = read_job(settings, "CNB7654321", Counters::default()).await;
+        assert!(!ok && read.is_none(), "{detail}");
+        assert!(detail.contains(&format!("another printer answers at {place}")), "{detail}");
+        assert!(detail.contains("(Laser 400, serial CNB7654321, device "), "{detail}");
+        assert_eq!(detail.contains("127.0.0.9"), settings.is_empty(), "{detail}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
     let dir = TempDir::new().unwrap();
     let (tools, epoch, mut streams) = enrolled(&dir).await;

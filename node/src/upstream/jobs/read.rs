@@ -91,7 +91,9 @@ async fn wait_for_meters(
     let outcome =
         cluster.wait_for_read(device, asked, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
     let meta = rows::meta(&cluster.view()).map_err(|error| error.to_string())?;
-    if let cluster::ReadResult::Read(row) | cluster::ReadResult::Silent(row) = &outcome
+    if let cluster::ReadResult::Read(row)
+    | cluster::ReadResult::Silent(row)
+    | cluster::ReadResult::Displaced(row, _) = &outcome
         && is_hidden_device(&meta, row)
     {
         return Err(format!("no device `{device}`"));
