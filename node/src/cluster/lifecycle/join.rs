@@ -16,6 +16,7 @@ use quire_proto::cluster::{ClockReply, ClockRequest, JoinReply, JoinRequest, Raf
 use quire_proto::id::NodeId;
 use quire_proto::store::{Join, Member, Meta, Outcome, RotationRow, TokenRow, command, outcome};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
 use crate::clock;
@@ -24,13 +25,22 @@ use crate::cluster::pki::cluster_key::ClusterKeys;
 use crate::cluster::pki::join_token::JoinToken;
 use crate::cluster::pki::renewal::{certificate_expiry, signing_ca};
 use crate::cluster::pki::trust_roots::TrustRoots;
-use crate::cluster::raft::propose::{ProposeError, Proposer};
+use crate::cluster::raft::propose::Proposer;
 use crate::cluster::rpc::client::{channel_over, dial, is_handshake_interrupted, node_uri, server_name};
 use crate::tls::{self, CertNames, Connector};
 
 /// Joins handled concurrently; further ones wait. Each costs a proposal and two signatures.
 const MAX_CONCURRENT_JOINS: usize = 2;
 const JOIN_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a member waits for its own tables before it tells the new node to ask again.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a new node keeps asking once it has reached a member.
+const JOIN_RETRY_PERIOD: Duration = Duration::from_secs(30);
+/// The same before that. It is short, because the address may be mistyped.
+const CONNECT_RETRY_PERIOD: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+const CATCHING_UP: &str = "this node is still catching up: ask another member, or wait";
 
 /// The purpose under which the CA's key is sealed.
 pub(crate) fn ca_key_purpose(cluster_id: &[u8]) -> Vec<u8> {
@@ -81,7 +91,7 @@ impl JoinService {
         let view = self.proposer.store.view().map_err(|error| Status::internal(error.to_string()))?;
         let meta = rows::meta(&view).map_err(|fault| Status::internal(fault.to_string()))?;
         if meta.cluster_id.is_empty() {
-            return Err(Status::unavailable("this node is still catching up: ask another member, or wait"));
+            return Err(Status::unavailable(CATCHING_UP));
         }
         Ok((meta, rotation::row(&view).map_err(|fault| Status::internal(fault.to_string()))?))
     }
@@ -119,13 +129,19 @@ impl JoinService {
                 ..Member::default()
             }),
         };
-        match self.proposer.propose(command::Kind::Join(join), JOIN_COMMIT_TIMEOUT).await {
-            Ok(Outcome { result: Some(outcome::Result::Node(node)), .. }) => Ok(node),
-            Ok(_) => Err(Status::internal("the join has an outcome that is no node id")),
-            Err(ProposeError::Rejected(why)) => {
+        let committed = self.proposer.commit(command::Kind::Join(join), JOIN_COMMIT_TIMEOUT).await;
+        let Outcome { index, result } = committed.map_err(|error| Status::unavailable(error.to_string()))?;
+        match result {
+            Some(outcome::Result::Node(node)) => Ok(node),
+            Some(outcome::Result::Rejected(why)) => {
+                // An earlier attempt may have used the token, and a follower's tables may not show that yet.
+                let wait = self.proposer.raft.wait(Some(CATCH_UP_TIMEOUT));
+                let applied = wait.applied_index_at_least(Some(index), "the refusal of a join").await;
+                applied
+                    .map_err(|_| Status::unavailable(format!("{CATCHING_UP} (the leader says: {why})")))?;
                 self.find_earlier_join(request, &public_key).ok_or_else(|| Status::permission_denied(why))
             }
-            Err(error) => Err(Status::unavailable(error.to_string())),
+            _ => Err(Status::internal("the join has an outcome that is no node id")),
         }
     }
 
@@ -198,7 +214,8 @@ impl Door for JoinService {
     }
 }
 
-/// Asks the member at `seed` to admit this node.
+/// Asks the member at `seed` to admit this node. Only the cluster's refusal and a foreign certificate are final.
+/// Everything else is retried: the same incarnation makes it the same join, also if a lost attempt used the token.
 pub(crate) async fn request_join(
     seed: &str,
     token: &JoinToken,
@@ -207,10 +224,11 @@ pub(crate) async fn request_join(
     check_address(seed).map_err(OpenError::Address)?;
     crate::net::dns::revalidate(crate::net::host_of(seed)).await;
     let connector = Connector::pinned(token.ca_pin);
-    let silent = |reason: String| OpenError::NoMember(seed.to_owned(), reason);
-    let deadline = tokio::time::Instant::now() + 3 * JOIN_COMMIT_TIMEOUT;
+    let (began, mut was_reached) = (Instant::now(), false);
     loop {
-        let status = match dial(seed, &connector, "node.quire").await {
+        let dialed = dial(seed, &connector, "node.quire").await;
+        was_reached |= dialed.as_ref().err().is_none_or(is_handshake_interrupted);
+        let status = match dialed {
             Ok(stream) => {
                 let asked =
                     async { DoorClient::new(channel_over(stream).await?).join(request.clone()).await };
@@ -220,22 +238,20 @@ pub(crate) async fn request_join(
                     Err(_) => Status::deadline_exceeded("no answer in time"),
                 }
             }
-            Err(reason) if is_handshake_interrupted(&reason) => Status::unavailable(reason.to_string()),
             Err(reason) if reason.to_string().contains("UnknownIssuer") => {
                 return Err(OpenError::WrongAuthority(seed.to_owned()));
             }
-            Err(reason) => return Err(silent(reason.to_string())),
+            Err(reason) => Status::unavailable(reason.to_string()),
         };
-        match status.code() {
-            Code::PermissionDenied | Code::InvalidArgument => {
-                return Err(OpenError::Refused(status.message().to_owned()));
-            }
-            // Electing, catching up, or a lost connection: worth waiting for. The same incarnation makes it the same join.
-            _ if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(500)).await
-            }
-            _ => return Err(silent(status.message().to_owned())),
+        let why = status.message().to_owned();
+        if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) {
+            return Err(OpenError::Refused(why));
         }
+        if began.elapsed() >= if was_reached { JOIN_RETRY_PERIOD } else { CONNECT_RETRY_PERIOD } {
+            return Err(OpenError::NoMember(seed.to_owned(), why));
+        }
+        tracing::info!(seed, why, "the join is tried again");
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

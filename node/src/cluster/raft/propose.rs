@@ -150,6 +150,15 @@ impl Proposer {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
+        rejection_to_error(self.commit(kind, timeout).await?)
+    }
+
+    /// Like [`Proposer::propose`], but a rejection is an outcome, with the index of its entry.
+    pub(crate) async fn commit(
+        &self,
+        kind: command::Kind,
+        timeout: Duration,
+    ) -> Result<Outcome, ProposeError> {
         let (id, alone) = (dedup_id(&kind), single_observation(&kind));
         let command = match encode(kind, &id) {
             Err(ProposeError::TooLong(bytes)) => {
@@ -162,12 +171,7 @@ impl Proposer {
         let tried =
             tokio::time::timeout_at(Instant::now() + timeout, self.retry_until_done(&command, &mut sent))
                 .await;
-        let outcome = match tried {
-            Ok(outcome) => outcome?,
-            Err(_) if sent => return Err(ProposeError::Timeout),
-            Err(_) => return Err(ProposeError::NoQuorum),
-        };
-        rejection_to_error(outcome)
+        tried.unwrap_or(Err(if sent { ProposeError::Timeout } else { ProposeError::NoQuorum }))
     }
 
     /// Like [`Proposer::propose`], but with one attempt and no forwarding. For commands that another leader
