@@ -1,5 +1,7 @@
-//! What the HTTP APIs of both programs share: the form of errors, and the parts of the OpenAPI document that
+//! What the HTTP APIs of both programs share: the form of errors and times, and the parts of the OpenAPI document that
 //! no single handler declares.
+
+use std::fmt;
 
 use axum::Json;
 use axum::body::Bytes;
@@ -7,7 +9,8 @@ use axum::extract::{FromRequest as _, Request};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use serde::Serialize;
+use quire_proto::id::Millis;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 use utoipa::{PartialSchema as _, ToSchema};
@@ -18,14 +21,58 @@ const MAX_ERROR_BYTES: usize = 64 << 10;
 const VIEWER: &str = "viewer";
 
 /// The body of every error response.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub struct ApiErrorBody {
     /// What is wrong, and what to do.
     pub error: String,
 }
 
+/// RFC 3339, in UTC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
+#[schema(as = Time, value_type = String, format = DateTime)]
+pub struct ApiTime(
+    /// Milliseconds since the Unix epoch.
+    pub u64,
+);
+
+impl ApiTime {
+    /// `None` for 0, which rows store for never.
+    pub fn known(at_ms: u64) -> Option<Self> {
+        (at_ms > 0).then_some(ApiTime(at_ms))
+    }
+}
+
+impl fmt::Display for ApiTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Millis(self.0).rfc3339())
+    }
+}
+
+impl Serialize for ApiTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for ApiTime {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Millis(at_ms) = String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)?;
+        Ok(ApiTime(at_ms))
+    }
+}
+
+/// `None` for an empty text, which rows store for an unknown value.
+pub fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+/// `None` for an empty list.
+pub fn non_empty_list<T>(items: Vec<T>) -> Option<Vec<T>> {
+    (!items.is_empty()).then_some(items)
+}
+
 /// A counter's history through restarts.
-#[derive(Debug, ToSchema)]
+#[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Meter)]
 pub struct MeterSchema {
     /// Rises each time the counter restarts.

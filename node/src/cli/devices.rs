@@ -2,12 +2,15 @@
 //!
 //! Also defines the columns of the review list, of operators' identity decisions and of device events.
 
+use std::collections::BTreeMap;
+
 use quire_web::columns::DEVICES;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::args::{DeviceCommand, UsageError};
 use super::output::{self, Column, OutputFormat, cell};
-use super::remote::{NodeClient, items};
+use super::remote::NodeClient;
+use crate::console::messages::ReadOptions;
 
 pub(super) const REVIEW: &[Column] =
     &[("ID", "id"), ("WHAT", "what"), ("DEVICES", "devices"), ("SINCE", "since"), ("WHY", "why")];
@@ -25,7 +28,7 @@ pub(super) const EVENTS: &[Column] = &[
 pub(super) async fn list(node: &NodeClient, all: bool, format: OutputFormat) -> anyhow::Result<()> {
     let what = if all { "devices?all=true" } else { "devices" };
     node.list(what, output::columns(DEVICES, format), format).await?;
-    if !all && format == OutputFormat::Table && node.get("api/v1/status").await?["devices"] == 0 {
+    if !all && format == OutputFormat::Table && node.status().await?.devices == 0 {
         output::print_note(
             "no device yet: `quire status` shows how far the search is, `quire doctor` what to check",
         );
@@ -40,12 +43,14 @@ pub(super) async fn device(
 ) -> anyhow::Result<()> {
     match command {
         DeviceCommand::Set { device, values } => {
-            let values =
-                values.iter().map(|value| parse_assignment(value)).collect::<anyhow::Result<Map<_, _>>>()?;
-            node.change(&format!("control/device/{}", percent_encode(&device)), Value::Object(values)).await
+            let values = values
+                .iter()
+                .map(|value| parse_assignment(value))
+                .collect::<anyhow::Result<BTreeMap<_, _>>>()?;
+            node.change(&format!("control/device/{}", percent_encode(&device)), &values).await
         }
         DeviceCommand::Show { device } => {
-            let shown = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;
+            let shown: Value = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;
             output::object(format, &shown, &format_fields(&shown))?;
             if format != OutputFormat::Table {
                 return Ok(());
@@ -65,10 +70,10 @@ pub(super) async fn device(
 /// Reads a device now and prints the reading. A silent device is an error.
 pub(super) async fn read_and_wait(
     node: &NodeClient,
-    device: &str,
+    device: String,
     format: OutputFormat,
 ) -> anyhow::Result<()> {
-    let read = node.post("control/read/wait", &json!({ "device": device })).await?;
+    let read: Value = node.post("control/read/wait", &ReadOptions { device }).await?;
     if format != OutputFormat::Table {
         return Ok(output::list(format, output::columns(DEVICES, format), &[read])?);
     }
@@ -79,6 +84,11 @@ pub(super) async fn read_and_wait(
         output::list(format, SUPPLIES, supplies)?;
     }
     Ok(())
+}
+
+/// What a list holds; nothing where there is none.
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The tables below a device's fields: heading, JSON key and columns.
@@ -159,15 +169,17 @@ pub(super) fn percent_encode(text: &str) -> String {
 }
 
 /// Parses `location=Room 7`. An empty value clears the field.
-fn parse_assignment(text: &str) -> anyhow::Result<(String, Value)> {
+fn parse_assignment(text: &str) -> anyhow::Result<(String, String)> {
     match text.split_once('=') {
-        Some((field, value)) => Ok((field.trim().to_owned(), json!(value.trim()))),
+        Some((field, value)) => Ok((field.trim().to_owned(), value.trim().to_owned())),
         None => Err(UsageError(format!("`{text}` is no value: write location=\"Room 7\"")).into()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -188,9 +200,9 @@ mod tests {
     fn values_are_pairs_and_may_be_empty() {
         assert_eq!(
             parse_assignment("location=Room 7 = left").unwrap(),
-            ("location".to_owned(), json!("Room 7 = left"))
+            ("location".to_owned(), "Room 7 = left".to_owned())
         );
-        assert_eq!(parse_assignment("asset=").unwrap().1, json!(""));
+        assert_eq!(parse_assignment("asset=").unwrap().1, "");
         assert!(parse_assignment("location").unwrap_err().is::<UsageError>());
     }
 }

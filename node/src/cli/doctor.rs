@@ -38,7 +38,7 @@ pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result
 
 /// Asks the running node for its findings. `None` if no node answers.
 async fn check_running(data_dir: &Path) -> Option<Vec<Value>> {
-    NodeClient::new(data_dir).ok()?.get_slow("control/doctor").await.ok()?.as_array().cloned()
+    NodeClient::new(data_dir).ok()?.get_slow("control/doctor").await.ok()
 }
 
 async fn check_stopped(data_dir: &Path) -> (DataDirInspection, Vec<DoctorFinding>) {
@@ -78,8 +78,7 @@ async fn write_and_verify(
     let path = new.temp_path();
     match NodeClient::running(data_dir).await {
         Some((node, _)) => {
-            let body = json!({ "with_devices": wanted.with_devices });
-            node.download("control/bundle", &body, new).await?;
+            node.download("control/bundle", &wanted, new).await?;
         }
         None => {
             output::warn("no node answers: the bundle holds what its data directory tells");

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use super::args::UsageError;
 use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
+use crate::console::messages::{EnrollReply, ProxyOptions};
 use crate::net::{EnrollRequest, proxy};
 
 /// Size limit of a file with a connection string, which may be a whole mail.
@@ -80,9 +80,9 @@ pub(super) async fn enroll(node: &NodeClient, args: EnrollArgs) -> anyhow::Resul
     request.replace = args.replace;
     request.proxy = args.proxy.map(|proxy| proxy.expose().to_owned());
     request.shell_proxy = proxy::from_environment(&request.upstream);
-    let answer = node.post("control/enroll", &json!(request)).await?;
-    output::line(&format!("enrolled as site {}", answer["site"].as_str().unwrap_or_default()))?;
-    if let Some(proxy) = answer["proxy"].as_str() {
+    let answer: EnrollReply = node.post("control/enroll", &request).await?;
+    output::line(&format!("enrolled as site {}", answer.site))?;
+    if let Some(proxy) = answer.proxy {
         output::line(&format!(
             "the cluster reaches the Web Admin through {proxy}: `quire proxy` changes that"
         ))?;
@@ -102,13 +102,11 @@ fn read_connect_string(value: &str) -> anyhow::Result<EnrollRequest> {
 pub(super) async fn proxy(node: &NodeClient, command: Option<ProxyCommand>) -> anyhow::Result<()> {
     let body = match command.unwrap_or(ProxyCommand::Show) {
         ProxyCommand::Show => {
-            let status = node.get("api/v1/status").await?;
-            return Ok(output::line(
-                status["upstream"]["proxy"].as_str().unwrap_or("the cluster has no proxy"),
-            )?);
+            let proxy = node.status().await?.upstream.proxy;
+            return Ok(output::line(proxy.as_deref().unwrap_or("the cluster has no proxy"))?);
         }
-        ProxyCommand::Set { proxy, force } => json!({ "proxy": proxy.expose(), "force": force }),
-        ProxyCommand::Remove { force } => json!({ "force": force }),
+        ProxyCommand::Set { proxy, force } => ProxyOptions { proxy: Some(proxy.expose().to_owned()), force },
+        ProxyCommand::Remove { force } => ProxyOptions { proxy: None, force },
     };
-    node.change("control/proxy", body).await
+    node.change("control/proxy", &body).await
 }

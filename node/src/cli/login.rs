@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use clap::Args;
-use serde_json::{Value, json};
 
 use super::output;
 use super::remote::NodeClient;
 use crate::cluster::is_data_dir_locked;
-use crate::console::SETUP_LINK_FILE;
+use crate::console::messages::{LoginLinkOptions, LoginLinkReply};
+use crate::console::{SETUP_LINK_FILE, TokenRole};
 
 /// `quire login-link`.
 #[derive(Debug, Args)]
@@ -20,8 +20,8 @@ pub(crate) struct LoginLinkArgs {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// What the login may do
-    #[arg(long, default_value = "operator", value_parser = ["viewer", "operator", "admin"])]
-    role: String,
+    #[arg(long, default_value = "operator", value_enum)]
+    role: TokenRole,
     /// First end all sessions that links have started on this node, and cancel unused links
     #[arg(long)]
     log_out_all: bool,
@@ -34,8 +34,8 @@ pub(super) async fn print_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::
         return Ok(output::line(&link)?);
     }
     let answer = request_link(data_dir, args).await?;
-    output::print_note(&format!("the link works once, within {} minutes", answer["minutes"]));
-    Ok(output::line(answer["link"].as_str().unwrap_or_default())?)
+    output::print_note(&format!("the link works once, within {} minutes", answer.minutes));
+    Ok(output::line(&answer.link)?)
 }
 
 /// The set-up link if the node waits for that, else an operator's login link.
@@ -43,14 +43,14 @@ pub(super) async fn console_link(data_dir: &Path) -> anyhow::Result<String> {
     if let Some(link) = pending_setup_link(data_dir) {
         return Ok(link);
     }
-    let args = LoginLinkArgs { user: None, role: "operator".to_owned(), log_out_all: false };
-    Ok(request_link(data_dir, args).await?["link"].as_str().unwrap_or_default().to_owned())
+    let args = LoginLinkArgs { user: None, role: TokenRole::Operator, log_out_all: false };
+    Ok(request_link(data_dir, args).await?.link)
 }
 
-async fn request_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::Result<Value> {
+async fn request_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::Result<LoginLinkReply> {
     let name = args.user.or_else(quire_platform::process::user_name);
     let body =
-        json!({ "name": name.unwrap_or_default(), "role": args.role, "log_out_all": args.log_out_all });
+        LoginLinkOptions { name: name.unwrap_or_default(), role: args.role, log_out_all: args.log_out_all };
     NodeClient::new(data_dir)?.post("control/login-link", &body).await
 }
 

@@ -9,6 +9,7 @@ use quire_proto::input::csv_text;
 pub(crate) use quire_web::columns::Column;
 use quire_web::columns::Columns;
 pub(crate) use quire_web::format_duration;
+use serde::Serialize;
 use serde_json::Value;
 
 /// How listings are printed.
@@ -32,9 +33,13 @@ pub(crate) fn columns(of: Columns, format: OutputFormat) -> &'static [Column] {
 ///
 /// # Errors
 /// When stdout is closed.
-pub(crate) fn list(format: OutputFormat, columns: &'static [Column], rows: &[Value]) -> io::Result<()> {
+pub(crate) fn list(
+    format: OutputFormat,
+    columns: &'static [Column],
+    rows: &[impl Serialize],
+) -> io::Result<()> {
     let mut listing = ListingPrinter::new(format, columns)?;
-    rows.iter().try_for_each(|row| listing.row(row))?;
+    rows.iter().try_for_each(|row| listing.row(&serde_json::to_value(row)?))?;
     listing.finish()
 }
 
@@ -185,14 +190,14 @@ pub(super) fn strip_control_chars(text: &str) -> String {
 ///
 /// # Errors
 /// When stdout is closed.
-pub(crate) fn object(format: OutputFormat, value: &Value, text: &str) -> io::Result<()> {
+pub(crate) fn object(format: OutputFormat, value: &impl Serialize, text: &str) -> io::Result<()> {
     match format {
         OutputFormat::Json => list(format, &[], std::slice::from_ref(value)),
         OutputFormat::Csv => {
             let mut out = csv::Writer::from_writer(io::stdout());
             out.write_record(["name", "value"]).map_err(into_io_error)?;
             let mut fields = Vec::new();
-            flatten("", value, &mut fields);
+            flatten("", &serde_json::to_value(value)?, &mut fields);
             for field in &fields {
                 out.write_record(field.iter().map(|cell| csv_text(cell).into_owned()))
                     .map_err(into_io_error)?;

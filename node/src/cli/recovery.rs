@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::ValueEnum as _;
-use serde_json::json;
 
 use super::args::RestoreArgs;
 use super::file::AtomicFile;
 use super::output;
-use super::remote::{NodeClient, items};
+use super::remote::NodeClient;
 use super::secret::SecretText;
 use crate::AfterStop;
 use crate::cluster::{Cluster, StartOptions};
 use crate::config::NodeOptions;
 use crate::console::check_socket_path;
+use crate::console::messages::{BackupOptions, ChangesReply};
 use crate::telemetry::LogFormat;
 
 /// Time limit for a recovery. A single voter elects itself at once, but may have to apply its log first.
@@ -69,15 +69,15 @@ pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
         crate::net::dns::persist_in(data_dir);
         return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
-    node.post("control/recover", &json!({})).await?;
+    node.post::<ChangesReply>("control/recover", &()).await?;
     let timeout = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Some((_, status)) = NodeClient::running(data_dir).await
-            && status["quorum"] == true
-            && items(&status["members"]).len() == 1
+            && status.quorum
+            && status.members.len() == 1
         {
-            return print_recovered(status["node"].as_str().unwrap_or_default());
+            return print_recovered(&status.node);
         }
         if tokio::time::Instant::now() > timeout {
             bail!("the node was told to recover and has no quorum yet: look at its log");
@@ -109,7 +109,7 @@ pub(super) async fn backup(
         ),
     }
     let new = AtomicFile::new(file, force)?;
-    let body = json!({ "passphrase": passphrase.as_ref().map(SecretText::expose) });
+    let body = BackupOptions { passphrase: passphrase.map(|text| text.expose().to_owned().into()) };
     NodeClient::new(data_dir)?.download("control/backup", &body, &new).await?;
     let bytes = new.persist()?;
     Ok(output::line(&format!("{}: {bytes} octets", file.display()))?)

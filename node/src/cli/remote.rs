@@ -8,9 +8,12 @@ use anyhow::{Context as _, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
 use quire_platform::advice::{AS_NODE_USER, START_SERVICE};
 use quire_platform::ipc;
+use quire_web::api::ApiErrorBody;
 use quire_web::columns::READINGS;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, TokenCommand};
 use super::file::AtomicFile;
@@ -18,6 +21,11 @@ use super::output::{self, Column, OutputFormat, columns, format_duration, plural
 use super::{devices, rotate, status};
 use crate::cluster::admission::refusal;
 use crate::cluster::is_data_dir_locked;
+use crate::console::messages::{
+    ApiTokenOptions, ApiTokenReply, ChangesReply, ExplainedUnit, MergeOptions, ReadOptions, RevokeOptions,
+    SegmentDecisionRequest, SettleOptions, SplitOptions, SweepOptions, SweepReply, UndoOptions,
+};
+use crate::console::objects::StatusObject;
 use crate::console::{CONTROL_SOCKET, SETUP_SOCKET};
 
 /// Runs a command against the node on `data_dir`.
@@ -41,17 +49,17 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         }
         CliCommand::Review { settle: None } => node.list("review", devices::REVIEW, format).await,
         CliCommand::Review { settle: Some(case) } => {
-            node.change("control/identity/settle", json!({ "case": case })).await
+            node.change("control/identity/settle", &SettleOptions { case }).await
         }
         CliCommand::Decisions => node.list("decisions", devices::DECISIONS, format).await,
         CliCommand::Merge { device, other } => {
-            node.change("control/identity/merge", json!({ "into": device, "from": other })).await
+            node.change("control/identity/merge", &MergeOptions { into: device, from: other }).await
         }
         CliCommand::Split { device, evidence } => {
-            node.change("control/identity/split", json!({ "device": device, "evidence": evidence })).await
+            node.change("control/identity/split", &SplitOptions { device, evidence }).await
         }
         CliCommand::Undo { decision } => {
-            node.change("control/identity/undo", json!({ "decision": decision })).await
+            node.change("control/identity/undo", &UndoOptions { decision }).await
         }
         CliCommand::Readings { since: None } => {
             node.list("readings", columns(READINGS, format), format).await
@@ -73,10 +81,10 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         }
         CliCommand::Token { command: TokenCommand::Revoke { id } }
         | CliCommand::ApiToken { command: ApiTokenCommand::Revoke { id } } => {
-            node.change("control/token/revoke", json!({ "id": id })).await
+            node.change("control/token/revoke", &RevokeOptions { id }).await
         }
         CliCommand::ApiToken { command: ApiTokenCommand::Create { role } } => {
-            node.create_token("control/api-token", &json!({ "role": role })).await
+            node.create_api_token(role).await
         }
         CliCommand::Settings { command } => super::settings::run(&node, command, format).await,
         CliCommand::Drain { node: name } => node.change_member(&name, "drain").await,
@@ -88,9 +96,9 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Enroll(args) => super::enroll::enroll(&node, args).await,
         CliCommand::Proxy { command } => super::enroll::proxy(&node, command).await,
         CliCommand::Sweep { segment } => node.sweep(segment).await,
-        CliCommand::Read { device, wait: true } => devices::read_and_wait(&node, &device, format).await,
+        CliCommand::Read { device, wait: true } => devices::read_and_wait(&node, device, format).await,
         CliCommand::Read { device, wait: false } => {
-            node.change("control/read", json!({ "device": device })).await
+            node.change("control/read", &ReadOptions { device }).await
         }
         // `dispatch` keeps these for itself.
         CliCommand::Discover(_)
@@ -187,33 +195,29 @@ const ALERTS: &[Column] = &[
 const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("WHAT", "what")];
 
 async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFormat) -> anyhow::Result<()> {
-    let why = node.get(&format!("control/explain/{address}")).await?;
+    let why: ExplainedUnit = node.get(&format!("control/explain/{address}")).await?;
     if format != OutputFormat::Table {
         return Ok(output::object(format, &why, "")?);
     }
-    if let Some(prefix) = why.get("excluded").and_then(Value::as_str) {
+    if let Some(prefix) = why.excluded {
         output::line(&format!("{address} is never asked: [discovery] exclude has {prefix}"))?;
     }
-    for (n, unit) in std::iter::once(&why).chain(items(&why["others"])).enumerate() {
+    for (n, unit) in std::iter::once(&why).chain(&why.others).enumerate() {
         let apart = if n > 0 { "\n" } else { "" };
         output::line(&format!("{apart}{}\n", describe_owner(unit)))?;
-        output::list(format, CANDIDATES, items(&unit["candidates"]))?;
+        output::list(format, CANDIDATES, &unit.candidates)?;
     }
     Ok(())
 }
 
 /// Says which node owns the unit that contains an address, and since when.
-fn describe_owner(unit: &Value) -> String {
-    let text = |key: &str| output::cell(unit, key);
-    let owner = match text("node") {
-        none if none.is_empty() => "no node has had".to_owned(),
-        node => format!("node {node} has had"),
+fn describe_owner(unit: &ExplainedUnit) -> String {
+    let owner = unit.node.as_ref().map_or_else(|| "no node".to_owned(), |node| format!("node {node}"));
+    let since = match unit.granted_at.zip(unit.epoch) {
+        Some((at, epoch)) => format!("since {at} (epoch {epoch})"),
+        None => "yet".to_owned(),
     };
-    let since = match text("granted_at") {
-        new if new.is_empty() => "yet".to_owned(),
-        at => format!("since {at} (epoch {})", text("epoch")),
-    };
-    format!("{} lies in unit {}, which {owner} {since}", text("address"), text("unit"))
+    format!("{} lies in unit {}, which {owner} has had {since}", unit.address, unit.unit)
 }
 
 async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::Result<()> {
@@ -221,22 +225,10 @@ async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::
         SegmentsCommand::Accept { prefix, zone, confirm_large } => ("accept", prefix, zone, confirm_large),
         SegmentsCommand::Refuse { prefix, zone } => ("refuse", prefix, zone, false),
         SegmentsCommand::Reset { prefix, zone } => ("reset", prefix, zone, false),
-        SegmentsCommand::Explore => return node.change("control/explore", json!({})).await,
+        SegmentsCommand::Explore => return node.change("control/explore", &()).await,
     };
-    let body = json!({
-        "decision": decision, "segment": prefix, "zone": zone.unwrap_or_default(), "confirm_large": confirm_large,
-    });
-    node.change("control/segments", body).await
-}
-
-/// What a list holds; nothing where there is none.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Prints what changed.
-pub(super) fn print_changes(answer: &Value) -> anyhow::Result<()> {
-    Ok(output::line(answer["changes"].as_str().unwrap_or("done"))?)
+    let (decision, segment, zone) = (decision.to_owned(), prefix.to_string(), zone.unwrap_or_default());
+    node.change("control/segments", &SegmentDecisionRequest { decision, segment, zone, confirm_large }).await
 }
 
 /// Time limit for the start of the response to a simple query, even on a busy machine.
@@ -302,7 +294,7 @@ fn url(path: &str) -> String {
     format!("http://node/{path}")
 }
 
-async fn json_of(answer: Response) -> anyhow::Result<Value> {
+async fn json_of<T: DeserializeOwned>(answer: Response) -> anyhow::Result<T> {
     answer.json().await.context("understand the node's answer")
 }
 
@@ -336,9 +328,9 @@ impl NodeClient {
     }
 
     /// The node that runs on `data_dir`, and its status, where one answers.
-    pub(super) async fn running(data_dir: &Path) -> Option<(NodeClient, Value)> {
+    pub(super) async fn running(data_dir: &Path) -> Option<(NodeClient, StatusObject)> {
         let node = NodeClient::new(data_dir).ok()?;
-        let status = node.get("api/v1/status").await.ok()?;
+        let status = node.status().await.ok()?;
         Some((node, status))
     }
 
@@ -367,8 +359,8 @@ impl NodeClient {
         if let Some(why) = refusal::permanent_reason(&self.data_dir) {
             return anyhow!(why);
         }
-        let answer: Value = serde_json::from_str(text).unwrap_or_default();
-        match answer["error"].as_str().unwrap_or(text).trim() {
+        let body: Option<ApiErrorBody> = serde_json::from_str(text).ok();
+        match body.as_ref().map_or(text, |body| &body.error).trim() {
             "" => anyhow!(
                 "the node does not know what this is about ({status}): either the name is empty, or the node still runs \
                  another release than this program: then restart it"
@@ -409,21 +401,29 @@ impl NodeClient {
     }
 
     /// Reads JSON.
-    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         json_of(self.send_query(self.client.get(url(path))).await?).await
     }
 
-    /// Gets JSON that may take the node long to produce.
-    pub(super) async fn get_slow(&self, path: &str) -> anyhow::Result<Value> {
+    pub(super) async fn status(&self) -> anyhow::Result<StatusObject> {
+        self.get("api/v1/status").await
+    }
+
+    /// Gets a listing that may take the node long to produce.
+    pub(super) async fn get_slow(&self, path: &str) -> anyhow::Result<Vec<Value>> {
         json_of(self.send_operation(self.client.get(url(path))).await?).await
     }
 
-    pub(super) async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub(super) async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> anyhow::Result<T> {
         json_of(self.send_operation(self.client.post(url(path)).json(body)).await?).await
     }
 
     /// Posts the text of a file.
-    pub(super) async fn post_text(&self, path: &str, text: String) -> anyhow::Result<Value> {
+    pub(super) async fn post_text<T: DeserializeOwned>(&self, path: &str, text: String) -> anyhow::Result<T> {
         json_of(self.send_operation(self.client.post(url(path)).body(text)).await?).await
     }
 
@@ -431,7 +431,7 @@ impl NodeClient {
     pub(super) async fn download(
         &self,
         path: &str,
-        body: &Value,
+        body: &impl Serialize,
         new: &AtomicFile<'_>,
     ) -> anyhow::Result<()> {
         let mut answer = self.send_operation(self.client.post(url(path)).json(body)).await?;
@@ -469,18 +469,18 @@ impl NodeClient {
     }
 
     /// Prints a listing that is small by nature, and the operator's alone.
-    async fn list_control(
+    pub(super) async fn list_control(
         &self,
         path: &str,
         columns: &'static [Column],
         format: OutputFormat,
     ) -> anyhow::Result<()> {
-        Ok(output::list(format, columns, items(&self.get(path).await?))?)
+        Ok(output::list(format, columns, &self.get::<Vec<Value>>(path).await?)?)
     }
 
     /// Asks for a sweep; on a terminal it is followed to its end.
     async fn sweep(&self, segment: Option<String>) -> anyhow::Result<()> {
-        self.change("control/sweep", json!({ "segment": segment })).await?;
+        self.change("control/sweep", &SweepOptions { segment: segment.clone() }).await?;
         if !std::io::stderr().is_terminal() {
             return Ok(());
         }
@@ -491,42 +491,42 @@ impl NodeClient {
             None => "control/sweep".to_owned(),
         };
         loop {
-            let now = self.get(&path).await?;
-            let number = |key: &str| now[key].as_u64();
-            if number("units") == Some(0) {
+            let SweepReply { due, swept, unassigned } = self.get(&path).await?;
+            if due.units == 0 {
                 bar.finish_and_clear();
-                let missing = match number("unassigned").unwrap_or(0) {
+                let missing = match unassigned {
                     0 => String::new(),
                     left => format!("; no node has the other {left}: `quire doctor` says why"),
                 };
-                let swept = pluralize(number("swept").unwrap_or(0), "unit");
+                let swept = pluralize(swept as u64, "unit");
                 return Ok(output::line(&format!("swept {swept}{missing}"))?);
             }
-            bar.set_length(number("addresses").unwrap_or(0));
-            bar.set_position(number("done").unwrap_or(0));
-            let left = number("seconds_left")
+            bar.set_length(due.addresses);
+            bar.set_position(due.done);
+            let left = due
+                .seconds_left
                 .map_or(String::new(), |left| format!(", about {} left", format_duration(left)));
-            bar.set_message(format!("{}{left}", pluralize(number("units").unwrap_or(0), "unit")));
+            bar.set_message(format!("{}{left}", pluralize(due.units, "unit")));
             tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }
     }
 
     /// Posts and prints what changed.
-    pub(super) async fn change(&self, path: &str, body: Value) -> anyhow::Result<()> {
-        print_changes(&self.post(path, &body).await?)
+    pub(super) async fn change(&self, path: &str, body: &impl Serialize) -> anyhow::Result<()> {
+        Ok(output::line(&self.post::<ChangesReply>(path, body).await?.changes)?)
     }
 
     async fn change_member(&self, name: &str, verb: &str) -> anyhow::Result<()> {
-        self.change(&format!("control/members/{name}/{verb}"), json!({})).await
+        self.change(&format!("control/members/{name}/{verb}"), &()).await
     }
 
     /// Prints a token alone on the last line, so that scripts can take it.
-    async fn create_token(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        let answer = self.post(path, body).await?;
+    async fn create_api_token(&self, role: String) -> anyhow::Result<()> {
+        let ApiTokenReply { token } = self.post("control/api-token", &ApiTokenOptions { role }).await?;
         if std::io::stdout().is_terminal() {
             output::line("Keep this to yourself; it is not shown again:")?;
         }
-        Ok(output::line(answer["token"].as_str().unwrap_or_default())?)
+        Ok(output::line(&token)?)
     }
 }
 
@@ -534,6 +534,7 @@ impl NodeClient {
 mod tests {
     use quire_proto::reading::Counters;
     use quire_web::columns::DEVICES;
+    use serde_json::json;
 
     use super::*;
 
@@ -586,7 +587,8 @@ mod tests {
 
     #[test]
     fn a_unit_that_nobody_got_yet_has_no_date() {
-        let mut unit = json!({"address": "10.1.0.7", "unit": "a:10.1.0.0/24", "node": null, "epoch": null});
+        let mut unit = json!({"address": "10.1.0.7", "unit": "a:10.1.0.0/24", "node": null, "epoch": null, "candidates": []});
+        let describe_owner = |unit: &Value| describe_owner(&serde_json::from_value(unit.clone()).unwrap());
         assert_eq!(describe_owner(&unit), "10.1.0.7 lies in unit a:10.1.0.0/24, which no node has had yet");
         unit["node"] = json!("n1");
         unit["epoch"] = json!(31);

@@ -19,8 +19,9 @@ use tokio_util::sync::CancellationToken;
 use super::args::ScriptCommand;
 use super::file::read_text;
 use super::output::{self, Column, OutputFormat};
-use super::remote::{self, NodeClient};
+use super::remote::NodeClient;
 use crate::clock;
+use crate::console::messages::ChangesReply;
 use crate::device::script::{
     DryRunReport, MAX_RECORDING_BYTES, Profile, ProfileRegistry, Recording, ScriptLimits, dry_run,
 };
@@ -64,10 +65,12 @@ pub(super) async fn run(
             let source = read_text(&file, MAX_SOURCE_BYTES)?;
             Profile::parse(&source).with_context(|| format!("{} changes nothing", file.display()))?;
             let query = if now { "?now=true" } else { "" };
-            remote::print_changes(&running()?.post_text(&format!("control/scripts{query}"), source).await?)
+            let reply: ChangesReply =
+                running()?.post_text(&format!("control/scripts{query}"), source).await?;
+            Ok(output::line(&reply.changes)?)
         }
         ScriptCommand::Remove { name } => {
-            running()?.change(&format!("control/scripts/{name}/remove"), json!({})).await
+            running()?.change(&format!("control/scripts/{name}/remove"), &()).await
         }
         ScriptCommand::Test { file, recording, web } => {
             let active = match data_dir {
@@ -88,8 +91,7 @@ fn shorten_hash(row: &mut Value) {
 }
 
 async fn fetch_scripts(node: &NodeClient) -> anyhow::Result<Vec<Value>> {
-    let rows = node.get("control/scripts").await?;
-    rows.as_array().cloned().ok_or_else(|| anyhow!("the node's list of scripts is none"))
+    node.get("control/scripts").await
 }
 
 /// The profiles in force on a node, compiled here.

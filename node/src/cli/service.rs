@@ -191,7 +191,7 @@ async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Re
         }
         status => status?,
     };
-    if status["upstream"]["state"] != "disabled" {
+    if status.upstream.state != "disabled" {
         return Ok(());
     }
     let args = EnrollArgs::connecting(connect, given_secret("PROXY", &properties.proxy)?);

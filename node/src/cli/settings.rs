@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quire_coordinator::settings::{MAX_SETTINGS_BYTES, is_blank};
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
 
 use super::file::{read_text, rejected_file_error};
 use super::output::{self, Column, OutputFormat};
-use super::remote::{NodeClient, items};
+use super::remote::NodeClient;
+use crate::cluster::SettingsOutcome;
 
 const HISTORY: &[Column] = &[("VERSION", "version"), ("AT", "at"), ("BY", "by"), ("WHAT", "what")];
 
@@ -70,15 +71,13 @@ pub(super) async fn run(
             Some("valid; nothing was changed. `settings apply` would mean:"),
             "valid; `settings apply` would change nothing",
         ),
-        SettingsCommand::History => {
-            Ok(output::list(format, HISTORY, items(&node.get("control/settings/history").await?))?)
-        }
+        SettingsCommand::History => node.list_control("control/settings/history", HISTORY, format).await,
         SettingsCommand::Rollback { version } => {
-            let answer = node.post(&format!("control/settings/rollback/{version}"), &json!({})).await?;
+            let answer = node.post(&format!("control/settings/rollback/{version}"), &()).await?;
             print_outcome(&answer, None, "no change")
         }
         SettingsCommand::Adopt => {
-            let answer = node.post("control/settings/adopt", &json!({})).await?;
+            let answer = node.post("control/settings/adopt", &()).await?;
             print_outcome(
                 &answer,
                 None,
@@ -89,11 +88,11 @@ pub(super) async fn run(
 }
 
 impl SettingsFileArgs {
-    async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<Value> {
+    async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<SettingsOutcome> {
         let text = read_text(&self.file, MAX_SETTINGS_BYTES)?;
         if self.merge || is_blank(&text) && !self.force {
             // A node that still runs release 0.1.0 would ignore the options and replace the settings. It has no history.
-            node.get("control/settings/history")
+            node.get::<IgnoredAny>("control/settings/history")
                 .await
                 .map_err(|why| rejected_file_error(&self.file, &why))?;
         }
@@ -103,12 +102,12 @@ impl SettingsFileArgs {
 }
 
 /// Prints the changes under `heading`, or `unchanged` if there are none. Warnings go to standard error.
-fn print_outcome(answer: &Value, heading: Option<&str>, unchanged: &str) -> anyhow::Result<()> {
-    let lines = |key: &str| items(&answer[key]).iter().filter_map(Value::as_str);
-    match lines("changes").next() {
-        Some(_) => heading.into_iter().chain(lines("changes")).try_for_each(output::line)?,
+fn print_outcome(answer: &SettingsOutcome, heading: Option<&str>, unchanged: &str) -> anyhow::Result<()> {
+    let changes = answer.changes.iter().map(String::as_str);
+    match answer.changes.first() {
+        Some(_) => heading.into_iter().chain(changes).try_for_each(output::line)?,
         None => output::line(unchanged)?,
     }
-    lines("warnings").for_each(output::warn);
+    answer.warnings.iter().for_each(|warning| output::warn(warning));
     Ok(())
 }

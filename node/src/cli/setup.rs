@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use quire_platform::advice::{AS_ADMINISTRATOR, START_SERVICE};
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
@@ -17,6 +17,8 @@ use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
 use crate::cluster::{holds_node, is_data_dir_locked};
+use crate::console::messages::{JoinTokenOptions, JoinTokenReply};
+use crate::console::objects::StatusObject;
 use crate::console::{ClusterChoice, JoinLine, SetupRequest};
 
 /// Time limit for the node's start, both before the set-up and after it.
@@ -99,18 +101,18 @@ fn read_token() -> anyhow::Result<Zeroizing<String>> {
 /// Sends the request to the waiting node, and waits until the node runs as a member.
 pub(super) async fn set_up(data_dir: &Path, request: &SetupRequest) -> anyhow::Result<()> {
     await_setup_page(data_dir).await?;
-    NodeClient::of_waiting_node(data_dir)?.post("setup", &json!(request)).await?;
-    let status = await_quorum(data_dir).await?;
-    let (node, cluster) = (output::cell(&status, "node"), output::cell(&status, "cluster"));
+    NodeClient::of_waiting_node(data_dir)?.post::<IgnoredAny>("setup", request).await?;
+    let StatusObject { node, cluster, .. } = await_quorum(data_dir).await?;
+    let cluster = output::strip_control_chars(&cluster);
     Ok(output::line(&format!("{node} is a member of the cluster {cluster}"))?)
 }
 
 /// Waits until the node runs and has contact with a leader, and returns its status.
-pub(super) async fn await_quorum(data_dir: &Path) -> anyhow::Result<Value> {
+pub(super) async fn await_quorum(data_dir: &Path) -> anyhow::Result<StatusObject> {
     let deadline = Instant::now() + START_TIMEOUT;
     while Instant::now() < deadline {
         if let Some((_, status)) = NodeClient::running(data_dir).await
-            && status["quorum"] == true
+            && status.quorum
         {
             return Ok(status);
         }
@@ -147,9 +149,8 @@ async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
 /// Prints a new join token. Scripts read the bare token from stdout, and the token never goes to stderr, which they log.
 pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bool) -> anyhow::Result<()> {
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-    let answer = node.post("control/token", &json!({ "ttl_ms": ttl_ms })).await?;
-    let text = |key: &str| answer[key].as_str().unwrap_or_default().to_owned();
-    let line = JoinLine { member: text("member"), token: text("token").into() };
+    let JoinTokenReply { token, member } = node.post("control/token", &JoinTokenOptions { ttl_ms }).await?;
+    let line = JoinLine { member, token: token.into() };
     if only_line {
         return Ok(output::line(&line.text())?);
     }

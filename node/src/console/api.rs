@@ -3,8 +3,6 @@
 //! On the console's port, listings always need a token, also on loopback. The control socket serves the same
 //! listings without one.
 
-pub(super) mod schemas;
-
 use std::sync::{Arc, LazyLock};
 
 use axum::Json;
@@ -15,10 +13,10 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
-use bytes::Bytes;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableError};
+use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
+use quire_proto::store::DeviceRow;
 use quire_web::api::{ApiDescription, ApiErrorBody, errors_as_json, refuse_parameters};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -27,13 +25,14 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use self::schemas::{
-    AlertSchema, AuditEntrySchema, DeviceSchema, MemberSchema, ReachabilitySchema, ReadingSchema,
-    SegmentSchema, StatusSchema, UnitSchema,
-};
 use super::control::{ApiError, JsonResult, bad_request};
-use super::listing::{KeyLoader, TableListing, order};
-use super::{ConsoleState, alerts, devices, json, segments};
+use super::listing::{TableListing, list_response, order};
+use super::objects::{
+    AlertObject, AuditEntryObject, DeviceObject, MemberObject, ReachabilityObject, ReadingObject,
+    StatusObject, UnitObject,
+};
+use super::segments::{self, SegmentObject};
+use super::{ConsoleState, devices};
 use crate::cluster::{AlertTargets, DiskSpace};
 
 /// Routes with the declarations of their handlers.
@@ -123,25 +122,6 @@ pub(super) fn error_response(status: StatusCode, why: impl Into<String>) -> Resp
     (status, Json(ApiErrorBody { error: why.into() })).into_response()
 }
 
-/// Whether one object a line is wanted instead of one array.
-pub(super) fn wants_ndjson(headers: &HeaderMap) -> bool {
-    let wants = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    wants.contains("application/x-ndjson")
-}
-
-/// Responds with a listing that is always small enough to hold in memory.
-pub(super) fn list_response(headers: &HeaderMap, rows: Vec<Value>) -> Response {
-    if !wants_ndjson(headers) {
-        return Json(rows).into_response();
-    }
-    let mut lines = String::new();
-    for row in rows {
-        lines.push_str(&row.to_string());
-        lines.push('\n');
-    }
-    ([(header::CONTENT_TYPE, "application/x-ndjson")], lines).into_response()
-}
-
 async fn readyz(State(site): State<Arc<ConsoleState>>) -> Response {
     let quorum = site.cluster.watch_status().borrow().quorum;
     let space = *site.cluster.disk_space().borrow();
@@ -161,53 +141,31 @@ async fn metrics(State(site): State<Arc<ConsoleState>>) -> String {
 
 /// Get the cluster's status.
 #[utoipa::path(get, path = "/api/v1/status", tag = "cluster", operation_id = "get_status",
-    responses((status = 200, description = "The status", body = StatusSchema)))]
-async fn status(State(site): State<Arc<ConsoleState>>) -> JsonResult {
-    Ok(Json(json::status(&site.cluster)?))
+    responses((status = 200, description = "The status", body = StatusObject)))]
+async fn status(State(site): State<Arc<ConsoleState>>) -> JsonResult<StatusObject> {
+    Ok(Json(StatusObject::of(&site.cluster)?))
 }
 
 /// List the nodes.
 #[utoipa::path(get, path = "/api/v1/members", tag = "cluster", operation_id = "list_members",
-    responses((status = 200, description = "The nodes", body = [MemberSchema])))]
+    responses((status = 200, description = "The nodes", body = [MemberObject])))]
 async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
-    let status = json::status(&site.cluster)?;
-    Ok(list_response(&headers, status["members"].as_array().cloned().unwrap_or_default()))
-}
-
-/// A listing of a whole table, or of its rows from a key on.
-fn list(
-    site: &ConsoleState,
-    headers: &HeaderMap,
-    table: Table,
-    from: Vec<u8>,
-    render: impl Fn(&[u8], &Bytes, &json::NodeNames) -> Result<Option<Value>, TableError> + Send + 'static,
-) -> Response {
-    TableListing { cluster: site.cluster.clone(), table, from, render, ndjson: wants_ndjson(headers) }
-        .respond()
-}
-
-/// A listing of a whole table, by zone and address.
-fn list_by_address(
-    site: &ConsoleState,
-    headers: &HeaderMap,
-    table: Table,
-    render: impl Fn(&[u8], &Bytes, &json::NodeNames) -> Result<Option<Value>, TableError> + Send + 'static,
-    keys: KeyLoader,
-) -> Response {
-    let (cluster, ndjson) = (site.cluster.clone(), wants_ndjson(headers));
-    TableListing { cluster, table, from: Vec::new(), render, ndjson }.respond_sorted(keys)
+    Ok(list_response(&headers, StatusObject::of(&site.cluster)?.members))
 }
 
 /// List the units with the progress of their sweeps.
 #[utoipa::path(get, path = "/api/v1/units", tag = "networks", operation_id = "list_units",
-    responses((status = 200, description = "Units, by zone and address", body = [UnitSchema])))]
+    responses((status = 200, description = "Units, by zone and address", body = [UnitObject])))]
 async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    list_by_address(&site, &headers, Table::Units, json::unit, |view, _| Ok((order::unit_keys(view)?, None)))
+    TableListing::new(&site.cluster, Table::Units, &headers, |_, row, names| {
+        Some(UnitObject::new(row, names))
+    })
+    .respond_sorted(|view, _| Ok((order::unit_keys(view)?, None)))
 }
 
 /// List the units with their owners.
 #[utoipa::path(get, path = "/api/v1/plan", tag = "networks", operation_id = "list_plan",
-    responses((status = 200, description = "The same as `/api/v1/units`", body = [UnitSchema])))]
+    responses((status = 200, description = "The same as `/api/v1/units`", body = [UnitObject])))]
 async fn plan(site: State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     units(site, headers).await
 }
@@ -224,14 +182,16 @@ struct DevicesQuery {
 /// List devices.
 #[utoipa::path(get, path = "/api/v1/devices", tag = "devices",
     params(DevicesQuery),
-    responses((status = 200, description = "Devices, by zone and address", body = [DeviceSchema])))]
+    responses((status = 200, description = "Devices, by zone and address", body = [DeviceObject])))]
 async fn list_devices(
     State(site): State<Arc<ConsoleState>>,
     StrictQuery(which): StrictQuery<DevicesQuery>,
     headers: HeaderMap,
 ) -> Response {
-    let render = if which.all { json::device_including_expired } else { json::device };
-    list_by_address(&site, &headers, Table::Devices, render, |view, _| Ok((order::device_keys(view)?, None)))
+    TableListing::new(&site.cluster, Table::Devices, &headers, move |_, row: DeviceRow, names| {
+        (which.all || row.expired_at_ms == 0).then(|| DeviceObject::new(&row, names))
+    })
+    .respond_sorted(|view, _| Ok((order::device_keys(view)?, None)))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -248,7 +208,7 @@ struct ReadingsQuery {
 /// List readings.
 #[utoipa::path(get, path = "/api/v1/readings", tag = "devices", operation_id = "list_readings",
     params(ReadingsQuery),
-    responses((status = 200, description = "Readings, oldest first", body = [ReadingSchema]),
+    responses((status = 200, description = "Readings, oldest first", body = [ReadingObject]),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 async fn readings(
     State(site): State<Arc<ConsoleState>>,
@@ -260,30 +220,31 @@ async fn readings(
         since.map_err(|_| bad_request("since: expected RFC 3339, for example 2026-11-22T00:00:00Z"))?;
     let since = since.unwrap_or_default();
     let Some(device) = query.device else {
-        return Ok(list(&site, &headers, Table::Readings, since.0.to_be_bytes().to_vec(), json::reading));
+        let listing = TableListing::new(&site.cluster, Table::Readings, &headers, |_, row, names| {
+            Some(ReadingObject::new(row, names))
+        });
+        return Ok(listing.starting_at(since.0.to_be_bytes().to_vec()).respond());
     };
     Ok(list_response(&headers, devices::readings(&site.cluster.view(), &device, since)?))
 }
 
 /// List which node reaches which segment.
 #[utoipa::path(get, path = "/api/v1/reachability", tag = "networks", operation_id = "list_reachability",
-    responses((status = 200, description = "One object for each node and segment", body = [ReachabilitySchema])))]
+    responses((status = 200, description = "One object for each node and segment", body = [ReachabilityObject])))]
 async fn reachability(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (cluster, meta) = (site.cluster.clone(), rows::meta(&site.cluster.view())?);
-    let render =
-        move |_: &[u8], stored: &Bytes, names: &json::NodeNames| -> Result<Option<Value>, TableError> {
-            let row = json::decode(Table::Reach, stored)?;
-            Ok(json::reach_json(row, names, |node| cluster.is_alive(&meta, node)))
-        };
-    Ok(list_by_address(&site, &headers, Table::Reach, render, order::reach_keys))
+    let listing = TableListing::new(&site.cluster, Table::Reach, &headers, move |_, row, names| {
+        ReachabilityObject::new(row, names, |node| cluster.is_alive(&meta, node))
+    });
+    Ok(listing.respond_sorted(order::reach_keys))
 }
 
 /// List the networks that nodes and routers made known.
 #[utoipa::path(get, path = "/api/v1/segments", tag = "networks",
-    responses((status = 200, description = "Segments, by zone and address", body = [SegmentSchema])))]
+    responses((status = 200, description = "Segments, by zone and address", body = [SegmentObject])))]
 async fn list_segments(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
@@ -295,16 +256,23 @@ async fn list_segments(
 
 /// List alerts.
 #[utoipa::path(get, path = "/api/v1/alerts", tag = "alerts",
-    responses((status = 200, description = "Open alerts, then those cleared in the last week", body = [AlertSchema])))]
+    responses((status = 200, description = "Open alerts, then those cleared in the last week", body = [AlertObject])))]
 async fn list_alerts(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    list(&site, &headers, Table::Alerts, Vec::new(), alerts::renderer(AlertTargets::in_force(&site.cluster)))
+    let targets = AlertTargets::in_force(&site.cluster);
+    TableListing::new(&site.cluster, Table::Alerts, &headers, move |_, row, _| {
+        AlertObject::listed(&row, &targets)
+    })
+    .respond()
 }
 
 /// List the audit log.
 #[utoipa::path(get, path = "/api/v1/audit", tag = "cluster", operation_id = "list_audit",
-    responses((status = 200, description = "Entries, oldest first", body = [AuditEntrySchema])))]
+    responses((status = 200, description = "Entries, oldest first", body = [AuditEntryObject])))]
 async fn audit(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    list(&site, &headers, Table::Audit, Vec::new(), json::audit)
+    TableListing::new(&site.cluster, Table::Audit, &headers, |key, row, _| {
+        Some(AuditEntryObject::new(key, row))
+    })
+    .respond()
 }
 
 /// Get this document.

@@ -25,13 +25,13 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use quire_coordinator::store::rows;
-use serde::Deserialize;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::ConsoleState;
+use super::objects::StatusObject;
 use super::recovery::{MAX_QUEUED_CHUNKS, write_chunked};
-use super::{ConsoleState, json};
 use crate::cluster::{ClusterKeys, DbView};
 use crate::doctor::DoctorFinding;
 use crate::privacy::SiteMasker;
@@ -41,7 +41,7 @@ pub(crate) use archive::{ManifestEntry, verify};
 use mask::Scrubber;
 
 /// Selects what a bundle includes.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct BundleOptions {
     /// What identifies devices: addresses, serial numbers, names.
     #[serde(default)]
@@ -62,7 +62,7 @@ pub(crate) struct BundleInput {
     /// Opens what the settings keep sealed, so that it can be kept out.
     pub(crate) keys: Option<ClusterKeys>,
     /// Of a node that runs.
-    pub(crate) status: Option<Value>,
+    pub(crate) status: Option<StatusObject>,
     pub(crate) metrics: Option<String>,
     pub(crate) log: Vec<String>,
 }
@@ -98,7 +98,7 @@ pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::R
             doctor,
             view: Some(site.cluster.view()),
             keys: Some(site.cluster.keys().clone()),
-            status: json::status(&site.cluster).ok(),
+            status: StatusObject::of(&site.cluster).ok(),
             metrics: Some(site.metrics.render()),
             log: telemetry::last_lines(),
         };

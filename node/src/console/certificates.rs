@@ -11,23 +11,19 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{Member, Meta, Rotate, RotationRow};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use quire_web::api::ApiTime;
 
 use super::ConsoleState;
-use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, propose_change};
-use super::json::{timestamp, without_nulls};
+use super::control::messages::{
+    CertificatesReply, NodeCertificate, PendingRotation, RotateOptions, RotatedSecret,
+};
+use super::control::{AUDIT_ACTOR, JsonResult, bad_request, propose_change};
 use crate::clock;
 use crate::doctor::EXPIRY_WARNING_MS;
 use crate::tls;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/control/certificates", get(list)).route("/control/rotate", post(rotate))
-}
-
-#[derive(Deserialize)]
-struct RotateOptions {
-    what: String,
 }
 
 async fn rotate(State(site): State<Arc<ConsoleState>>, Json(options): Json<RotateOptions>) -> JsonResult {
@@ -39,7 +35,7 @@ async fn rotate(State(site): State<Arc<ConsoleState>>, Json(options): Json<Rotat
     propose_change(&site, Kind::Rotate(Rotate { what: what.into(), by: AUDIT_ACTOR.to_owned() })).await
 }
 
-async fn list(State(site): State<Arc<ConsoleState>>) -> Result<Json<Value>, ApiError> {
+async fn list(State(site): State<Arc<ConsoleState>>) -> JsonResult<CertificatesReply> {
     let tables = site.cluster.view();
     let (meta, row, members) = (rows::meta(&tables)?, rotation::row(&tables)?, rows::members(&tables)?);
     let alive = |id: u64| site.cluster.is_alive(&meta, NodeId(id));
@@ -55,44 +51,46 @@ fn describe(
     members: &[Member],
     alive: impl Fn(u64) -> bool,
     now: Millis,
-) -> Value {
+) -> CertificatesReply {
     let names = |members: Vec<&Member>| -> Vec<String> {
         members.into_iter().map(|member| member.name.clone()).collect()
     };
     let ca = tls::pin(&meta.ca_certificate_der);
-    let mut key = without_nulls(
-        json!({ "generation": rotation::current_generation(row), "since": timestamp(row.key_at_ms) }),
-    );
-    if let Some(change) = &row.key {
+    let key_change = row.key.as_ref().map(|change| {
         // Who is off fetches it when it comes back.
         let mut lacking = rotation::members_without_key(row, members);
         lacking.retain(|member| alive(member.id));
-        key["changing"] = without_nulls(json!({ "by": change.by, "asked_at": timestamp(change.asked_at_ms),
-            "waits_for": names(lacking) }));
+        let (by, asked_at) = (change.by.clone(), ApiTime::known(change.asked_at_ms));
+        PendingRotation { by, asked_at, waits_for: names(lacking), sha256: None }
+    });
+    let ca_change = row.ca.as_ref().map(|change| PendingRotation {
+        by: change.by.clone(),
+        asked_at: ApiTime::known(change.asked_at_ms),
+        waits_for: names(rotation::members_without_ca(row, members)),
+        sha256: rotation::next_ca(row).map(|next| hex(&next.certificate_sha256)),
+    });
+    let secret = |generation, sha256, at_ms, changing| RotatedSecret {
+        generation,
+        sha256,
+        since: ApiTime::known(at_ms),
+        changing,
+    };
+    CertificatesReply {
+        cluster_key: secret(Some(rotation::current_generation(row)), None, row.key_at_ms, key_change),
+        ca: secret(None, Some(hex(&ca)), row.ca_at_ms, ca_change),
+        nodes: members.iter().map(|member| node(member, (&ca, row), alive(member.id), now)).collect(),
     }
-    let mut authority = without_nulls(json!({ "sha256": hex(&ca), "since": timestamp(row.ca_at_ms) }));
-    if let Some(change) = &row.ca {
-        authority["changing"] =
-            without_nulls(json!({ "by": change.by, "asked_at": timestamp(change.asked_at_ms),
-            "waits_for": names(rotation::members_without_ca(row, members)) }));
-        if let Some(next) = rotation::next_ca(row) {
-            authority["changing"]["sha256"] = json!(hex(&next.certificate_sha256));
-        }
-    }
-    let node = |member: &Member| node(member, (&ca, row), alive(member.id), now);
-    let nodes: Vec<Value> = members.iter().map(node).collect();
-    json!({ "cluster_key": key, "ca": authority, "nodes": nodes })
 }
 
-fn node(member: &Member, (ca, row): (&[u8], &RotationRow), alive: bool, now: Millis) -> Value {
+fn node(member: &Member, (ca, row): (&[u8], &RotationRow), alive: bool, now: Millis) -> NodeCertificate {
     let said = tls::parse_cert(&member.certificate_der).map(|(said, _)| said);
     let next = rotation::next_ca(row).is_some_and(|next| next.certificate_sha256 == member.ca_sha256);
     let of = match () {
-        () if member.ca_sha256.is_empty() => Value::Null,
-        () if next => json!("new"),
-        () if member.ca_sha256 == ca && rotation::next_ca(row).is_some() => json!("old"),
-        () if member.ca_sha256 == ca => json!("in force"),
-        () => json!("another"),
+        () if member.ca_sha256.is_empty() => None,
+        () if next => Some("new"),
+        () if member.ca_sha256 == ca && rotation::next_ca(row).is_some() => Some("old"),
+        () if member.ca_sha256 == ca => Some("in force"),
+        () => Some("another"),
     };
     let left = said.as_ref().map(|said| said.until.0.saturating_sub(now.0));
     let state = match left {
@@ -101,16 +99,16 @@ fn node(member: &Member, (ca, row): (&[u8], &RotationRow), alive: bool, now: Mil
         Some(left) if left < EXPIRY_WARNING_MS => "runs out soon",
         Some(_) => "good",
     };
-    let mut line = without_nulls(json!({ "name": member.name, "id": member.id, "ca": of, "state": state,
-        "alive": alive }));
-    if let Some(said) = said {
-        line["until"] = json!(said.until.rfc3339());
-        line["days_left"] = json!(left.unwrap_or(0) / DAY_MS);
+    NodeCertificate {
+        name: member.name.clone(),
+        id: member.id,
+        ca: of.map(str::to_owned),
+        state: state.to_owned(),
+        alive,
+        until: said.map(|said| ApiTime(said.until.0)),
+        days_left: left.map(|left| left / DAY_MS),
+        cluster_key: Some(member.key_generation).filter(|generation| *generation > 0),
     }
-    if member.key_generation > 0 {
-        line["cluster_key"] = json!(member.key_generation);
-    }
-    line
 }
 
 #[cfg(test)]
@@ -118,6 +116,7 @@ mod tests {
     use super::*;
     use crate::tls::{CertNames, ClusterCa, TlsKeyPair};
     use quire_proto::store::{CaChange, KeyChange};
+    use serde_json::{Value, json};
 
     #[test]
     fn a_listing_says_whom_a_change_waits_for() {
@@ -142,7 +141,7 @@ mod tests {
         let row = RotationRow { ca: Some(ca), key: Some(key), ..RotationRow::default() };
         let silent = Member { id: 3, name: "n3".into(), ..Member::default() };
         let members = [member("n1", &new, 2), member("n2", &old, 1), silent];
-        let said = describe((&meta, &row), &members, |id| id != 3, Millis(30 * DAY_MS));
+        let said = json!(describe((&meta, &row), &members, |id| id != 3, Millis(30 * DAY_MS)));
         assert_eq!(said["ca"]["changing"]["waits_for"], json!(["n2", "n3"]));
         assert_eq!(
             said["cluster_key"]["changing"]["waits_for"],
@@ -156,7 +155,8 @@ mod tests {
         assert_eq!(column("ca"), [json!("new"), json!("old"), Value::Null]);
         assert_eq!(column("state"), ["runs out soon", "runs out soon", "not told yet"]);
         assert_eq!(column("days_left"), [json!(10), json!(10), Value::Null]);
-        let after = describe((&meta, &RotationRow::default()), &members, |_| true, Millis(40 * DAY_MS));
+        let after =
+            json!(describe((&meta, &RotationRow::default()), &members, |_| true, Millis(40 * DAY_MS)));
         assert_eq!(
             (&after["nodes"][1]["ca"], &after["nodes"][1]["state"]),
             (&json!("in force"), &json!("ran out"))

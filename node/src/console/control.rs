@@ -2,6 +2,8 @@
 //!
 //! Every client counts as an administrator. This module also defines [`ApiError`], the error type of the console's handlers.
 
+pub(crate) mod messages;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,14 +20,13 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Ask, UnitRow};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
+use self::messages::{ChangesReply, EnrollReply, ReadOptions, SweepOptions, SweepReply};
 use super::api::error_response;
-use super::{
-    ConsoleState, bundle, certificates, devices, explain, json, recovery, scripts, segments, tokens,
-};
-use crate::cluster::ProposeError;
+use super::objects::{self, DeviceObject, SweepsObject};
+use super::{ConsoleState, bundle, certificates, devices, explain, recovery, scripts, segments, tokens};
+use crate::cluster::{ProposeError, READ_TIMEOUT};
+use crate::doctor::DoctorFinding;
 use crate::net::EnrollRequest;
 
 /// How long a change may take before the client is told that it failed.
@@ -46,7 +47,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/proxy", post(super::proxy::change))
         .route("/control/sweep", post(sweep).get(sweep_progress))
         .route("/control/read", post(read))
-        .route("/control/read/wait", post(super::read_wait::read_and_wait))
+        .route("/control/read/wait", post(read_and_wait))
         .route("/control/segments", post(segments::decide))
         .route("/control/explore", post(segments::explore))
         .route("/control/explain/{address}", get(explain::explain))
@@ -103,28 +104,26 @@ pub(super) fn bad_request(why: impl Into<String>) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, why.into())
 }
 
-pub(super) type JsonResult = Result<Json<Value>, ApiError>;
+pub(super) type JsonResult<T = ChangesReply> = Result<Json<T>, ApiError>;
 
 /// Responds with a description of what changed.
-pub(super) fn changes_response(changes: impl Serialize) -> JsonResult {
-    Ok(Json(json!({ "changes": changes })))
+pub(super) fn changes_response(changes: impl Into<String>) -> JsonResult {
+    Ok(Json(ChangesReply { changes: changes.into() }))
 }
 
 /// What is wrong here; as many seconds as the slowest of what is looked at.
-async fn doctor(State(site): State<Arc<ConsoleState>>) -> Json<Value> {
-    Json(json!(site.doctor.run_checks().await))
+async fn doctor(State(site): State<Arc<ConsoleState>>) -> Json<Vec<DoctorFinding>> {
+    Json(site.doctor.run_checks().await)
 }
 
-async fn enroll(State(site): State<Arc<ConsoleState>>, Json(request): Json<EnrollRequest>) -> JsonResult {
+async fn enroll(
+    State(site): State<Arc<ConsoleState>>,
+    Json(request): Json<EnrollRequest>,
+) -> JsonResult<EnrollReply> {
     let registered = (site.enroll)(EnrollRequest { by: AUDIT_ACTOR.to_owned(), ..request }).await;
     let name = registered.map_err(|error| bad_request(format!("{error:#}")))?;
     let proxy = rows::meta(&site.cluster.view())?.upstream_proxy.map(|proxy| proxy.url);
-    Ok(Json(json!({ "site": name, "proxy": proxy })))
-}
-
-#[derive(Deserialize)]
-struct SweepOptions {
-    segment: Option<String>,
+    Ok(Json(EnrollReply { site: name, proxy }))
 }
 
 async fn sweep(State(site): State<Arc<ConsoleState>>, Json(options): Json<SweepOptions>) -> JsonResult {
@@ -147,7 +146,7 @@ pub(super) async fn request_sweep(site: &ConsoleState, segment: &str, by: &str) 
 async fn sweep_progress(
     State(site): State<Arc<ConsoleState>>,
     Query(options): Query<SweepOptions>,
-) -> JsonResult {
+) -> JsonResult<SweepReply> {
     let segment = lookup::canonical_segment(&options.segment.unwrap_or_default());
     let mut units = rows::units(&site.cluster.view())?;
     units.retain(|unit| lookup::unit_matches(unit, &segment));
@@ -157,26 +156,35 @@ async fn sweep_progress(
 }
 
 /// Of these units those that were not swept since that was asked. Nobody sweeps a unit that no node has.
-fn progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> Value {
+fn progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> SweepReply {
     let finished = |unit: &&UnitRow| quire_coordinator::schedule::progress::is_done(unit);
     let (given, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
     let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = given.into_iter().partition(finished);
-    let mut progress = json::sweeps(due, discovery, quorum);
-    progress["swept"] = json!(swept.len());
-    progress["unassigned"] = json!(unassigned.len());
-    progress
+    SweepReply {
+        due: SweepsObject::new(due, discovery, quorum),
+        swept: swept.len(),
+        unassigned: unassigned.len(),
+    }
 }
 
-#[derive(Deserialize)]
-struct ReadOptions {
-    device: String,
+fn readable_device(site: &ConsoleState, text: &str) -> Result<String, ApiError> {
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    lookup::find_readable_device(&site.cluster.view(), &settings, text, false)?.map_err(bad_request)
 }
 
 async fn read(State(site): State<Arc<ConsoleState>>, Json(options): Json<ReadOptions>) -> JsonResult {
-    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
-    let device = lookup::find_readable_device(&site.cluster.view(), &settings, &options.device, false)?;
-    let device = device.map_err(bad_request)?;
-    propose_ask(&site, AskWhat::ReadDevice(device)).await
+    propose_ask(&site, AskWhat::ReadDevice(readable_device(&site, &options.device)?)).await
+}
+
+/// Reads a device, and responds with it as `quire devices` lists it.
+async fn read_and_wait(
+    State(site): State<Arc<ConsoleState>>,
+    Json(options): Json<ReadOptions>,
+) -> JsonResult<DeviceObject> {
+    let device = readable_device(&site, &options.device)?;
+    let outcome = site.cluster.read_and_wait(&device, AUDIT_ACTOR, READ_TIMEOUT).await?;
+    let row = outcome.into_result().map_err(bad_request)?;
+    Ok(Json(DeviceObject::new(&row, &objects::node_names(&site.cluster.view())?)))
 }
 
 pub(super) async fn propose_ask(site: &ConsoleState, what: AskWhat) -> JsonResult {
@@ -229,9 +237,9 @@ mod tests {
         };
         let told = |units: &[UnitRow]| {
             let progress = progress(units, &quire_coordinator::settings::Settings::default().discovery, true);
-            ["units", "swept", "unassigned"].map(|key| progress[key].as_u64().unwrap())
+            (progress.due.units, progress.swept, progress.unassigned)
         };
-        assert_eq!(told(&[unit(1, 7), unit(2, 3), unit(0, 3)]), [1, 1, 1]);
-        assert_eq!(told(&[unit(1, 7), unit(2, 8), unit(0, 3)]), [0, 2, 1]);
+        assert_eq!(told(&[unit(1, 7), unit(2, 3), unit(0, 3)]), (1, 1, 1));
+        assert_eq!(told(&[unit(1, 7), unit(2, 8), unit(0, 3)]), (0, 2, 1));
     }
 }

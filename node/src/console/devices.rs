@@ -3,7 +3,7 @@
 //! They serve the review list, operators' identity decisions, manual overrides, events, and a single device
 //! with all its evidence.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
@@ -11,37 +11,30 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::post;
 use axum::{Json, Router};
-use data_encoding::HEXLOWER;
 use quire_coordinator::identity::lookup;
-use quire_coordinator::metering::meters;
+use quire_coordinator::metering::history;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 use quire_proto::id::{DeviceId, Millis};
-use quire_proto::reading::Reading;
 use quire_proto::store::command::Kind;
 use quire_proto::store::decide_identity::What;
-use quire_proto::store::{
-    DecideIdentity, DecisionRow, DeviceRow, EventRow, FaceRow, Merge, Meter, ReviewRow, SetDevice, Split,
-    Typed,
-};
+use quire_proto::store::{DecideIdentity, DecisionRow, DeviceRow, Merge, ReviewRow, SetDevice, Split, Typed};
 use quire_web::api::ApiErrorBody;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::api::schemas::{DecisionSchema, DeviceSchema, EventSchema, ReviewCaseSchema};
-use super::api::{DocumentedRoutes, StrictQuery, list_response, wants_ndjson};
+use super::ConsoleState;
+use super::api::{DocumentedRoutes, StrictQuery};
+use super::control::messages::{MergeOptions, SettleOptions, SplitOptions, UndoOptions};
 use super::control::{
     AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, commit, propose, wait_applied,
 };
-use super::json::{non_empty, without_nulls};
-use super::listing::TableListing;
-use super::{ConsoleState, json};
+use super::listing::{TableListing, list_response};
+use super::objects::{
+    self, DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, events_of,
+};
 use crate::cluster::Cluster;
-
-/// The entry in `sources` for a value that an operator set.
-const OVERRIDE_SOURCE: &str = "operator";
 
 pub(super) fn listing_routes() -> DocumentedRoutes {
     DocumentedRoutes::new().routes(routes!(list_review)).routes(routes!(list_decisions)).routes(routes!(show))
@@ -58,102 +51,24 @@ pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
 
 /// List the devices that may be duplicates.
 #[utoipa::path(get, path = "/api/v1/review", tag = "devices",
-    responses((status = 200, description = "The open cases", body = [ReviewCaseSchema])))]
+    responses((status = 200, description = "The open cases", body = [ReviewCaseObject])))]
 async fn list_review(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, review(&site.cluster.view())?))
+    let rows: Vec<ReviewRow> = site.cluster.view().all(Table::Review, &[])?;
+    Ok(list_response(&headers, rows.into_iter().map(ReviewCaseObject::from)))
 }
 
 /// List operators' decisions on identity.
 #[utoipa::path(get, path = "/api/v1/decisions", tag = "devices",
-    responses((status = 200, description = "Decisions, oldest first", body = [DecisionSchema])))]
+    responses((status = 200, description = "Decisions, oldest first", body = [DecisionObject])))]
 async fn list_decisions(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, decisions(&site.cluster.view())?))
-}
-
-fn time(at_ms: u64) -> Value {
-    json!(Millis(at_ms).rfc3339())
-}
-
-/// Replaces values that were read with those that an operator set.
-pub(super) fn apply_overrides(row: &DeviceRow, reading: &mut Reading) {
-    for typed in &row.typed {
-        let place = match typed.field.as_str() {
-            "name" => &mut reading.facts.name,
-            "location" => &mut reading.facts.location,
-            "asset" => &mut reading.facts.asset,
-            _ => continue,
-        };
-        *place = Some(typed.value.clone());
-        reading.sources.insert(typed.field.clone(), OVERRIDE_SOURCE.to_owned());
-    }
-}
-
-/// Adds what is known beyond the latest reading: replaced supplies, counters that started over, expiry.
-pub(super) fn add_history(row: &DeviceRow, device: &mut Value) {
-    let supplies = device.get_mut("supplies").and_then(Value::as_array_mut);
-    for supply in supplies.into_iter().flatten() {
-        let index = supply.get("index").and_then(Value::as_u64);
-        let part =
-            row.parts.iter().find(|part| Some(u64::from(part.index)) == index && part.replaced_at_ms > 0);
-        if let Some(part) = part {
-            supply["replaced_at"] = time(part.replaced_at_ms);
-        }
-    }
-    let restarted = row.meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
-    let restarted: Map<String, Value> =
-        restarted.map(|meter| (meter.field.clone(), meter_json(meter))).collect();
-    if !restarted.is_empty() {
-        device["counter_epochs"] = Value::Object(restarted);
-    }
-    if row.expired_at_ms > 0 {
-        device["expired_at"] = time(row.expired_at_ms);
-    }
-}
-
-/// All counters of a device through resets.
-pub(super) fn meters_json(row: &DeviceRow) -> Value {
-    Value::Object(row.meters.iter().map(|meter| (meter.field.clone(), meter_json(meter))).collect())
-}
-
-fn meter_json(meter: &Meter) -> Value {
-    json!({ "epoch": meter.epoch, "since": time(meter.since_ms), "wraps": meter.wraps, "used": meters::usage(meter) })
-}
-
-fn review(tables: &crate::cluster::DbView) -> Result<Vec<Value>, TableError> {
-    let rows: Vec<ReviewRow> = tables.all(Table::Review, &[])?;
-    Ok(rows.iter().map(review_case_json).collect())
-}
-
-/// A row of `review`.
-pub(super) fn review_case_json(row: &ReviewRow) -> Value {
-    json!({ "id": row.id, "what": row.what, "why": row.why, "devices": row.devices, "evidence": row.evidence,
-        "since": time(row.since_ms) })
-}
-
-fn decisions(tables: &crate::cluster::DbView) -> Result<Vec<Value>, TableError> {
-    let rows: Vec<DecisionRow> = tables.all(Table::Decisions, &[])?;
-    let line =
-        |row: DecisionRow| json!({ "id": row.index, "at": time(row.at_ms), "by": row.by, "what": row.what });
-    Ok(rows.into_iter().map(line).collect())
-}
-
-pub(super) fn event_json(row: &EventRow, names: &json::NodeNames) -> Value {
-    without_nulls(json!({
-        "at": time(row.at_ms),
-        "kind": row.kind,
-        "what": row.what,
-        "device": non_empty(&row.device),
-        "field": non_empty(&row.field),
-        "before": row.before,
-        "after": row.after,
-        "node": names.get(&row.node),
-    }))
+    let rows: Vec<DecisionRow> = site.cluster.view().all(Table::Decisions, &[])?;
+    Ok(list_response(&headers, rows.into_iter().map(DecisionObject::from)))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -167,7 +82,7 @@ pub(super) struct EventsQuery {
 /// List what happened to devices.
 #[utoipa::path(get, path = "/api/v1/events", tag = "devices",
     params(EventsQuery),
-    responses((status = 200, description = "Events, oldest first", body = [EventSchema]),
+    responses((status = 200, description = "Events, oldest first", body = [EventObject]),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 pub(super) async fn list_events(
     State(site): State<Arc<ConsoleState>>,
@@ -179,30 +94,14 @@ pub(super) async fn list_events(
 
 fn events(cluster: &Cluster, of: Option<&str>, headers: &HeaderMap) -> Result<Response, ApiError> {
     let Some(device) = of else {
-        let (cluster, table, lines) = (cluster.clone(), Table::Events, wants_ndjson(headers));
-        return Ok(
-            TableListing { cluster, table, from: Vec::new(), render: json::event, ndjson: lines }.respond()
-        );
+        let listing = TableListing::new(cluster, Table::Events, headers, |_, row, names| {
+            Some(EventObject::new(row, names))
+        });
+        return Ok(listing.respond());
     };
     let tables = cluster.view();
     let id = resolve_device(&tables, device).map_err(ApiError::not_found)?;
     Ok(list_response(headers, events_of(&tables, &id)?))
-}
-
-/// What happened to a device, under its own id and under those that parts of it had before a merge.
-fn events_of(tables: &impl TableRead, id: &str) -> Result<Vec<Value>, TableError> {
-    let names = json::node_names(tables)?;
-    let mut ids = BTreeSet::from([id.to_owned()]);
-    let row: DeviceRow = tables.row(Table::Devices, id.as_bytes())?.unwrap_or_default();
-    for face in row.faces {
-        let face: Option<FaceRow> = tables.row(Table::Faces, face.as_bytes())?;
-        ids.extend(face.map(|face| face.born).filter(|born| !born.is_empty()));
-    }
-    let mut events = BTreeMap::new();
-    for id in ids {
-        events.extend(rows::events_of(tables, &id)?);
-    }
-    Ok(events.values().map(|row| event_json(row, &names)).collect())
 }
 
 /// The readings since a time of the device that somebody means, oldest first. Of one device they are few: all of two days
@@ -211,13 +110,65 @@ pub(super) fn readings(
     tables: &crate::cluster::DbView,
     device: &str,
     since: Millis,
-) -> Result<Vec<Value>, ApiError> {
+) -> Result<Vec<ReadingObject>, ApiError> {
     let id = resolve_device(tables, device).map_err(ApiError::not_found)?;
-    let mut readings = json::readings_of(tables, &id, usize::MAX)?;
-    let at = |reading: &Value| reading.get("at").and_then(Value::as_str).and_then(|at| at.parse().ok());
-    readings.retain(|reading| at(reading).is_none_or(|at: Millis| at >= since));
-    readings.reverse();
-    Ok(readings)
+    let (names, rows) = (objects::node_names(tables)?, history::device_readings(tables, &id, usize::MAX)?);
+    let rows = rows.into_iter().rev().filter(|row| row.at_ms >= since.0);
+    Ok(rows.map(|row| ReadingObject::new(row, &names)).collect())
+}
+
+/// Devices as a page shows them, by zone and address: those from a place on that `keep` chooses, and the place of the
+/// next page.
+fn devices_page(
+    tables: &impl TableRead,
+    from: &[u8],
+    most: usize,
+    mut keep: impl FnMut(&DeviceObject) -> bool,
+) -> Result<(Vec<DeviceObject>, Option<Vec<u8>>), TableError> {
+    /// Devices looked at for one page, so that a rare word holds up nobody: some 200 ms.
+    const LOOKED_AT: usize = 20_000;
+    /// Places fetched at a time.
+    const FETCH: usize = 256;
+    let names = objects::node_names(tables)?;
+    let (mut devices, mut from, mut looked) = (Vec::new(), from.to_vec(), 0);
+    loop {
+        let places = tables.range(Table::Places, &from, FETCH)?;
+        let last = places.len() < FETCH;
+        for (place, id) in places {
+            if devices.len() >= most || looked >= LOOKED_AT {
+                return Ok((devices, Some(place.to_vec())));
+            }
+            looked += 1;
+            let row = tables.row::<DeviceRow>(Table::Devices, &id)?;
+            if let Some(row) = row.filter(|row| row.expired_at_ms == 0) {
+                devices.extend(Some(DeviceObject::new(&row, &names)).filter(|device| keep(device)));
+            }
+            from = key_after(&place);
+        }
+        if last {
+            return Ok((devices, None));
+        }
+    }
+}
+
+/// Like [`devices_page`], for a search. A device that `query` names by id, address or serial number is found
+/// at once, however many others come before it.
+pub(super) fn search_devices(
+    tables: &impl TableRead,
+    from: &[u8],
+    most: usize,
+    (query, keep): (&str, impl FnMut(&DeviceObject) -> bool),
+) -> Result<(Vec<DeviceObject>, Option<Vec<u8>>), TableError> {
+    let (mut devices, next) = devices_page(tables, from, most, keep)?;
+    if devices.is_empty()
+        && from.is_empty()
+        && next.is_some()
+        && let Ok(id) = lookup::find_device(tables, query, false)?
+        && let Some(row) = tables.row(Table::Devices, id.as_bytes())?
+    {
+        devices.push(DeviceObject::new(&row, &objects::node_names(tables)?));
+    }
+    Ok((devices, next))
 }
 
 /// Resolves an id, address, serial number or MAC address to the id of exactly one device.
@@ -228,58 +179,19 @@ fn resolve_device(tables: &crate::cluster::DbView, text: &str) -> Result<String,
 /// Get a device with its evidence, meters and events.
 #[utoipa::path(get, path = "/api/v1/device/{id}", tag = "devices", operation_id = "get_device",
     params(("id" = String, Path, description = "A device's id, address, serial number or MAC address")),
-    responses((status = 200, description = "The device", body = DeviceSchema),
+    responses((status = 200, description = "The device", body = DeviceObject),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
-async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> JsonResult {
+async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> JsonResult<DeviceObject> {
     let tables = site.cluster.view();
     let id = resolve_device(&tables, &id).map_err(ApiError::not_found)?;
-    let device = device_details(&tables, &id)?;
-    device.map(Json).ok_or_else(|| bad_request(format!("no device `{id}`")).not_found())
-}
-
-/// A device as in `docs/api.md`, with its evidence, the sources of that evidence, and its events.
-fn device_details(tables: &impl TableRead, id: &str) -> Result<Option<Value>, TableError> {
-    let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else { return Ok(None) };
-    let Some(mut device) = json::one_device(tables, id)? else { return Ok(None) };
-    let names = json::node_names(tables)?;
-    let evidence: Vec<Value> =
-        lookup::faces_of(tables, &row)?.iter().map(|face| face_json(face, &names)).collect();
-    if !row.certificate.is_empty() {
-        device["certificate"] = json!(format!("sha256:{}", HEXLOWER.encode(&row.certificate)));
-    }
-    device["evidence"] = json!(evidence);
-    device["events"] = json!(events_of(tables, id)?);
-    Ok(Some(device))
-}
-
-fn face_json(face: &FaceRow, names: &json::NodeNames) -> Value {
-    let strong = [&face.serial, &face.mac, &face.engine];
-    let shown: Vec<&String> = strong.into_iter().flatten().collect();
-    let from =
-        |field: &str| face.provenance.iter().find(|known| known.field == field).map(|known| &known.from);
-    without_nulls(json!({
-        "face": face.key,
-        "shows": shown,
-        "address": face.address,
-        "zone": face.zone,
-        "first_seen": time(face.first_ms),
-        "last_seen": time(face.last_ms),
-        "serial_from": from("serial"),
-        "mac_from": from("mac"),
-        "node": names.get(&face.node),
-        "name": non_empty(&face.name),
-    }))
+    let row = tables.row(Table::Devices, id.as_bytes())?;
+    let row = row.ok_or_else(|| bad_request(format!("no device `{id}`")).not_found())?;
+    Ok(Json(DeviceObject::with_details(&tables, &row)?))
 }
 
 /// Commits an operator's decision on identity, and returns it in words.
 pub(super) async fn decide(site: &ConsoleState, what: What, by: &str) -> Result<String, ApiError> {
     commit(site, Kind::DecideIdentity(DecideIdentity { by: by.to_owned(), what: Some(what) })).await
-}
-
-#[derive(Deserialize)]
-struct MergeOptions {
-    into: String,
-    from: String,
 }
 
 async fn merge(State(site): State<Arc<ConsoleState>>, Json(it): Json<MergeOptions>) -> JsonResult {
@@ -307,29 +219,13 @@ pub(super) async fn merge_devices(
     Ok(changes)
 }
 
-#[derive(Deserialize)]
-struct SplitOptions {
-    device: String,
-    evidence: Vec<String>,
-}
-
 async fn split(State(site): State<Arc<ConsoleState>>, Json(it): Json<SplitOptions>) -> JsonResult {
     let device = resolve_device(&site.cluster.view(), &it.device)?;
     changes_response(decide(&site, What::Split(Split { device, evidence: it.evidence }), AUDIT_ACTOR).await?)
 }
 
-#[derive(Deserialize)]
-struct SettleOptions {
-    case: String,
-}
-
 async fn settle(State(site): State<Arc<ConsoleState>>, Json(it): Json<SettleOptions>) -> JsonResult {
     changes_response(decide(&site, What::Settle(it.case), AUDIT_ACTOR).await?)
-}
-
-#[derive(Deserialize)]
-struct UndoOptions {
-    decision: u64,
 }
 
 async fn undo(State(site): State<Arc<ConsoleState>>, Json(it): Json<UndoOptions>) -> JsonResult {
@@ -339,7 +235,7 @@ async fn undo(State(site): State<Arc<ConsoleState>>, Json(it): Json<UndoOptions>
 async fn set(
     State(site): State<Arc<ConsoleState>>,
     Path(device): Path<String>,
-    Json(values): Json<std::collections::BTreeMap<String, String>>,
+    Json(values): Json<BTreeMap<String, String>>,
 ) -> JsonResult {
     changes_response(set_values(&site, &device, values, AUDIT_ACTOR).await?)
 }
@@ -367,12 +263,13 @@ mod tests {
     use bytes::Bytes;
     use futures::StreamExt as _;
     use prost::Message as _;
-    use quire_coordinator::store::tables::RawRow;
+    use quire_coordinator::store::tables::{MemoryTables, RawRow};
     use quire_proto::convert;
-    use quire_proto::reading::Facts;
+    use quire_proto::reading::{Facts, Reading};
     use quire_proto::store::observation::What as Seen;
     use quire_proto::store::outcome::Result as Answer;
-    use quire_proto::store::{Alert, AlertChange, Claim, Observation, Part, Record};
+    use quire_proto::store::{Alert, AlertChange, Claim, Observation, Record};
+    use serde_json::Value;
 
     use super::*;
     use crate::cluster::tests::init;
@@ -475,30 +372,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_typed_stands_over_what_was_read() {
-        let typed = Typed { field: "location".into(), value: "Room 7".into(), ..Typed::default() };
-        let row = DeviceRow { typed: vec![typed], ..DeviceRow::default() };
-        let mut reading = Reading::default();
-        reading.facts.location = Some("unset".into());
-        reading.facts.name = Some("npi1".into());
-        apply_overrides(&row, &mut reading);
-        assert_eq!(reading.facts.location.as_deref(), Some("Room 7"));
-        assert_eq!(reading.facts.name.as_deref(), Some("npi1"));
-        assert_eq!(reading.sources["location"], "operator");
-    }
-
-    #[test]
-    fn history_stands_beside_the_latest_reading() {
-        let part = Part { index: 2, replaced_at_ms: 1_700_000_000_000, ..Part::default() };
-        let meter = |field: &str, epoch| Meter { field: field.into(), epoch, ..Meter::default() };
-        let meters = vec![meter("total", 2), meter("mono", 1)];
-        let row = DeviceRow { parts: vec![part], meters, expired_at_ms: 1, ..DeviceRow::default() };
-        let mut device = json!({"supplies": [{"index": 1}, {"index": 2}]});
-        add_history(&row, &mut device);
-        assert_eq!(device["supplies"][0].get("replaced_at"), None);
-        assert_eq!(device["supplies"][1]["replaced_at"], "2023-11-14T22:13:20.000Z");
-        assert_eq!(device["counter_epochs"]["total"]["epoch"], 2);
-        assert_eq!(device["counter_epochs"].get("mono"), None);
-        assert!(device.get("expired_at").is_some());
+    fn who_is_named_is_found_behind_any_number_of_others() {
+        let mut tables = MemoryTables::default();
+        tables.change(|tables| {
+            for n in 0..=20_000 {
+                let (id, address) = (format!("d{n}"), format!("10.0.{}.{}:161", n / 256, n % 256));
+                tables.put_bytes(
+                    Table::Places,
+                    &rows::address_index_key("any", &address, &id),
+                    id.clone().into(),
+                );
+                let row = DeviceRow { id, address, ..DeviceRow::default() };
+                tables.put(Table::Devices, row.id.as_bytes(), &row);
+            }
+        });
+        let found = |query: &str| {
+            let keep = |device: &DeviceObject| device.id == query;
+            let (devices, next) = search_devices(&tables, &[], 10, (query, keep)).unwrap();
+            (devices.into_iter().map(|device| device.id).collect::<Vec<_>>(), next.is_some())
+        };
+        assert_eq!(found("d20000"), (vec!["d20000".to_owned()], true));
+        assert_eq!(found("nobody"), (Vec::new(), true));
     }
 }

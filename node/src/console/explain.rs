@@ -13,10 +13,11 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Reach, ReachRow};
-use serde_json::{Value, json};
+use quire_web::api::ApiTime;
 
+use super::control::messages::{ExplainedNode, ExplainedUnit};
 use super::control::{JsonResult, bad_request};
-use super::{ConsoleState, json};
+use super::{ConsoleState, objects};
 use crate::clock;
 
 /// The unit that holds an address, who has it, and what the planner thinks of every node. Where several zones have the
@@ -24,31 +25,28 @@ use crate::clock;
 pub(super) async fn explain(
     State(site): State<Arc<ConsoleState>>,
     Path(address): Path<IpAddr>,
-) -> JsonResult {
+) -> JsonResult<ExplainedUnit> {
     let address = address.to_canonical();
     let settings =
         site.cluster.settings().map_err(|error| bad_request(error.to_string()))?.unwrap_or_default();
     let excluded = settings.discovery.exclude.iter().find(|prefix| prefix.contains(&address));
     let mut units = units(&site.cluster.view(), &settings, address)?.into_iter();
-    let Some(mut answer) = units.next() else {
+    let Some(first) = units.next() else {
         return Err(bad_request(match excluded {
             Some(prefix) => format!("{address} is never asked: [discovery] exclude has {prefix}"),
             None => format!("{address} lies in no segment that is searched"),
         }));
     };
-    let others: Vec<Value> = units.collect();
-    if !others.is_empty() {
-        answer["others"] = json!(others);
-    }
-    if let Some(prefix) = excluded {
-        answer["excluded"] = json!(prefix);
-    }
-    Ok(Json(answer))
+    Ok(Json(ExplainedUnit { others: units.collect(), excluded: excluded.copied(), ..first }))
 }
 
 /// What there is to say of each unit that holds the address, by zone.
-fn units(tables: &impl TableRead, settings: &Settings, address: IpAddr) -> Result<Vec<Value>, TableError> {
-    let (meta, names) = (rows::meta(tables)?, json::node_names(tables)?);
+fn units(
+    tables: &impl TableRead,
+    settings: &Settings,
+    address: IpAddr,
+) -> Result<Vec<ExplainedUnit>, TableError> {
+    let (meta, names) = (rows::meta(tables)?, objects::node_names(tables)?);
     let node =
         |member: &Member| NodeView::of(member, rows::node_liveness(&meta, member.id).is_some(), Millis(0));
     let nodes = rows::members(tables)?.iter().map(node).collect();
@@ -61,14 +59,16 @@ fn units(tables: &impl TableRead, settings: &Settings, address: IpAddr) -> Resul
             let way = way.and_then(|row| row.reach).unwrap_or_default();
             candidates.push(candidate(&view, unit, (node, &way), &names));
         }
-        Ok(json!({
-            "address": address,
-            "unit": unit.unit,
-            "node": names.get(&unit.owner.0),
-            "epoch": rows::unit(tables, &unit.unit)?.map(|row| row.epoch),
-            "granted_at": unit.granted_at.map(Millis::rfc3339),
-            "candidates": candidates,
-        }))
+        Ok(ExplainedUnit {
+            address,
+            unit: unit.unit.to_string(),
+            node: names.get(&unit.owner.0).cloned(),
+            epoch: rows::unit(tables, &unit.unit)?.map(|row| row.epoch),
+            granted_at: unit.granted_at.map(|at| ApiTime(at.0)),
+            candidates,
+            others: Vec::new(),
+            excluded: None,
+        })
     };
     planner::explain(&view, address).units.iter().map(said).collect()
 }
@@ -96,22 +96,22 @@ fn candidate(
     view: &PlanView,
     unit: &UnitExplanation,
     (said, way): (&OwnerCandidate, &Reach),
-    names: &json::NodeNames,
-) -> Value {
+    names: &objects::NodeNames,
+) -> ExplainedNode {
     let node = view.nodes.iter().find(|node| node.id == said.node);
     let reach = view.reach.get(&unit.spec.segment).and_then(|ways| ways.get(&said.node));
     let (_, reaches_any) = topology::reach_of_unit(way, &unit.spec.prefix.to_string());
-    json!({
-        "node": names.get(&said.node.0),
-        "verdict": said.verdict.to_string(),
-        "alive": node.is_some_and(|node| node.alive),
-        "draining": node.is_some_and(|node| node.draining),
-        "reachable": reach.map(|reach| reach.reachable || reaches_any),
-        "hops": view.distance(said.node, &unit.spec).hops(),
-        "rtt_ms": json::rtt_ms(way),
-        "lost_percent": json::lost_percent(way),
-        "units": view.current.values().filter(|row| row.owner == said.node).count(),
-    })
+    ExplainedNode {
+        node: names.get(&said.node.0).cloned(),
+        verdict: said.verdict.to_string(),
+        alive: node.is_some_and(|node| node.alive),
+        draining: node.is_some_and(|node| node.draining),
+        reachable: reach.map(|reach| reach.reachable || reaches_any),
+        hops: view.distance(said.node, &unit.spec).hops(),
+        rtt_ms: objects::rtt_ms(way),
+        lost_percent: objects::lost_percent(way),
+        units: view.current.values().filter(|row| row.owner == said.node).count(),
+    }
 }
 
 #[cfg(test)]
@@ -119,6 +119,7 @@ mod tests {
     use prost::Message as _;
     use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::store::UnitRow;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -146,6 +147,7 @@ mod tests {
         let settings = Settings::parse(&text).unwrap();
 
         let said = units(&tables, &settings, "10.1.0.7".parse().unwrap()).unwrap();
+        let said: Vec<Value> = said.iter().map(|unit| json!(unit)).collect();
         let owners: Vec<Value> =
             said.iter().map(|unit| json!([unit["unit"], unit["node"], unit["epoch"]])).collect();
         assert_eq!(owners, [json!(["a:10.1.0.0/24", "n1", 31]), json!(["b:10.1.0.0/24", "n2", 32])]);

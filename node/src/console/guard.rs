@@ -15,14 +15,14 @@ use super::ConsoleState;
 use crate::clock;
 
 /// What a caller may do; each role includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum TokenRole {
-    /// Views.
+    /// Views the pages.
     Viewer,
     /// Does everything that the pages offer.
     Operator,
-    /// May do no more here: all else is asked for at the control socket.
+    /// The same as an operator; all else needs the command line.
     Admin,
 }
 

@@ -1,62 +1,87 @@
-//! Streaming and paging of table listings.
+//! Responses that list objects, as one JSON array or one object a line.
 //!
-//! A listing is read page by page while it is sent, so only its keys are ever all in memory, and only if it is sorted. Each
+//! A table is read page by page while it is sent, so only its keys are ever all in memory, and only if it is sorted. Each
 //! page comes from a new view of the tables, so a slow client does not keep an old view open.
 
 pub(super) mod order;
 
 use std::io;
 
+use axum::Json;
 use axum::body::Body;
-use axum::http::header;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use prost::Message;
 use quire_coordinator::store::tables::{RawRow, Table, TableError, TableRead, key_after};
-use serde_json::Value;
+use serde::Serialize;
 
-use super::json::{self, NodeNames};
+use super::objects::{self, NodeNames};
 use crate::cluster::{Cluster, DbView};
 use order::ListedKey;
 
 /// Rows read at a time: half a megabyte, at about 2 KB of JSON each.
 const PAGE_ROWS: usize = 256;
 
-/// Rows of a table as a page shows them: those from a key on, and the key of the next page. `render` leaves out rows for
-/// which it has `None`.
-pub(super) fn page(
-    tables: &impl TableRead,
-    table: Table,
-    from: &[u8],
-    most: usize,
-    render: impl Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>,
-) -> Result<(Vec<Value>, Option<Vec<u8>>), TableError> {
-    let names = json::node_names(tables)?;
-    let mut rows = tables.range(table, from, most + 1)?;
-    let next = rows.get(most).map(|(key, _)| key.to_vec());
-    rows.truncate(most);
-    let mut shown = Vec::with_capacity(rows.len());
-    for (key, stored) in &rows {
-        shown.extend(render(key, stored, &names)?);
+const NDJSON: &str = "application/x-ndjson";
+
+/// Responds with a listing that is always small enough to hold in memory.
+pub(super) fn list_response(headers: &HeaderMap, objects: impl IntoIterator<Item: Serialize>) -> Response {
+    if !wants_ndjson(headers) {
+        return Json(Vec::from_iter(objects)).into_response();
     }
-    Ok((shown, next))
+    let lines = objects.into_iter().map(|object| serde_json::to_string(&object).map(|line| line + "\n"));
+    match lines.collect::<Result<String, _>>() {
+        Ok(lines) => ([(header::CONTENT_TYPE, NDJSON)], lines).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
 }
+
+/// Whether one object a line is wanted instead of one array.
+fn wants_ndjson(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|it| it.contains(NDJSON))
+}
+
+/// Makes JSON text of a key and its stored row, or leaves the row out.
+type RowToText = Box<dyn Fn(&[u8], &Bytes, &NodeNames) -> anyhow::Result<Option<String>> + Send>;
 
 /// A listing that is streamed from a table.
-pub(super) struct TableListing<R> {
-    pub(super) cluster: Cluster,
-    pub(super) table: Table,
+pub(super) struct TableListing {
+    cluster: Cluster,
+    table: Table,
     /// The key to begin with.
-    pub(super) from: Vec<u8>,
-    /// Makes a row JSON, or leaves it out.
-    pub(super) render: R,
+    from: Vec<u8>,
+    render: RowToText,
     /// One object a line instead of one array.
-    pub(super) ndjson: bool,
+    ndjson: bool,
 }
 
-impl<R> TableListing<R>
-where
-    R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError> + Send + 'static,
-{
+impl TableListing {
+    /// A listing of what `object` makes of each key and row. It leaves out the rows for which that is `None`.
+    pub(super) fn new<M: Message + Default, T: Serialize>(
+        cluster: &Cluster,
+        table: Table,
+        headers: &HeaderMap,
+        object: impl Fn(&[u8], M, &NodeNames) -> Option<T> + Send + 'static,
+    ) -> Self {
+        let render: RowToText = Box::new(move |key, stored, names| {
+            let object = object(key, objects::decode(table, stored)?, names);
+            Ok(object.as_ref().map(serde_json::to_string).transpose()?)
+        });
+        TableListing {
+            cluster: cluster.clone(),
+            table,
+            from: Vec::new(),
+            render,
+            ndjson: wants_ndjson(headers),
+        }
+    }
+
+    /// Leaves out the rows before this key.
+    pub(super) fn starting_at(self, from: Vec<u8>) -> Self {
+        TableListing { from, ..self }
+    }
+
     /// The answer, which is read while it is sent.
     pub(super) fn respond(self) -> Response {
         self.stream(None)
@@ -68,7 +93,7 @@ where
     }
 
     fn stream(self, sorted: Option<SortedKeys>) -> Response {
-        let kind = if self.ndjson { "application/x-ndjson" } else { "application/json" };
+        let kind = if self.ndjson { NDJSON } else { "application/json" };
         let started = Some(ListingCursor { listing: self, sorted, opened: false });
         let stream = futures::stream::unfold(started, |rest| async move {
             let rest = rest?;
@@ -108,19 +133,19 @@ impl SortedKeys {
 }
 
 /// The part of a listing that is still to be sent.
-struct ListingCursor<R> {
-    listing: TableListing<R>,
+struct ListingCursor {
+    listing: TableListing,
     /// `None` for the order of the table.
     sorted: Option<SortedKeys>,
     /// A row was sent.
     opened: bool,
 }
 
-impl<R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>> ListingCursor<R> {
+impl ListingCursor {
     /// The next piece of text, and what comes behind it.
-    fn page(mut self) -> Result<(String, Option<Self>), TableError> {
+    fn page(mut self) -> anyhow::Result<(String, Option<Self>)> {
         let view = self.listing.cluster.view();
-        let names = json::node_names(&view)?;
+        let names = objects::node_names(&view)?;
         let (rows, last) = match &mut self.sorted {
             Some(sorted) => sorted.next_rows(&view, self.listing.table)?,
             None => {
@@ -132,12 +157,12 @@ impl<R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>> List
         let lines = self.listing.ndjson;
         let mut text = String::new();
         for (key, stored) in rows {
-            if let Some(value) = (self.listing.render)(&key, &stored, &names)? {
+            if let Some(object) = (self.listing.render)(&key, &stored, &names)? {
                 if !lines {
                     text.push(if self.opened { ',' } else { '[' });
                 }
                 self.opened = true;
-                text.push_str(&value.to_string());
+                text.push_str(&object);
                 if lines {
                     text.push('\n');
                 }
@@ -155,20 +180,16 @@ impl<R: Fn(&[u8], &Bytes, &NodeNames) -> Result<Option<Value>, TableError>> List
 mod tests {
     use quire_proto::store::CreateApiToken;
     use quire_proto::store::command::Kind;
+    use serde_json::Value;
 
     use super::*;
     use crate::cluster::tests::init;
 
     /// The audit of a node, which commands lengthen.
     async fn read(cluster: &Cluster, lines: bool) -> String {
-        let from = Vec::new();
-        let listing = TableListing {
-            cluster: cluster.clone(),
-            table: Table::Audit,
-            from,
-            render: json::audit,
-            ndjson: lines,
-        };
+        let headers = HeaderMap::from_iter(lines.then(|| (header::ACCEPT, NDJSON.parse().unwrap())));
+        let object = |key: &[u8], row, _: &_| Some(objects::AuditEntryObject::new(key, row));
+        let listing = TableListing::new(cluster, Table::Audit, &headers, object);
         let body = axum::body::to_bytes(listing.respond().into_body(), usize::MAX).await.unwrap();
         String::from_utf8(body.to_vec()).unwrap()
     }

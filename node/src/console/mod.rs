@@ -5,7 +5,6 @@
 //! Invariant: the console never writes tables. It proposes commands. It contacts a device only when an operator
 //! tests a credential.
 
-mod alerts;
 mod api;
 pub(crate) mod bundle;
 mod certificates;
@@ -14,14 +13,13 @@ mod control_socket;
 mod devices;
 mod explain;
 mod guard;
-pub(crate) mod json;
 mod listing;
 mod members;
 mod metrics;
+pub(crate) mod objects;
 mod pages;
 mod proxy;
 mod reachability;
-mod read_wait;
 mod recovery;
 mod scripts;
 mod segments;
@@ -47,8 +45,9 @@ use crate::doctor::CheckContext;
 use crate::snmp::Snmp;
 
 pub(crate) use self::metrics::describe_metrics;
-pub(crate) use control::EnrollFn;
+pub(crate) use control::{EnrollFn, messages};
 pub(crate) use control_socket::{CONTROL_SOCKET, check_socket_path};
+pub(crate) use guard::TokenRole;
 pub(crate) use guard::sessions::ConsoleSessions;
 pub(crate) use setup::join_line::JoinLine;
 pub(crate) use setup::socket::{ClusterChoice, SETUP_SOCKET, SetupRequest};

@@ -5,34 +5,23 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use quire_coordinator::store::rows;
-use serde::Deserialize;
-use serde_json::json;
 
 use super::ConsoleState;
-use super::control::{AUDIT_ACTOR, JsonResult, bad_request};
+use super::control::messages::ProxyOptions;
+use super::control::{AUDIT_ACTOR, JsonResult, bad_request, changes_response};
 use crate::cluster::Cluster;
 use crate::net::proxy::HttpProxy;
 use crate::net::route;
 use crate::tls::{Connector, TrustStore};
 
-#[derive(Deserialize)]
-pub(super) struct ProxyChange {
-    /// `None` removes the proxy.
-    proxy: Option<String>,
-    /// Skips the test of the new route.
-    #[serde(default)]
-    force: bool,
-}
-
 pub(super) async fn change(
     State(site): State<Arc<ConsoleState>>,
-    Json(change): Json<ProxyChange>,
+    Json(change): Json<ProxyOptions>,
 ) -> JsonResult {
-    let done = apply(&site.cluster, change).await.map_err(|error| bad_request(format!("{error:#}")))?;
-    Ok(Json(json!({ "changes": done })))
+    changes_response(apply(&site.cluster, change).await.map_err(|error| bad_request(format!("{error:#}")))?)
 }
 
-async fn apply(cluster: &Cluster, change: ProxyChange) -> anyhow::Result<String> {
+async fn apply(cluster: &Cluster, change: ProxyOptions) -> anyhow::Result<String> {
     let proxy = change.proxy.as_deref().map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
     let meta = rows::meta(&cluster.view())?;
     if proxy.is_none() && meta.upstream_proxy.is_none() {

@@ -10,12 +10,11 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use zeroize::Zeroizing;
 
 use super::ConsoleState;
+use super::control::messages::BackupOptions;
 use super::control::{JsonResult, bad_request, changes_response};
 
 /// Chunks of a backup or bundle that may wait for the client, each of about [`CHUNK_BYTES`].
@@ -33,11 +32,6 @@ pub(super) async fn recover(State(site): State<Arc<ConsoleState>>) -> JsonResult
     tracing::warn!("told to go on alone: starting again");
     site.recover.cancel();
     changes_response("starting again")
-}
-
-#[derive(Deserialize)]
-pub(super) struct BackupOptions {
-    passphrase: Option<Zeroizing<String>>,
 }
 
 /// Streams a backup of the tables of this moment.

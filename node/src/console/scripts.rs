@@ -7,60 +7,92 @@ use axum::extract::{Path, Query, State};
 use data_encoding::HEXLOWER;
 use quire_coordinator::profile::{self, ListedVersion};
 use quire_coordinator::store::rows;
-use quire_proto::id::Millis;
 use quire_proto::store::RemoveScript;
 use quire_proto::store::command::Kind;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use quire_web::api::{ApiTime, non_empty};
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
-use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, propose_change};
-use super::json::{NodeNames, without_nulls};
-use super::{ConsoleState, json};
+use super::ConsoleState;
+use super::control::{AUDIT_ACTOR, JsonResult, bad_request, propose_change};
+use super::objects::{self, NodeNames};
 use crate::device::script::{self as script_runs, Profile, ProfileRegistry};
 
+/// One version of a profile.
+#[skip_serializing_none]
+#[derive(Default, Serialize)]
+pub(super) struct ProfileObject {
+    name: String,
+    version: String,
+    state: &'static str,
+    origin: &'static str,
+    /// A built-in profile has its priority at this place among the keys, and the others at the end.
+    #[serde(rename = "priority")]
+    built_in_priority: Option<i64>,
+    runs: Option<u64>,
+    failures: u64,
+    put_at: Option<ApiTime>,
+    sha256: String,
+    node: Option<String>,
+    why: Option<String>,
+    error: Option<String>,
+    by: Option<String>,
+    source: Option<String>,
+    priority: Option<i64>,
+}
+
 /// One object a version: those that were put, with their source, and the built-in ones that are in force.
-pub(super) async fn list(State(site): State<Arc<ConsoleState>>) -> Result<Json<Vec<Value>>, ApiError> {
+pub(super) async fn list(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<ProfileObject>> {
     let tables = site.cluster.view();
-    let names = json::node_names(&tables)?;
+    let names = objects::node_names(&tables)?;
     let mut listed = Vec::new();
     let rows = rows::scripts(&tables)?;
     let replaced =
         |name: &str| rows.iter().any(|row| row.name == name && profile::active_version(row).is_some());
     for profile in ProfileRegistry::shipped().iter().filter(|profile| !replaced(&profile.name)) {
-        listed.push(json!({ "name": profile.name, "version": profile.version, "state": "active",
-            "origin": "built-in", "priority": profile.priority, "failures": site.scripts.failures(profile),
-            "sha256": HEXLOWER.encode(&profile.sha256), "source": &*profile.source }));
+        listed.push(ProfileObject {
+            name: profile.name.clone(),
+            version: profile.version.clone(),
+            state: "active",
+            origin: "built-in",
+            built_in_priority: Some(profile.priority),
+            failures: site.scripts.failures(profile),
+            sha256: HEXLOWER.encode(&profile.sha256),
+            source: Some(profile.source.to_string()),
+            ..ProfileObject::default()
+        });
     }
     for row in &rows {
         listed.extend(
-            profile::list_versions(row).iter().map(|version| version_json(&row.name, version, &names)),
+            profile::list_versions(row).iter().map(|version| put_version(&row.name, version, &names)),
         );
     }
-    listed.sort_by_key(|object| object["name"].to_string());
+    listed.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Json(listed))
 }
 
-fn version_json(name: &str, listed: &ListedVersion, nodes: &NodeNames) -> Value {
+fn put_version(name: &str, listed: &ListedVersion, nodes: &NodeNames) -> ProfileObject {
     let version = &listed.version;
     let has_source = !version.source.is_empty();
     // A source that this node cannot compile has no priority here.
     let profile = has_source.then(|| Profile::parse(&version.source).ok()).flatten();
-    without_nulls(json!({
-        "name": name,
-        "version": version.version,
-        "state": listed.state,
-        "origin": "put",
-        "runs": listed.tally.runs,
-        "failures": listed.tally.failures,
-        "put_at": Millis(version.put_at_ms).rfc3339(),
-        "sha256": HEXLOWER.encode(&version.sha256),
-        "node": listed.node.map(|node| nodes.get(&node.0).cloned().unwrap_or_else(|| node.to_string())),
-        "why": listed.why,
-        "error": json::non_empty(&listed.error),
-        "by": has_source.then_some(&version.by),
-        "source": has_source.then_some(&version.source),
-        "priority": profile.map(|profile| profile.priority),
-    }))
+    ProfileObject {
+        name: name.to_owned(),
+        version: version.version.clone(),
+        state: listed.state,
+        origin: "put",
+        built_in_priority: None,
+        runs: Some(listed.tally.runs),
+        failures: listed.tally.failures,
+        put_at: Some(ApiTime(version.put_at_ms)),
+        sha256: HEXLOWER.encode(&version.sha256),
+        node: listed.node.map(|node| nodes.get(&node.0).cloned().unwrap_or_else(|| node.to_string())),
+        why: listed.why.clone(),
+        error: non_empty(&listed.error),
+        by: has_source.then(|| version.by.clone()),
+        source: non_empty(&version.source),
+        priority: profile.map(|profile| profile.priority),
+    }
 }
 
 #[derive(Deserialize)]
@@ -82,8 +114,7 @@ pub(super) async fn put(
     let (command, tried) = accepted.map_err(|refused| bad_request(refused.to_string()))?;
     let Json(mut done) = propose_change(&site, Kind::PutScript(command)).await?;
     if tried > 0 {
-        let changes = done["changes"].as_str().unwrap_or_default();
-        done["changes"] = json!(format!("{changes}; tried on {tried} recordings of this node before"));
+        done.changes += &format!("; tried on {tried} recordings of this node before");
     }
     Ok(Json(done))
 }

@@ -11,20 +11,61 @@ use quire_coordinator::discovery::segments::{
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
-use quire_proto::id::Millis;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{DecideSegment, FoundSegment, SegmentRow};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use quire_web::api::ApiTime;
+use serde::Serialize;
+use serde_with::skip_serializing_none;
+use utoipa::ToSchema;
 
 use super::ConsoleState;
+use super::control::messages::SegmentDecisionRequest;
 use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose_ask};
-use super::json::{self, NodeNames, timestamp, without_nulls};
 use super::listing::order;
+use super::objects::{self, NodeNames};
+
+/// A network that a node or a router made known.
+#[skip_serializing_none]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Segment)]
+pub(super) struct SegmentObject {
+    segment: String,
+    zone: String,
+    /// `proposed`, `accepted`, `refused` or `automatic`.
+    state: &'static str,
+    why: String,
+    first_seen: ApiTime,
+    nodes: Vec<SegmentRouteObject>,
+    hops: Option<u32>,
+    /// A lower bound, where `hops` is not known.
+    hops_at_least: Option<u32>,
+    /// The nearest node.
+    node: Option<String>,
+    /// The routers between that node and the segment.
+    via: Option<Vec<String>>,
+    last_seen: Option<ApiTime>,
+    decided_by: Option<String>,
+    decided_at: Option<ApiTime>,
+}
+
+/// How one node found a segment.
+#[derive(Serialize, ToSchema)]
+#[schema(as = SegmentRoute)]
+struct SegmentRouteObject {
+    #[schema(required)]
+    node: Option<String>,
+    hops: u32,
+    /// True if `hops` is a lower bound.
+    at_least: bool,
+    via: Vec<String>,
+}
 
 /// `segments`: found ones, by zone and address.
-pub(super) fn list(tables: &impl TableRead, settings: Option<&Settings>) -> Result<Vec<Value>, TableError> {
+pub(super) fn list(
+    tables: &impl TableRead,
+    settings: Option<&Settings>,
+) -> Result<Vec<SegmentObject>, TableError> {
     Ok(page(tables, settings, &[], usize::MAX)?.0)
 }
 
@@ -34,10 +75,10 @@ pub(super) fn page(
     settings: Option<&Settings>,
     from: &[u8],
     most: usize,
-) -> Result<(Vec<Value>, Option<Vec<u8>>), TableError> {
+) -> Result<(Vec<SegmentObject>, Option<Vec<u8>>), TableError> {
     let default = Settings::default();
     let discovery = &settings.unwrap_or(&default).discovery;
-    let names = json::node_names(tables)?;
+    let names = objects::node_names(tables)?;
     let (reach, _) = rows::reach_map(tables)?;
     let zones = segments::zones(&rows::members(tables)?);
     let rows = rows::segments(tables)?;
@@ -64,41 +105,32 @@ fn why(row: &SegmentRow, judged: &EvaluatedSegment) -> String {
     }
 }
 
-fn segment(row: &SegmentRow, judged: &EvaluatedSegment, names: &NodeNames) -> Value {
+fn segment(row: &SegmentRow, judged: &EvaluatedSegment, names: &NodeNames) -> SegmentObject {
     let ways: Vec<_> = row.ways.iter().filter_map(|way| Some((way.node, way.found.as_ref()?))).collect();
     let nearest = ways.iter().min_by_key(|(node, found)| (found.hops, found.at_least, *node));
     let last_seen = ways.iter().map(|(_, found)| found.seen_at_ms).max().unwrap_or(0);
-    let node = |(node, found): &(u64, &FoundSegment)| {
-        let (hops, at_least, via) = (found.hops, found.at_least, &found.chain);
-        json!({"node": names.get(node), "hops": hops, "at_least": at_least, "via": via})
+    let route = |(node, found): &(u64, &FoundSegment)| SegmentRouteObject {
+        node: names.get(node).cloned(),
+        hops: found.hops,
+        at_least: found.at_least,
+        via: found.chain.clone(),
     };
     let decided = !row.decision.is_empty();
-    without_nulls(json!({
-        "segment": row.prefix,
-        "zone": row.zone,
-        "state": judged.state.as_str(),
-        "why": why(row, judged),
-        "first_seen": Millis(row.first_seen_ms).rfc3339(),
-        "nodes": ways.iter().map(node).collect::<Vec<_>>(),
-        "hops": judged.hops,
-        "hops_at_least": judged.at_least,
-        "node": nearest.and_then(|(node, _)| names.get(node)),
-        "via": nearest.map(|(_, found)| &found.chain),
-        "last_seen": timestamp(last_seen),
-        "decided_by": decided.then_some(&row.decided_by),
-        "decided_at": decided.then(|| Millis(row.decided_at_ms).rfc3339()),
-    }))
-}
-
-/// An operator's decision on a segment: JSON over the control socket, or a form from the page.
-#[derive(Deserialize)]
-pub(super) struct SegmentDecisionRequest {
-    decision: String,
-    segment: String,
-    #[serde(default)]
-    zone: String,
-    #[serde(default)]
-    confirm_large: bool,
+    SegmentObject {
+        segment: row.prefix.clone(),
+        zone: row.zone.clone(),
+        state: judged.state.as_str(),
+        why: why(row, judged),
+        first_seen: ApiTime(row.first_seen_ms),
+        nodes: ways.iter().map(route).collect(),
+        hops: judged.hops,
+        hops_at_least: judged.at_least,
+        node: nearest.and_then(|(node, _)| names.get(node).cloned()),
+        via: nearest.map(|(_, found)| found.chain.clone()),
+        last_seen: ApiTime::known(last_seen),
+        decided_by: decided.then(|| row.decided_by.clone()),
+        decided_at: decided.then_some(ApiTime(row.decided_at_ms)),
+    }
 }
 
 pub(super) async fn decide(

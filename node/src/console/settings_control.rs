@@ -7,10 +7,9 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use quire_coordinator::settings;
 use quire_coordinator::store::rows;
-use quire_proto::id::Millis;
 use quire_proto::store::SettingsVersion;
-use serde::Deserialize;
-use serde_json::json;
+use quire_web::api::ApiTime;
+use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
 use super::control::{AUDIT_ACTOR, ApiError, COMMAND_TIMEOUT, JsonResult, bad_request};
@@ -52,7 +51,7 @@ async fn apply(
     State(site): State<Arc<ConsoleState>>,
     Query(flags): Query<ApplyFlags>,
     text: String,
-) -> JsonResult {
+) -> JsonResult<SettingsOutcome> {
     respond(site.cluster.change_settings(flags.change(&text, false), COMMAND_TIMEOUT).await)
 }
 
@@ -60,29 +59,43 @@ async fn validate(
     State(site): State<Arc<ConsoleState>>,
     Query(flags): Query<ApplyFlags>,
     text: String,
-) -> JsonResult {
+) -> JsonResult<SettingsOutcome> {
     respond(site.cluster.change_settings(flags.change(&text, true), COMMAND_TIMEOUT).await)
 }
 
-async fn history(State(site): State<Arc<ConsoleState>>) -> JsonResult {
+#[derive(Serialize)]
+struct VersionObject {
+    version: u64,
+    at: ApiTime,
+    by: String,
+    what: String,
+}
+
+async fn history(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<VersionObject>> {
     let versions = site.cluster.settings_history().map_err(|error| bad_request(error.to_string()))?;
-    let line = |row: SettingsVersion| json!({"version": row.version, "at": Millis(row.at_ms).rfc3339(), "by": row.by, "what": row.what});
+    let line = |row: SettingsVersion| VersionObject {
+        version: row.version,
+        at: ApiTime(row.at_ms),
+        by: row.by,
+        what: row.what,
+    };
     Ok(Json(versions.into_iter().map(line).collect()))
 }
 
-async fn rollback(State(site): State<Arc<ConsoleState>>, Path(version): Path<u64>) -> JsonResult {
+async fn rollback(
+    State(site): State<Arc<ConsoleState>>,
+    Path(version): Path<u64>,
+) -> JsonResult<SettingsOutcome> {
     respond(site.cluster.rollback_settings(version, AUDIT_ACTOR, COMMAND_TIMEOUT).await)
 }
 
-async fn adopt(State(site): State<Arc<ConsoleState>>) -> JsonResult {
+async fn adopt(State(site): State<Arc<ConsoleState>>) -> JsonResult<SettingsOutcome> {
     respond(site.cluster.adopt_settings(AUDIT_ACTOR, COMMAND_TIMEOUT).await)
 }
 
-fn respond(result: Result<SettingsOutcome, PutSettingsError>) -> JsonResult {
+fn respond(result: Result<SettingsOutcome, PutSettingsError>) -> JsonResult<SettingsOutcome> {
     match result {
-        Ok(SettingsOutcome { changes, warnings, version }) => {
-            Ok(Json(json!({"changes": changes, "warnings": warnings, "version": version})))
-        }
+        Ok(outcome) => Ok(Json(outcome)),
         Err(PutSettingsError::Settings(error)) => Err(bad_request(error.to_string())),
         Err(PutSettingsError::Propose(error)) => Err(error.into()),
     }

@@ -11,13 +11,19 @@ use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ApiTokenRow, CreateApiToken, RevokeToken, TokenRow};
+use quire_web::api::ApiTime;
 use ring::digest::{SHA256, digest};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_with::skip_serializing_none;
 
+use super::ConsoleState;
+use super::control::messages::{
+    ApiTokenOptions, ApiTokenReply, JoinTokenOptions, JoinTokenReply, LoginLinkOptions, LoginLinkReply,
+    RevokeOptions,
+};
 use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, commit, propose_change};
-use super::guard::{TokenRole, sessions};
-use super::{ConsoleState, json};
+use super::guard::sessions;
+use super::objects::{self, NodeNames};
 use crate::clock;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -28,26 +34,19 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/login-link", post(create_login_link))
 }
 
-#[derive(Deserialize)]
-struct TokenOptions {
-    ttl_ms: u64,
-}
-
-async fn create(State(site): State<Arc<ConsoleState>>, Json(options): Json<TokenOptions>) -> JsonResult {
+async fn create(
+    State(site): State<Arc<ConsoleState>>,
+    Json(options): Json<JoinTokenOptions>,
+) -> JsonResult<JoinTokenReply> {
     let token = site.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
-    Ok(Json(json!({ "token": token, "member": site.cluster.me().address })))
-}
-
-#[derive(Deserialize)]
-struct ApiTokenOptions {
-    role: String,
+    Ok(Json(JoinTokenReply { token, member: site.cluster.me().address.clone() }))
 }
 
 async fn create_api(
     State(site): State<Arc<ConsoleState>>,
     Json(options): Json<ApiTokenOptions>,
-) -> JsonResult {
-    Ok(Json(json!({ "token": create_api_token(&site, options.role, AUDIT_ACTOR).await? })))
+) -> JsonResult<ApiTokenReply> {
+    Ok(Json(ApiTokenReply { token: create_api_token(&site, options.role, AUDIT_ACTOR).await? }))
 }
 
 /// Commits a new API token and returns its text.
@@ -70,55 +69,57 @@ pub(super) async fn create_api_token(
     Ok(format!("{id}.{secret}"))
 }
 
-#[derive(Deserialize)]
-struct LoginLinkOptions {
-    name: String,
-    role: TokenRole,
-    #[serde(default)]
-    log_out_all: bool,
-}
-
 async fn create_login_link(
     State(site): State<Arc<ConsoleState>>,
     Json(options): Json<LoginLinkOptions>,
-) -> JsonResult {
+) -> JsonResult<LoginLinkReply> {
     if options.log_out_all {
         site.sessions.end_all().map_err(|error| bad_request(format!("end the sessions: {error}")))?;
     }
     let code = site.sessions.create_link(&options.name, options.role, clock::now());
     let code = code.map_err(|error| bad_request(error.to_string()))?;
     let console = sessions::console_url(site.doctor.console, &site.cluster.me().address);
-    Ok(Json(
-        json!({ "link": format!("{console}/login/link?code={code}"), "minutes": sessions::LINK_LIFETIME_MINUTES }),
-    ))
+    Ok(Json(LoginLinkReply {
+        link: format!("{console}/login/link?code={code}"),
+        minutes: sessions::LINK_LIFETIME_MINUTES,
+    }))
 }
 
-async fn list(State(site): State<Arc<ConsoleState>>) -> Result<Json<Vec<Value>>, ApiError> {
+#[skip_serializing_none]
+#[derive(Serialize)]
+struct JoinTokenObject {
+    id: String,
+    state: &'static str,
+    expires_at: ApiTime,
+    used_by: Option<String>,
+}
+
+async fn list(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<JoinTokenObject>> {
     let tables = site.cluster.view();
-    let (names, now) = (json::node_names(&tables)?, clock::now());
+    let (names, now) = (objects::node_names(&tables)?, clock::now());
     let rows: Vec<TokenRow> = tables.all(Table::Tokens, &[])?;
     Ok(Json(rows.iter().map(|row| token(row, &names, now)).collect()))
 }
 
-fn token(row: &TokenRow, names: &json::NodeNames, now: Millis) -> Value {
+fn token(row: &TokenRow, names: &NodeNames, now: Millis) -> JoinTokenObject {
     let state = match () {
         () if row.used_by > 0 => "used",
         () if row.expires_at_ms <= now.0 => "expired",
         () => "open",
     };
-    let expires_at = Millis(row.expires_at_ms).rfc3339();
-    let used_by = json::node_name(names, row.used_by);
-    json::without_nulls(json!({ "id": row.id, "state": state, "expires_at": expires_at, "used_by": used_by }))
+    let used_by = objects::node_name(names, row.used_by);
+    JoinTokenObject { id: row.id.clone(), state, expires_at: ApiTime(row.expires_at_ms), used_by }
 }
 
-async fn list_api(State(site): State<Arc<ConsoleState>>) -> Result<Json<Vec<Value>>, ApiError> {
-    let rows: Vec<ApiTokenRow> = site.cluster.view().all(Table::ApiTokens, &[])?;
-    Ok(Json(rows.iter().map(|row| json!({ "id": row.id, "role": row.role })).collect()))
-}
-
-#[derive(Deserialize)]
-struct RevokeOptions {
+#[derive(Serialize)]
+struct ApiTokenObject {
     id: String,
+    role: String,
+}
+
+async fn list_api(State(site): State<Arc<ConsoleState>>) -> JsonResult<Vec<ApiTokenObject>> {
+    let rows: Vec<ApiTokenRow> = site.cluster.view().all(Table::ApiTokens, &[])?;
+    Ok(Json(rows.into_iter().map(|row| ApiTokenObject { id: row.id, role: row.role }).collect()))
 }
 
 async fn revoke(State(site): State<Arc<ConsoleState>>, Json(options): Json<RevokeOptions>) -> JsonResult {
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_token_is_open_used_or_expired() {
-        let names = json::NodeNames::from([(3, "n3".to_owned())]);
+        let names = NodeNames::from([(3, "n3".to_owned())]);
         let row = |used_by, expires_at_ms| TokenRow {
             id: "t".into(),
             used_by,
@@ -139,10 +140,10 @@ mod tests {
             ..TokenRow::default()
         };
         let line = |row: &TokenRow| token(row, &names, Millis(1_000));
-        assert_eq!(line(&row(0, 2_000))["state"], "open");
-        assert_eq!(line(&row(0, 1_000))["state"], "expired");
+        assert_eq!(line(&row(0, 2_000)).state, "open");
+        assert_eq!(line(&row(0, 1_000)).state, "expired");
         let used = line(&row(3, 500));
-        assert_eq!((used["state"].as_str(), used["used_by"].as_str()), (Some("used"), Some("n3")));
-        assert_eq!(line(&row(9, 500))["used_by"], "(9)");
+        assert_eq!((used.state, used.used_by.as_deref()), ("used", Some("n3")));
+        assert_eq!(line(&row(9, 500)).used_by.unwrap(), "(9)");
     }
 }

@@ -10,14 +10,19 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead};
 use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::store::{DeviceRow, Meta, OutboxEntry, ReadingRow};
+use quire_proto::reading::{AlternativeValue, Condition, Counters, Status, Supply, Via};
+use quire_proto::shared::Sources;
+use quire_proto::store::{DeviceRow, Meta, OutboxEntry, ReadingRow, Typed};
+use quire_web::api::{ApiTime, non_empty, non_empty_list};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
+use serde_with::skip_serializing_none;
+use utoipa::ToSchema;
 
 use crate::net::traffic;
 
 /// The mask and the traffic of the upstream link.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PrivacySummary {
     /// The fields that stay on site.
     pub(crate) mask: Vec<&'static str>,
@@ -45,8 +50,8 @@ impl PrivacySummary {
     }
 }
 
-/// What is sent for one device.
-#[derive(Debug, Serialize)]
+/// What is sent to the Web Admin for one device.
+#[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct DevicePreview {
     /// The device's id.
     pub(crate) device: String,
@@ -57,21 +62,80 @@ pub(crate) struct DevicePreview {
 }
 
 /// One outbox entry after masking.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PreviewEntry {
     /// `reading`, `update` or `alert`.
     pub(crate) kind: &'static str,
     /// The size before compression.
     pub(crate) bytes: u64,
-    /// The fields that have a value.
-    pub(crate) fields: Value,
+    fields: SentFields,
+}
+
+/// The fields of an outbox entry that have a value. Which ones can occur depends on its kind.
+#[skip_serializing_none]
+#[derive(Debug, Default, Serialize, ToSchema)]
+struct SentFields {
+    id: Option<String>,
+    rule: Option<String>,
+    device: Option<String>,
+    face: Option<String>,
+    faces: Option<Vec<String>>,
+    at: Option<ApiTime>,
+    node_clock: Option<ApiTime>,
+    late: Option<bool>,
+    first_seen: Option<ApiTime>,
+    zone: Option<String>,
+    unit: Option<String>,
+    address: Option<String>,
+    /// The node's id.
+    node: Option<u64>,
+    epoch: Option<u64>,
+    vendor: Option<String>,
+    model: Option<String>,
+    serial: Option<String>,
+    mac: Option<String>,
+    name: Option<String>,
+    location: Option<String>,
+    asset: Option<String>,
+    firmware: Option<String>,
+    sys_descr: Option<String>,
+    sys_object_id: Option<String>,
+    engine_id: Option<String>,
+    status: Option<Status>,
+    conditions: Option<Vec<Condition>>,
+    display: Option<String>,
+    counters: Option<Counters>,
+    supplies: Option<Vec<Supply>>,
+    via: Option<Vec<Via>>,
+    others: Option<Vec<AlternativeValue>>,
+    #[schema(value_type = Option<BTreeMap<String, String>>)]
+    sources: Option<Sources>,
+    expired_at: Option<ApiTime>,
+    typed: Option<Vec<TypedValueObject>>,
+    subject: Option<String>,
+    what: Option<String>,
+    why: Option<String>,
+    open: Option<bool>,
+    raises: Option<u64>,
+    raised_at: Option<ApiTime>,
+}
+
+/// A name, location or asset number that an operator set.
+#[skip_serializing_none]
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TypedValue)]
+struct TypedValueObject {
+    field: String,
+    value: Option<String>,
+    by: Option<String>,
+    at: Option<ApiTime>,
 }
 
 impl PreviewEntry {
     /// Each value with its path, such as `counters.total`.
     pub(crate) fn lines(&self) -> Vec<(String, String)> {
         let mut lines = Vec::new();
-        flatten("", &self.fields, &mut lines);
+        flatten("", &serde_json::to_value(&self.fields).unwrap_or_default(), &mut lines);
         lines
     }
 }
@@ -105,69 +169,85 @@ pub(crate) fn of_device(tables: &impl TableRead, device: &DeviceRow) -> Result<D
     Ok(DevicePreview { device: device.id.clone(), hidden, entries })
 }
 
-fn time(at_ms: u64) -> Option<String> {
-    (at_ms > 0).then(|| Millis(at_ms).rfc3339())
-}
-
 fn describe(sent: Bytes) -> Result<PreviewEntry, TableError> {
     let bytes = sent.len() as u64;
     let entry =
         OutboxEntry::decode(sent).map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })?;
-    let (kind, mut fields) = match (&entry.row, &entry.news, &entry.alert) {
+    let (kind, fields) = match (&entry.row, &entry.news, &entry.alert) {
         (Some(row), ..) => ("reading", reading_fields(&entry, row)),
         (None, Some(news), _) => {
-            let typed = news
-                .typed
-                .iter()
-                .map(|it| json!({ "field": it.field, "value": it.value, "by": it.by, "at": time(it.at_ms) }));
-            let fields = json!({
-                "device": news.device, "faces": news.faces, "address": news.address, "status": news.status,
-                "expired_at": time(news.expired_at_ms), "typed": typed.collect::<Vec<_>>(),
-            });
+            let typed = |it: &Typed| TypedValueObject {
+                field: it.field.clone(),
+                value: non_empty(&it.value),
+                by: non_empty(&it.by),
+                at: ApiTime::known(it.at_ms),
+            };
+            let fields = SentFields {
+                device: non_empty(&news.device),
+                faces: non_empty_list(news.faces.clone()),
+                address: non_empty(&news.address),
+                status: Status::from_word(&news.status),
+                expired_at: ApiTime::known(news.expired_at_ms),
+                typed: non_empty_list(news.typed.iter().map(typed).collect()),
+                ..SentFields::default()
+            };
             ("update", fields)
         }
         (None, None, alert) => {
             let alert = alert.clone().unwrap_or_default();
-            let fields = json!({
-                "id": alert.id, "rule": alert.rule, "device": alert.device, "subject": alert.subject,
-                "what": alert.what, "why": alert.why, "open": alert.open, "raises": alert.raises,
-                "raised_at": time(alert.raised_at_ms),
-            });
+            let fields = SentFields {
+                id: non_empty(&alert.id),
+                rule: non_empty(&alert.rule),
+                device: non_empty(&alert.device),
+                subject: non_empty(&alert.subject),
+                what: non_empty(&alert.what),
+                why: non_empty(&alert.why),
+                open: Some(alert.open),
+                raises: Some(alert.raises.into()),
+                raised_at: ApiTime::known(alert.raised_at_ms),
+                ..SentFields::default()
+            };
             ("alert", fields)
         }
     };
-    remove_empty(&mut fields);
     Ok(PreviewEntry { kind, bytes, fields })
 }
 
-fn reading_fields(entry: &OutboxEntry, row: &ReadingRow) -> Value {
+fn reading_fields(entry: &OutboxEntry, row: &ReadingRow) -> SentFields {
     let reading = convert::decode(&row.reading).unwrap_or_default();
-    let facts = &reading.facts;
-    json!({
-        "id": row.id, "device": row.device, "face": row.face, "at": time(row.at_ms),
-        "node_clock": time(row.said_at_ms), "late": row.late, "first_seen": time(entry.first_seen_ms),
-        "zone": entry.zone, "unit": row.unit, "address": row.address, "node": row.node, "epoch": row.epoch,
-        "vendor": facts.vendor, "model": facts.model, "serial": facts.serial,
-        "mac": facts.mac.map(|mac| mac.to_string()), "name": facts.name, "location": facts.location,
-        "asset": facts.asset, "firmware": facts.firmware, "sys_descr": facts.sys_descr,
-        "sys_object_id": facts.sys_object_id.as_ref().map(ToString::to_string),
-        "engine_id": facts.engine_id.as_deref().map(|id| HEXLOWER.encode(id)),
-        "status": reading.status, "conditions": reading.conditions, "display": reading.display,
-        "counters": reading.counters, "supplies": reading.supplies, "via": reading.via,
-        "others": reading.others, "sources": reading.sources,
-    })
-}
-
-/// Removes what the wire format leaves out, too.
-fn remove_empty(value: &mut Value) {
-    match value {
-        Value::Object(object) => {
-            object.values_mut().for_each(remove_empty);
-            object.retain(|_, item| {
-                !(item.is_null() || item == "" || item.as_array().is_some_and(Vec::is_empty))
-            });
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_empty),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    let (facts, text) = (&reading.facts, |text: &Option<String>| non_empty(text.as_deref()?));
+    SentFields {
+        id: non_empty(&row.id),
+        device: non_empty(&row.device),
+        face: non_empty(&row.face),
+        at: ApiTime::known(row.at_ms),
+        node_clock: ApiTime::known(row.said_at_ms),
+        late: Some(row.late),
+        first_seen: ApiTime::known(entry.first_seen_ms),
+        zone: non_empty(&entry.zone),
+        unit: non_empty(&row.unit),
+        address: non_empty(&row.address),
+        node: Some(row.node),
+        epoch: Some(row.epoch),
+        vendor: text(&facts.vendor),
+        model: text(&facts.model),
+        serial: text(&facts.serial),
+        mac: facts.mac.map(|mac| mac.to_string()),
+        name: text(&facts.name),
+        location: text(&facts.location),
+        asset: text(&facts.asset),
+        firmware: text(&facts.firmware),
+        sys_descr: text(&facts.sys_descr),
+        sys_object_id: facts.sys_object_id.as_ref().map(ToString::to_string),
+        engine_id: facts.engine_id.as_deref().and_then(|id| non_empty(&HEXLOWER.encode(id))),
+        status: reading.status,
+        conditions: non_empty_list(reading.conditions),
+        display: text(&reading.display),
+        counters: Some(reading.counters),
+        supplies: non_empty_list(reading.supplies),
+        via: non_empty_list(reading.via),
+        others: non_empty_list(reading.others),
+        sources: Some(reading.sources),
+        ..SentFields::default()
     }
 }

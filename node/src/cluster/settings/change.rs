@@ -67,7 +67,8 @@ impl<'a> SettingsChange<'a> {
 }
 
 /// What a change did, or would do.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+#[serde(default)]
 pub struct SettingsOutcome {
     /// The differences and notes, one a line; empty if nothing changes.
     pub changes: Vec<String>,

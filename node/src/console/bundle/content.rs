@@ -8,14 +8,18 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _, TableReadExt as _, key_after};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{DeviceRow, EventRow, Member, Meta, ReviewRow, UnitRow};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::archive::BundleArchive;
 use super::mask::{self, Scrubber};
 use super::{BundleInput, BundleOptions};
 use crate::cluster::DbView;
-use crate::console::json::{self, NodeNames, decode};
-use crate::console::{devices, segments};
+use crate::console::objects::{
+    self, AuditEntryObject, DeviceObject, EventObject, NodeNames, ReachabilityObject, ReviewCaseObject,
+    UnitObject, decode,
+};
+use crate::console::segments;
 use crate::{clock, cluster};
 
 /// Rows in one listing: at 1 KB each, 20 MB before compression. The manifest says how many were left out.
@@ -34,10 +38,9 @@ pub(super) fn write<W: Write>(
     let mut bundle =
         BundleWriter { known, scrubber, out: BundleArchive::new(out, now.0)?, left_out: Vec::new() };
     bundle.object("version.json", "program, kernel and machine", version())?;
-    let doctor = known.doctor.iter().map(|finding| json!(finding));
-    bundle.lines("doctor.jsonl", "what `quire doctor` says", doctor.collect())?;
+    bundle.lines("doctor.jsonl", "what `quire doctor` says", &known.doctor)?;
     if let Some(status) = &known.status {
-        bundle.object("status.json", "`quire status` on this node", status.clone())?;
+        bundle.object("status.json", "`quire status` on this node", status)?;
     }
     if let Some(metrics) = &known.metrics {
         bundle.text("metrics.txt", "the counters of /metrics", metrics)?;
@@ -64,8 +67,8 @@ struct BundleWriter<'a, W: Write> {
     left_out: Vec<String>,
 }
 
-/// One row as JSON, or `None` to leave it out.
-type RenderedRow = Result<Option<Value>, TableError>;
+/// The object of one row, or `None` to leave it out.
+type RenderedRow<T = Value> = Result<Option<T>, TableError>;
 
 /// The context for rendering table rows as JSON.
 struct RowRenderer<'a> {
@@ -80,14 +83,16 @@ impl<W: Write> BundleWriter<'_, W> {
         self.out.add(name, what, self.scrubber.scrub_text(text).as_bytes())
     }
 
-    fn object(&mut self, name: &str, what: &str, mut value: Value) -> io::Result<()> {
+    fn object(&mut self, name: &str, what: &str, object: impl Serialize) -> io::Result<()> {
+        let mut value = serde_json::to_value(object)?;
         self.scrubber.scrub_json(&mut value);
         self.out.add(name, what, &serde_json::to_vec_pretty(&value)?)
     }
 
-    fn lines(&mut self, name: &str, what: &str, rows: Vec<Value>) -> io::Result<()> {
+    fn lines(&mut self, name: &str, what: &str, rows: impl IntoIterator<Item: Serialize>) -> io::Result<()> {
         let mut text = Vec::new();
-        for mut row in rows {
+        for row in rows {
+            let mut row = serde_json::to_value(row)?;
             self.scrubber.scrub_json(&mut row);
             serde_json::to_writer(&mut text, &row)?;
             text.push(b'\n');
@@ -96,12 +101,12 @@ impl<W: Write> BundleWriter<'_, W> {
     }
 
     /// A listing of a table: of too many rows the last ones, by key.
-    fn table<'r>(
+    fn table<'r, T: Serialize>(
         &mut self,
         rows: &RowRenderer<'r>,
         (name, what): (&str, &str),
         table: Table,
-        render: fn(&RowRenderer<'r>, &[u8], &Bytes) -> RenderedRow,
+        render: fn(&RowRenderer<'r>, &[u8], &Bytes) -> RenderedRow<T>,
     ) -> io::Result<()> {
         let count = count(rows.view, table).map_err(io::Error::other)?;
         let mut skip = count.saturating_sub(MAX_ROWS);
@@ -127,14 +132,15 @@ impl<W: Write> BundleWriter<'_, W> {
     }
 
     fn tables(&mut self, view: &DbView, meta: &Meta) -> io::Result<()> {
-        let names = json::node_names(view).map_err(io::Error::other)?;
+        let names = objects::node_names(view).map_err(io::Error::other)?;
         let rows = RowRenderer { view, names, scrubber: self.scrubber, wanted: self.known.wanted };
         let members = rows::members(view).map_err(io::Error::other)?;
-        self.lines("members.jsonl", "the nodes", members.iter().map(member).collect())?;
+        self.lines("members.jsonl", "the nodes", members.iter().map(member))?;
         let units = ("units.jsonl", "the plan: units, whose they are, how far their sweeps are");
         self.table(&rows, units, Table::Units, RowRenderer::unit)?;
         let heard = |node: NodeId| rows::node_liveness(meta, node.0).is_some();
-        let reach = json::reachability(view, heard).map_err(io::Error::other)?;
+        let reach = rows::reaches(view).map_err(io::Error::other)?;
+        let reach = reach.into_iter().filter_map(|row| ReachabilityObject::new(row, &rows.names, heard));
         self.lines("reachability.jsonl", "which node reaches which segment", reach)?;
         let keys = self.known.keys.as_ref();
         let settings = keys.and_then(|keys| cluster::open_settings(keys, &meta.settings_toml));
@@ -160,11 +166,7 @@ impl<W: Write> BundleWriter<'_, W> {
                     "sha256": data_encoding::HEXLOWER.encode(&listed.version.sha256) })
             })
         });
-        self.lines(
-            "scripts.jsonl",
-            "profiles that were put: versions and hashes, no sources",
-            lines.collect(),
-        )
+        self.lines("scripts.jsonl", "profiles that were put: versions and hashes, no sources", lines)
     }
 }
 
@@ -188,10 +190,10 @@ fn member(member: &Member) -> Value {
 
 impl RowRenderer<'_> {
     /// Upstream a unit that is hidden as a whole is left out.
-    fn unit(&self, key: &[u8], stored: &Bytes) -> RenderedRow {
+    fn unit(&self, _: &[u8], stored: &Bytes) -> RenderedRow<UnitObject> {
         let row: UnitRow = decode(Table::Units, stored)?;
         let hidden = self.wanted.upstream && self.scrubber.hides_prefix(&row.prefix);
-        if hidden { Ok(None) } else { json::unit(key, stored, &self.names) }
+        Ok((!hidden).then(|| UnitObject::new(row, &self.names)))
     }
 
     /// Upstream those are that the Web Admin is told nothing of, or that the settings hide since.
@@ -199,13 +201,13 @@ impl RowRenderer<'_> {
         self.wanted.upstream && (device.hidden || self.scrubber.hides_device(device))
     }
 
-    fn device(&self, key: &[u8], stored: &Bytes) -> RenderedRow {
+    fn device(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
         let row: DeviceRow = decode(Table::Devices, stored)?;
         if self.is_hidden(&row) {
             return Ok(None);
         }
-        let shown = json::device_including_expired(key, stored, &self.names)?;
-        Ok(if self.wanted.with_devices { shown } else { shown.map(mask::anonymize_device) })
+        let shown = json!(DeviceObject::new(&row, &self.names));
+        Ok(Some(if self.wanted.with_devices { shown } else { mask::anonymize_device(shown) }))
     }
 
     fn event(&self, _: &[u8], stored: &Bytes) -> RenderedRow {
@@ -216,7 +218,7 @@ impl RowRenderer<'_> {
                 return Ok(None);
             }
         }
-        let shown = devices::event_json(&row, &self.names);
+        let shown = json!(EventObject::new(row, &self.names));
         let plain = ["at", "device", "kind", "field", "before", "after", "node"];
         Ok(Some(if self.wanted.with_devices { shown } else { mask::keep_keys(shown, &plain) }))
     }
@@ -228,20 +230,18 @@ impl RowRenderer<'_> {
             return Ok(None);
         }
         if self.wanted.with_devices {
-            return Ok(Some(devices::review_case_json(&row)));
+            return Ok(Some(json!(ReviewCaseObject::from(row))));
         }
         let kind = row.id.split(':').next().unwrap_or_default();
         Ok(Some(json!({ "kind": kind, "devices": row.devices, "since": Millis(row.since_ms).rfc3339() })))
     }
 
-    fn audit(&self, key: &[u8], stored: &Bytes) -> RenderedRow {
-        let mut shown = json::audit(key, stored, &self.names)?;
-        if !self.wanted.with_devices
-            && let Some(Value::String(what)) = shown.as_mut().and_then(|row| row.get_mut("what"))
-        {
-            *what = mask::redact_quoted(what);
+    fn audit(&self, key: &[u8], stored: &Bytes) -> RenderedRow<AuditEntryObject> {
+        let mut entry = AuditEntryObject::new(key, decode(Table::Audit, stored)?);
+        if !self.wanted.with_devices {
+            entry.what = mask::redact_quoted(&entry.what);
         }
-        Ok(shown)
+        Ok(Some(entry))
     }
 }
 

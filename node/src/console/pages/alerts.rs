@@ -8,14 +8,13 @@ use axum::extract::{Query, State};
 use axum::routing::get;
 use quire_coordinator::alert;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
 use quire_web::JsonRow;
 
 use super::{PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page};
 use crate::clock;
-use crate::cluster::AlertTargets;
-use crate::console::{ConsoleState, alerts, listing};
+use crate::console::ConsoleState;
+use crate::console::objects::AlertObject;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/alerts", get(list_alerts))
@@ -39,19 +38,13 @@ async fn list_alerts(
     Query(search): Query<SearchQuery>,
 ) -> PageResult {
     let (tables, from) = (site.cluster.view(), search.from());
-    let (alerts, next) = listing::page(
-        &tables,
-        Table::Alerts,
-        &from,
-        PAGE_ROWS,
-        alerts::renderer(AlertTargets::in_force(&site.cluster)),
-    )?;
+    let (alerts, next) = AlertObject::page(&site.cluster, &from, PAGE_ROWS)?;
     let next = next.filter(|key| alert::is_alert(key));
     let (meta, settings) = (rows::meta(&tables)?, site.cluster.settings().ok().flatten().unwrap_or_default());
     Ok(render_page(&AlertsPage {
         head,
         now: clock::now(),
-        alerts: alerts.into_iter().map(JsonRow).collect(),
+        alerts: alerts.iter().map(JsonRow::of).collect(),
         open: meta.alerts_open,
         rules: alert::rules_in_force(&settings, meta.cluster_version).len(),
         next: cursor(next),

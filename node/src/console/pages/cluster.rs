@@ -9,17 +9,16 @@ use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
-use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::clock;
-use crate::cluster::AlertTargets;
 use crate::console::control::bad_request;
+use crate::console::objects::{AlertObject, StatusObject};
 use crate::console::setup::join_line::JoinLine;
-use crate::console::{ConsoleState, alerts, json, listing, members};
+use crate::console::{ConsoleState, members};
 
 /// Alerts shown beside the cluster.
 const MAX_ALERTS: usize = 5;
@@ -46,10 +45,9 @@ struct ClusterPage {
 }
 
 async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
-    let status = JsonRow(json::status(&site.cluster)?);
-    let render = alerts::renderer(AlertTargets::in_force(&site.cluster));
-    let (alerts, _) = listing::page(&site.cluster.view(), Table::Alerts, &[], MAX_ALERTS, render)?;
-    let alerts = alerts.into_iter().map(JsonRow).filter(|alert| alert.text("state") == "open").collect();
+    let status = JsonRow::of(&StatusObject::of(&site.cluster)?);
+    let (alerts, _) = AlertObject::page(&site.cluster, &[], MAX_ALERTS)?;
+    let alerts = alerts.iter().filter(|alert| alert.state == "open").map(JsonRow::of).collect();
     Ok(render_page(&ClusterPage { head, status, alerts, now: clock::now() }))
 }
 

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use quire_coordinator::identity::lookup;
+use quire_coordinator::metering::history;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::convert;
@@ -17,7 +18,6 @@ use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
 use quire_web::{Chart, JsonRow};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::{
     MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page, sentence,
@@ -27,7 +27,8 @@ use crate::clock;
 use crate::cluster::READ_TIMEOUT;
 use crate::console::control::{ApiError, bad_request};
 use crate::console::listing::order;
-use crate::console::{ConsoleState, devices, json};
+use crate::console::objects::{self, DeviceObject, ReadingObject};
+use crate::console::{ConsoleState, devices};
 
 /// Readings shown below a device.
 const MAX_READINGS: usize = 20;
@@ -49,7 +50,9 @@ pub(super) fn find(site: &ConsoleState, text: &str) -> Result<Option<DeviceRow>,
 
 /// The device as the API shows it.
 pub(super) fn as_json(site: &ConsoleState, id: &str) -> Result<JsonRow, ApiError> {
-    Ok(JsonRow(json::one_device(&site.cluster.view(), id)?.unwrap_or_default()))
+    let tables = site.cluster.view();
+    let (row, names) = (tables.row(Table::Devices, id.as_bytes())?, objects::node_names(&tables)?);
+    Ok(JsonRow::of(&row.map(|row| DeviceObject::with_meters(&row, &names))))
 }
 
 pub(super) fn not_found(head: PageHeader) -> Response {
@@ -79,17 +82,17 @@ async fn list(
     Query(search): Query<SearchQuery>,
 ) -> PageResult {
     let terms = quire_web::search::device_terms(&search.q);
-    let matches = |device: &Value| {
-        terms.is_empty() || quire_web::search::matches(&JsonRow(device.clone()).search_text(), &terms)
+    let matches = |device: &DeviceObject| {
+        terms.is_empty() || quire_web::search::matches(&JsonRow::of(device).search_text(), &terms)
     };
     let (tables, from) = (site.cluster.view(), search.from());
-    let (devices, next) = json::search_devices(&tables, &from, PAGE_ROWS, (search.q.as_str(), matches))?;
+    let (devices, next) = devices::search_devices(&tables, &from, PAGE_ROWS, (search.q.as_str(), matches))?;
     let mut to_review = 0;
     order::scan(&tables, Table::Review, &[], |_, _| to_review += 1)?;
     Ok(render_page(&DevicesPage {
         head,
         now: clock::now(),
-        devices: devices.into_iter().map(JsonRow).collect(),
+        devices: devices.iter().map(JsonRow::of).collect(),
         query: search.q,
         all: rows::active_device_count(&rows::meta(&tables)?),
         has_networks: super::networks::has_networks(&site),
@@ -114,8 +117,11 @@ async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader, Path(id):
     if row.id != id {
         return Ok(Redirect::to(&format!("/devices/{}", row.id)).into_response());
     }
+    let tables = site.cluster.view();
+    let (names, rows) =
+        (objects::node_names(&tables)?, history::device_readings(&tables, &id, MAX_READINGS)?);
     let readings: Vec<JsonRow> =
-        json::readings_of(&site.cluster.view(), &id, MAX_READINGS)?.into_iter().map(JsonRow).collect();
+        rows.into_iter().map(|row| JsonRow::of(&ReadingObject::new(row, &names))).collect();
     let (device, chart) = (as_json(&site, &id)?, Chart::from_readings(&readings));
     Ok(render_page(&DevicePage { head, now: clock::now(), device, chart, readings }))
 }

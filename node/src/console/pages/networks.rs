@@ -12,7 +12,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableRead as _};
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::{Member, UnitRow};
 use quire_web::JsonRow;
@@ -23,12 +23,14 @@ use super::{
     show_result,
 };
 use crate::clock;
+use crate::console::ConsoleState;
+use crate::console::control::messages::SegmentDecisionRequest;
 use crate::console::control::{self, bad_request};
 use crate::console::guard::Caller;
 use crate::console::listing::order;
+use crate::console::objects::{self, UnitObject};
 use crate::console::reachability::ReachMatrix;
-use crate::console::segments::{self, SegmentDecisionRequest};
-use crate::console::{ConsoleState, json};
+use crate::console::segments;
 
 /// Rows of the reachability page: with 100 nodes they have 10,000 cells.
 const MATRIX_ROWS: usize = 100;
@@ -81,7 +83,8 @@ fn searched_networks(units: &[UnitRow]) -> Vec<SearchedNetwork> {
             .iter()
             .map(|unit| unit.swept_at_ms)
             .min()
-            .and_then(json::timestamp)
+            .filter(|at_ms| *at_ms > 0)
+            .map(|at_ms| Millis(at_ms).rfc3339())
             .unwrap_or_default(),
     };
     groups.into_values().map(network).collect()
@@ -129,7 +132,7 @@ async fn list(
         searched,
         more_searched,
         has_networks: has_networks(&site),
-        segments: segments.into_iter().map(JsonRow).collect(),
+        segments: segments.iter().map(JsonRow::of).collect(),
         show_zones,
         exploring: settings.is_some_and(|settings| settings.discovery.hops.is_some()),
         decides: caller.may_decide_segments(),
@@ -192,13 +195,13 @@ async fn units(
     Query(search): Query<SearchQuery>,
 ) -> PageResult {
     let (tables, from) = (site.cluster.view(), search.from());
-    let (keys, names) = (order::unit_keys(&tables)?, json::node_names(&tables)?);
+    let (keys, names) = (order::unit_keys(&tables)?, objects::node_names(&tables)?);
     let zones = keys.iter().filter_map(|key| std::str::from_utf8(key).ok()?.split(':').next());
     let rest = &keys[keys.partition_point(|key| order::unit_order(key) < from)..];
     let mut units = Vec::new();
     for key in rest.iter().take(PAGE_ROWS) {
-        if let Some(stored) = tables.get(Table::Units, key)? {
-            units.extend(json::unit(key, &stored, &names)?.map(JsonRow));
+        if let Some(row) = tables.row(Table::Units, key)? {
+            units.push(JsonRow::of(&UnitObject::new(row, &names)));
         }
     }
     let next = cursor(rest.get(PAGE_ROWS).map(|key| order::unit_order(key)));

@@ -17,7 +17,6 @@ use utoipa_axum::routes;
 use super::{PageHeader, PageResult, render_page};
 use crate::console::ConsoleState;
 use crate::console::api::DocumentedRoutes;
-use crate::console::api::schemas::PreviewSchema;
 use crate::console::control::{ApiError, bad_request};
 use crate::privacy::preview::{self, DevicePreview, PrivacySummary};
 
@@ -49,7 +48,7 @@ async fn summary(State(site): State<Arc<ConsoleState>>) -> Result<Json<PrivacySu
 /// Get what is sent to the Web Admin for a device.
 #[utoipa::path(get, path = "/api/v1/privacy/{device}", tag = "privacy", operation_id = "get_device_preview",
     params(("device" = String, Path, description = "A device's id, address, serial number or MAC address")),
-    responses((status = 200, description = "The entries after masking", body = PreviewSchema)))]
+    responses((status = 200, description = "The entries after masking", body = DevicePreview)))]
 async fn device(
     State(site): State<Arc<ConsoleState>>,
     Path(name): Path<String>,

@@ -21,7 +21,8 @@ use zeroize::Zeroizing;
 use super::{Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
 use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin};
 use crate::console::control::COMMAND_TIMEOUT;
-use crate::console::{ConsoleState, json};
+use crate::console::objects::StatusObject;
+use crate::console::{ConsoleState, devices};
 use crate::{clock, routes};
 
 /// Devices shown on "Get started".
@@ -76,8 +77,7 @@ fn own_networks(links: Vec<IpNet>, selected: &[String]) -> Vec<OwnNetwork> {
 }
 
 fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, error: String) -> PageResult {
-    let (devices, _) =
-        json::search_devices(&site.cluster.view(), &[], MAX_DEVICES, ("", |_: &serde_json::Value| true))?;
+    let (devices, _) = devices::search_devices(&site.cluster.view(), &[], MAX_DEVICES, ("", |_: &_| true))?;
     let settings = site.cluster.settings().ok().flatten();
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
     let page = StartPage {
@@ -89,8 +89,8 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
         error,
         has_networks: networks::has_networks(site),
         has_credentials: settings.is_some(),
-        status: JsonRow(json::status(&site.cluster)?),
-        devices: devices.into_iter().map(JsonRow).collect(),
+        status: JsonRow::of(&StatusObject::of(&site.cluster)?),
+        devices: devices.iter().map(JsonRow::of).collect(),
     };
     Ok((status, render_page(&page)).into_response())
 }

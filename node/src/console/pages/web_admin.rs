@@ -13,7 +13,8 @@ use quire_web::JsonRow;
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
-use crate::console::{ConsoleState, json};
+use crate::console::ConsoleState;
+use crate::console::objects::StatusObject;
 use crate::net::EnrollRequest;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -44,7 +45,7 @@ struct WebAdminPage {
 fn page(site: &ConsoleState, head: PageHeader, fields: ConnectForm, error: String) -> PageResult {
     let upstream = rows::meta(&site.cluster.view())?.upstream.unwrap_or_default();
     let code = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
-    let status = JsonRow(json::status(&site.cluster)?);
+    let status = JsonRow::of(&StatusObject::of(&site.cluster)?);
     let page = WebAdminPage { head, status, url: upstream.url, site: upstream.site, fields, error };
     Ok((code, render_page(&page)).into_response())
 }

@@ -8,11 +8,10 @@ use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::SetupState;
 use crate::cluster::StartOptions;
-use crate::console::control::{JsonResult, bad_request};
+use crate::console::control::{JsonResult, bad_request, changes_response};
 use crate::console::setup::join_line::JoinLine;
 
 /// The socket's name in the data directory. It is shorter than the control socket's, whose length is checked.
@@ -44,7 +43,7 @@ async fn submit(State(state): State<Arc<SetupState>>, Json(request): Json<SetupR
     // A task of its own: Ctrl-C in the client must not interrupt a half-written data directory.
     let attempted = tokio::spawn(attempt(state, request)).await;
     attempted.unwrap_or_else(|error| Err(error.to_string())).map_err(bad_request)?;
-    Ok(Json(json!({})))
+    changes_response("set up")
 }
 
 async fn attempt(state: Arc<SetupState>, request: SetupRequest) -> Result<(), String> {

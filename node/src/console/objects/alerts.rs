@@ -1,0 +1,185 @@
+//! Alerts with their notifications.
+//!
+//! Open alerts come first in listings, because their keys sort first.
+
+use quire_coordinator::alert::CLEARED_RETENTION_MS;
+use quire_coordinator::store::tables::{Table, TableError, TableRead as _};
+use quire_proto::id::Millis;
+use quire_proto::store::{AlertDelivery, AlertRow};
+use quire_web::api::{ApiTime, non_empty, non_empty_list};
+use serde::Serialize;
+use serde_with::skip_serializing_none;
+use utoipa::ToSchema;
+
+use super::decode;
+use crate::clock;
+use crate::cluster::{AlertTargets, Cluster};
+
+/// An alert that is open, or was cleared in the last week.
+#[skip_serializing_none]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Alert)]
+pub(crate) struct AlertObject {
+    id: String,
+    /// The name of its rule.
+    name: String,
+    /// `open` or `cleared`.
+    pub(crate) state: &'static str,
+    subject: String,
+    what: String,
+    raised_at: ApiTime,
+    /// How often it was raised in this episode.
+    raises: u64,
+    device: Option<String>,
+    cleared_at: Option<ApiTime>,
+    /// What cleared it.
+    why: Option<String>,
+    /// True if it is not sent to the Web Admin.
+    hidden: Option<bool>,
+    notified: Option<Vec<NotificationObject>>,
+    /// Pending notifications.
+    owed: Option<Vec<NotificationObject>>,
+}
+
+/// A webhook call or a mail.
+#[skip_serializing_none]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Notification)]
+struct NotificationObject {
+    target: String,
+    /// The alert's state that was sent. Absent while pending, as is `at`.
+    state: Option<&'static str>,
+    at: Option<ApiTime>,
+    /// Why the last attempt failed.
+    failed: Option<String>,
+}
+
+impl AlertObject {
+    /// The alert, with those of `targets` that are still to be notified. `None` if it was cleared too long ago; its
+    /// row is deleted when the next alert is raised or cleared.
+    pub(crate) fn listed(row: &AlertRow, targets: &AlertTargets) -> Option<Self> {
+        is_shown(row, clock::now()).then(|| alert(row, targets))
+    }
+
+    /// The alerts of at most `most` rows from a key on, and the key of the next page.
+    pub(crate) fn page(
+        cluster: &Cluster,
+        from: &[u8],
+        most: usize,
+    ) -> Result<(Vec<Self>, Option<Vec<u8>>), TableError> {
+        let (rows, targets) =
+            (cluster.view().range(Table::Alerts, from, most + 1)?, AlertTargets::in_force(cluster));
+        let mut alerts = Vec::new();
+        for (_, stored) in rows.iter().take(most) {
+            alerts.extend(AlertObject::listed(&decode(Table::Alerts, stored)?, &targets));
+        }
+        Ok((alerts, rows.get(most).map(|(key, _)| key.to_vec())))
+    }
+}
+
+fn is_shown(row: &AlertRow, now: Millis) -> bool {
+    row.open || now.0.saturating_sub(row.cleared_at_ms) <= CLEARED_RETENTION_MS
+}
+
+fn alert(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
+    let sent = row.deliveries.iter().filter(|delivery| delivery.serial > 0).map(sent);
+    let owed = targets.pending(row).map(|(target, _)| pending(row, target, targets));
+    AlertObject {
+        id: row.id.clone(),
+        name: row.rule.clone(),
+        state: state(row.open),
+        subject: row.subject.clone(),
+        what: row.what.clone(),
+        raised_at: ApiTime(row.raised_at_ms),
+        raises: row.raises.into(),
+        device: non_empty(&row.device),
+        cleared_at: (!row.open).then_some(ApiTime(row.cleared_at_ms)),
+        why: (!row.open).then(|| row.why.clone()),
+        hidden: row.hidden.then_some(true),
+        notified: non_empty_list(sent.collect()),
+        owed: non_empty_list(owed.collect()),
+    }
+}
+
+/// A target that is still to be notified, with the reason for the failure if that is known.
+fn pending(row: &AlertRow, target: &str, targets: &AlertTargets) -> NotificationObject {
+    let last = row.deliveries.iter().find(|delivery| delivery.target == target && delivery.serial == 0);
+    let failed = targets.undeliverable_reason(target).map(str::to_owned).or_else(|| non_empty(&last?.failed));
+    NotificationObject { target: target.to_owned(), state: None, at: None, failed }
+}
+
+fn state(open: bool) -> &'static str {
+    if open { "open" } else { "cleared" }
+}
+
+fn sent(delivery: &AlertDelivery) -> NotificationObject {
+    NotificationObject {
+        target: delivery.target.clone(),
+        state: Some(state(delivery.raised)),
+        at: Some(ApiTime(delivery.at_ms)),
+        failed: non_empty(&delivery.failed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_coordinator::settings::Settings;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn alert_json(row: &AlertRow, targets: &AlertTargets) -> Value {
+        json!(alert(row, targets))
+    }
+
+    #[test]
+    fn what_was_cleared_is_shown_for_a_week() {
+        const DAY_MS: u64 = 24 * 3_600_000;
+        let now = Millis(100 * DAY_MS);
+        let cleared = |days| AlertRow { cleared_at_ms: now.0 - days * DAY_MS, ..AlertRow::default() };
+        assert!(is_shown(&cleared(6), now) && !is_shown(&cleared(8), now));
+        assert!(is_shown(&AlertRow { open: true, ..AlertRow::default() }, now), "however long it is open");
+    }
+
+    #[test]
+    fn an_alert_says_what_it_is_and_who_was_told() {
+        let told = AlertDelivery {
+            target: "webhook:h#1".into(),
+            serial: 7,
+            raised: true,
+            ..AlertDelivery::default()
+        };
+        let owed = AlertDelivery {
+            target: "mailto:it@example.org".into(),
+            failed: "refused".into(),
+            ..AlertDelivery::default()
+        };
+        let row = AlertRow {
+            id: "07070707-7-1".into(),
+            rule: "low toner".into(),
+            open: true,
+            deliveries: vec![told, owed],
+            ..AlertRow::default()
+        };
+        let rule = "[[alert]]\nname = \"low toner\"\nwhen = 'supply.percent < 15'\nnotify = [\"mailto:it@example.org\"]";
+        let relay = "\n[mail]\nrelay = \"smtps://mail.example.org\"\nfrom = \"quire@example.org\"";
+        let targets = |text: &str| AlertTargets::from_settings(&Settings::parse(text).unwrap());
+        let nowhere = alert_json(&row, &targets(rule));
+        assert_eq!(nowhere["owed"][0]["failed"], "the settings have no [mail]");
+        let targets = targets(&[rule, relay].concat());
+        let one = |row: &AlertRow| alert_json(row, &targets);
+        let shown = one(&row);
+        assert_eq!(shown["owed"], json!([{"target": "mailto:it@example.org", "failed": "refused"}]));
+        assert_eq!((&shown["state"], &shown["name"]), (&json!("open"), &json!("low toner")));
+        assert_eq!(shown["notified"].as_array().unwrap().len(), 1);
+        assert!(
+            ["device", "cleared_at", "why", "hidden"].iter().all(|key| shown.get(key).is_none()),
+            "{shown}"
+        );
+        let cleared =
+            one(&AlertRow { open: false, cleared_at_ms: 1, why: "full again".into(), hidden: true, ..row });
+        assert_eq!((&cleared["why"], &cleared["hidden"]), (&json!("full again"), &json!(true)));
+        let nobody = alert_json(&AlertRow { open: true, ..AlertRow::default() }, &AlertTargets::default());
+        assert!(nobody.get("owed").is_none() && nobody.get("notified").is_none(), "{nobody}");
+    }
+}

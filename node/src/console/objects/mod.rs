@@ -1,0 +1,80 @@
+//! The objects of `docs/api.md`, made from the replicated tables for the API, the pages and the command line.
+//!
+//! Invariant: the struct that a handler returns is its OpenAPI schema. Its fields are the JSON keys in their order,
+//! and its comments the descriptions.
+
+mod alerts;
+mod devices;
+mod networks;
+mod status;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableRead};
+use quire_proto::id::NodeId;
+use quire_proto::store::AuditRow;
+use quire_web::api::ApiTime;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+pub(super) use alerts::AlertObject;
+pub(super) use devices::{
+    DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, events_of,
+};
+pub(super) use networks::{ReachabilityObject, UnitObject, lost_percent, rtt_ms};
+pub(super) use status::MemberObject;
+pub(crate) use status::{StatusObject, SweepsObject, UpstreamObject};
+
+/// Names by node id.
+pub(super) type NodeNames = BTreeMap<u64, String>;
+
+/// The names of all members, and of those that were removed and once read devices.
+pub(super) fn node_names(tables: &impl TableRead) -> Result<NodeNames, TableError> {
+    let mut names: NodeNames =
+        rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
+    for (key, _) in tables.range(Table::Recorded, &[], usize::MAX)? {
+        let id = key.as_ref().try_into().map_or(0, u64::from_be_bytes);
+        if !names.contains_key(&id)
+            && let Some(name) = rows::former_name(tables, NodeId(id))?
+        {
+            names.insert(id, name);
+        }
+    }
+    Ok(names)
+}
+
+/// A node's name, or its id in parentheses if the name is no longer known. `None` for no node.
+pub(super) fn node_name(names: &NodeNames, id: u64) -> Option<String> {
+    names.get(&id).cloned().or_else(|| (id > 0).then(|| format!("({id})")))
+}
+
+/// A row as it is stored.
+pub(super) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Result<M, TableError> {
+    M::decode(stored.clone()).map_err(|reason| TableError::Damaged { table, reason })
+}
+
+/// With a tenth; nothing where it is not known.
+fn milliseconds(us: u64) -> Option<f64> {
+    (us > 0).then(|| us.div_ceil(100) as f64 / 10.0)
+}
+
+/// An entry of the audit log.
+#[derive(Serialize, ToSchema)]
+#[schema(as = AuditEntry)]
+pub(super) struct AuditEntryObject {
+    /// Its place in the Raft log.
+    index: u64,
+    at: ApiTime,
+    by: String,
+    pub(super) what: String,
+}
+
+impl AuditEntryObject {
+    pub(super) fn new(key: &[u8], row: AuditRow) -> Self {
+        let index = key.try_into().map_or(0, u64::from_be_bytes);
+        AuditEntryObject { index, at: ApiTime(row.at_ms), by: row.by, what: row.what }
+    }
+}
