@@ -303,8 +303,8 @@ async fn a_site_goes_on_after_every_connection_to_the_database_broke() {
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
     let mut other = database::connect(dir.path()).await;
-    let broken =
-        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'quire-admin-%'";
+    let broken = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE datname = current_database() AND application_name LIKE 'quire-admin-%'";
     assert!(other.execute(broken).await.unwrap().rows_affected() > 0);
     // Should the stream have asked at that moment, it ended, and the site comes again.
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;

@@ -1,4 +1,4 @@
-//! Choice of the test database: SQLite, or a private PostgreSQL server for the test program `postgres.rs`.
+//! Choice of the test database: SQLite, or PostgreSQL for the test program `postgres.rs`.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -11,12 +11,12 @@ use sqlx::{Connection as _, Executor as _, PgConnection, SqliteConnection};
 /// The database URL for a data directory; `None` means SQLite.
 pub async fn url_for(data_dir: &Path) -> Option<DatabaseUrl> {
     let on_postgres = env!("CARGO_CRATE_NAME") == "postgres";
-    if on_postgres { Some(url(data_dir).await.parse().unwrap()) } else { None }
+    if on_postgres { Some(url(data_dir).parse().unwrap()) } else { None }
 }
 
 /// A connection to the PostgreSQL database of a data directory.
 pub async fn connect(data_dir: &Path) -> PgConnection {
-    PgConnection::connect(&url(data_dir).await).await.unwrap()
+    PgConnection::connect(&url(data_dir)).await.unwrap()
 }
 
 /// Carries out statements on the database of a data directory, beside its server.
@@ -31,14 +31,9 @@ pub async fn execute(data_dir: &Path, statements: &'static str) {
 }
 
 /// The URL of the PostgreSQL database of a data directory, which is created where it is missing.
-async fn url(data_dir: &Path) -> String {
+fn url(data_dir: &Path) -> String {
     static SERVER: OnceLock<Postgres> = OnceLock::new();
-    // Without a server the test has been reported as skipped, and cannot go on.
-    let server = SERVER.get_or_init(|| Postgres::start().unwrap().unwrap_or_else(|| std::process::exit(0)));
-    let name = data_dir.file_name().unwrap().to_str().unwrap().replace('.', "").to_lowercase();
-    let mut connection = PgConnection::connect(&server.url("postgres")).await.unwrap();
-    if let Err(error) = connection.execute(sqlx::AssertSqlSafe(format!("CREATE DATABASE {name}"))).await {
-        assert!(error.to_string().contains("already exists"), "{error}");
-    }
-    server.url(&name)
+    // A test cannot return from here. Without PostgreSQL, `tests/run.sh` leaves this program out and counts its tests as skipped.
+    let server = SERVER.get_or_init(|| Postgres::start().unwrap().expect("install PostgreSQL: `make setup`"));
+    server.url(&data_dir.display().to_string())
 }

@@ -1,4 +1,4 @@
-//! Test support shared by all crates: skipping, device recordings and a PostgreSQL server.
+//! Test support shared by all crates: skipping, device recordings and PostgreSQL databases.
 
 mod postgres;
 mod skip;

@@ -1,92 +1,127 @@
-//! A private PostgreSQL server for one test program. It listens on a Unix socket only, and ends with the program.
+//! PostgreSQL databases for one test, made by `postgres.sh`.
+//!
+//! `tests/run.sh` starts one server for all tests, and names its directory in `QUIRE_TEST_POSTGRES`. Without that variable a test
+//! starts its own. A test must therefore touch only its own databases and their sessions.
 
-use std::fs;
+use std::collections::HashMap;
+use std::hash::BuildHasher as _;
 use std::io::{self, BufRead as _, BufReader};
-use std::os::unix::fs::{MetadataExt as _, chown};
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 
 use crate::{Need, skip};
 
-/// The user `nobody`: PostgreSQL refuses to run as root.
-const UNPRIVILEGED: u32 = 65534;
-/// Runs until its standard input closes, however the test ends. `$1` is the server's directory, `$2` its `fsync`.
-const SCRIPT: &str = r#"
-    initdb -D "$1/data" -U quire -A trust --no-locale -E UTF8 --no-sync >&2 || exit
-    postgres -D "$1/data" -k "$1" -c listen_addresses= -c fsync="$2" &
-    read -r _
-    kill -QUIT $!
-    wait
-    rm -rf "$1""#;
+const SCRIPT: &str = include_str!("../postgres.sh");
 
-/// A running server.
+/// One test's access to a server. Its databases end with it.
 #[derive(Debug)]
 pub struct Postgres {
     dir: PathBuf,
-    programs: PathBuf,
-    /// Holds the script's standard input open.
-    _shell: Child,
+    /// By their names on the server.
+    databases: Mutex<HashMap<String, RunningScript>>,
+    /// `None` for the shared server.
+    _server: Option<RunningScript>,
 }
 
 impl Postgres {
-    /// Starts a server, or skips the test where PostgreSQL is not installed.
+    /// Uses the shared server or starts one. Skips the test where PostgreSQL is not installed.
     ///
     /// # Errors
     /// When it is installed and does not start.
     pub fn start() -> io::Result<Option<Postgres>> {
-        Postgres::start_with_fsync("off")
+        match std::env::var_os("QUIRE_TEST_POSTGRES") {
+            Some(dir) => Ok(Some(Postgres { dir: dir.into(), databases: Mutex::default(), _server: None })),
+            None => Postgres::start_private("off"),
+        }
     }
 
-    /// The same with commits that wait for the disk, as in production.
+    /// Starts a private server whose commits wait for the disk, as in production.
     ///
     /// # Errors
     /// As [`Postgres::start`].
     pub fn start_durable() -> io::Result<Option<Postgres>> {
-        Postgres::start_with_fsync("on")
+        Postgres::start_private("on")
     }
 
-    fn start_with_fsync(fsync: &str) -> io::Result<Option<Postgres>> {
-        let Some(programs) = find_programs() else {
+    fn start_private(fsync: &str) -> io::Result<Option<Postgres>> {
+        let Some(server) = RunningScript::start(&["server", fsync])? else {
             skip(Need::Tool, "PostgreSQL is not installed");
             return Ok(None);
         };
-        let dir = tempfile::tempdir()?.keep();
-        let mut shell = Command::new("sh");
-        if fs::metadata(&dir)?.uid() == 0 {
-            chown(&dir, Some(UNPRIVILEGED), Some(UNPRIVILEGED))?;
-            shell.uid(UNPRIVILEGED).gid(UNPRIVILEGED);
-        }
-        let path = format!("{}:/usr/bin:/bin", programs.display());
-        shell.args(["-c", SCRIPT, "sh"]).arg(&dir).arg(fsync);
-        shell.current_dir("/").env("PATH", path).env("LC_ALL", "C");
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut shell = shell.spawn()?;
-        let mut log = String::new();
-        let mut lines = BufReader::new(shell.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?);
-        while !log.contains("ready to accept connections") {
-            if lines.read_line(&mut log)? == 0 {
-                return Err(io::Error::other(format!("PostgreSQL does not start: {log}")));
-            }
-        }
-        Ok(Some(Postgres { dir, programs, _shell: shell }))
+        Ok(Some(Postgres { dir: server.dir.clone(), databases: Mutex::default(), _server: Some(server) }))
     }
 
-    /// The URL of a database on this server. The database `postgres` exists from the start.
+    /// The URL of this test's database of that name. The first call creates it, under a name that no other test has.
+    ///
+    /// # Panics
+    /// When the database cannot be created.
     pub fn url(&self, database: &str) -> String {
-        format!("postgres://quire@{}/{database}", self.dir.display().to_string().replace('/', "%2F"))
+        let dir = self.dir.display().to_string();
+        let mut databases = self.databases.lock().unwrap_or_else(PoisonError::into_inner);
+        // Each map hashes with random keys of its own.
+        let name = format!("test_{:x}", databases.hasher().hash_one(database));
+        databases.entry(name.clone()).or_insert_with(|| {
+            let created = RunningScript::start(&["database", &dir, &name]);
+            created.expect("create a database").expect("PostgreSQL is installed")
+        });
+        format!("postgres://quire@{}/{name}", dir.replace('/', "%2F"))
     }
 
     /// The path of the server's `psql`.
     pub fn psql(&self) -> PathBuf {
-        self.programs.join("psql")
+        self.dir.join("bin/psql")
     }
 }
 
-/// The directory of `initdb` and `postgres`. Debian has one for each version, outside `PATH`.
-fn find_programs() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut dirs = versions.map(|version| version.path().join("bin")).chain(std::env::split_paths(&path));
-    dirs.find(|dir| ["initdb", "postgres"].iter().all(|program| dir.join(program).is_file()))
+/// A run of `postgres.sh` that has reported `ready`.
+#[derive(Debug)]
+struct RunningScript {
+    dir: PathBuf,
+    /// Holds the script's standard input open.
+    _shell: Child,
+}
+
+impl RunningScript {
+    /// `None` where PostgreSQL is not installed.
+    fn start(args: &[&str]) -> io::Result<Option<RunningScript>> {
+        // The script outlives the test by a moment, so it must not hold the test's own output open.
+        let (output, writer) = io::pipe()?;
+        let shell = Command::new("bash")
+            .args(["-c", SCRIPT, "postgres.sh"])
+            .args(args)
+            .stdin(Stdio::piped())
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .spawn()?;
+        let mut log = Vec::new();
+        for line in BufReader::new(output).lines() {
+            let line = line?;
+            match line.strip_prefix("ready ") {
+                Some(dir) => return Ok(Some(RunningScript { dir: dir.into(), _shell: shell })),
+                None if line == "missing" => return Ok(None),
+                None => log.push(line),
+            }
+        }
+        Err(io::Error::other(format!("postgres.sh {args:?} failed: {}", log.join("\n"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_tests_get_two_databases_for_one_name() {
+        let (Some(one), Some(other)) = (Postgres::start().unwrap(), Postgres::start().unwrap()) else {
+            return;
+        };
+        let creates_table = |postgres: &Postgres, name: &str| {
+            let mut psql = Command::new(postgres.psql());
+            psql.args(["--no-psqlrc", "-c", "CREATE TABLE t ()", &postgres.url(name)]);
+            psql.output().unwrap().status.success()
+        };
+        assert!(creates_table(&one, "a") && creates_table(&other, "a") && creates_table(&one, "b"));
+        assert!(!creates_table(&one, "a"), "the same name gave another database");
+    }
 }

@@ -44,10 +44,7 @@ impl AdminProcess {
         let (data, program) = (dir.path().join("admin"), Programs::find()?.path("quire-admin"));
         let mut common = vec!["--data-dir".to_owned(), data.display().to_string()];
         if let Some(postgres) = postgres {
-            let name = format!("bench{}", rand::random::<u32>());
-            let create = [postgres.url("postgres"), "-c".to_owned(), format!("CREATE DATABASE {name}")];
-            run(&postgres.psql(), &create, COMMAND_TIMEOUT)?.ok()?;
-            common.extend(["--database".to_owned(), postgres.url(&name)]);
+            common.extend(["--database".to_owned(), postgres.url(&data.display().to_string())]);
         }
         DirBuilder::new().mode(0o700).create(&data).context("make the data directory")?;
         let filled = fill(&data, postgres.and(common.last()).map(String::as_str)).await?;

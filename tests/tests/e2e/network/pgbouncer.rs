@@ -16,8 +16,9 @@ fn a_site_reports_to_a_web_admin_behind_pgbouncer() -> Result<()> {
     let host = unique_loopback();
     let free = || free_tcp_port(host).map(|port| SocketAddr::new(host, port));
     let (pooler, listen, console) = (free()?, free()?, free()?);
-    let direct = server.url("").replace("%2F", "/");
-    let socket_dir = direct.split_once('@').context("no host in the URL")?.1;
+    let direct = server.url("admin").replace("%2F", "/");
+    let place = direct.split_once('@').context("no host in the URL")?.1;
+    let (socket_dir, database) = place.rsplit_once('/').context("no database in the URL")?;
     let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o755)).tempdir()?;
     let (config, users) = (dir.path().join("pgbouncer.ini"), dir.path().join("users"));
     fs::write(&users, "\"quire\" \"\"\n")?;
@@ -27,7 +28,8 @@ fn a_site_reports_to_a_web_admin_behind_pgbouncer() -> Result<()> {
     fs::write(
         &config,
         format!(
-            "[databases]\npostgres = host={socket_dir}\n[pgbouncer]\nlisten_addr = {host}\nlisten_port = {port}\n\
+            "[databases]\npostgres = host={socket_dir} dbname={database}\n\
+             [pgbouncer]\nlisten_addr = {host}\nlisten_port = {port}\n\
              unix_socket_dir =\nauth_type = trust\nauth_file = {users}\npool_mode = session\n{user}\n"
         ),
     )?;
