@@ -1,5 +1,5 @@
-//! End-to-end test of the Web Admin's accounts in Chromium, on both databases: the first admin, a customer and its
-//! site, an invitation, two-step login, scope, a revoked session, and the commands that do the same.
+//! End-to-end tests of the Web Admin's accounts in Chromium: the first admin, a customer and its site, an invitation,
+//! two-step login, scope, a revoked session, and the commands that do the same.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -18,18 +18,31 @@ const CUSTOMER: &str = "Nielsen A/S";
 const SITE: &str = "Århus <1>";
 
 #[test]
-fn people_log_in_and_see_only_their_customers_on_sqlite() {
-    let Some(browser) = TestBrowser::start() else { return };
-    scenario(&browser, None).unwrap();
+fn people_log_in_and_see_only_their_customers() -> Result<()> {
+    let Some(browser) = TestBrowser::start() else { return Ok(()) };
+    let mut dealer = Dealer::new(None)?;
+    dealer.cluster.init("n1")?;
+    let server = dealer.serve("first.log")?;
+    create_the_first_admin(&browser, &server.log())?;
+    add_a_customer_and_a_site(&browser, &dealer)?;
+    let link = invite_a_user(&browser);
+    log_in_with_totp(&browser, &dealer, &link)?;
+    scope_and_revocation(&browser, &dealer)?;
+    commands(&browser, &dealer)?;
+    restart_with_and_without_an_admin(dealer, server)
 }
 
+/// `admin/tests/suite/` has the other statements of accounts on both databases.
 #[test]
-fn people_log_in_and_see_only_their_customers_on_postgres() {
-    let (Some(browser), Some(postgres)) = (TestBrowser::start(), Postgres::start().unwrap()) else { return };
-    scenario(&browser, Some(postgres.url("postgres"))).unwrap();
+fn the_first_admin_is_created_on_postgres() -> Result<()> {
+    let (Some(browser), Some(postgres)) = (TestBrowser::start(), Postgres::start()?) else { return Ok(()) };
+    let dealer = Dealer::new(Some(postgres.url("admin")))?;
+    let server = dealer.serve("first.log")?;
+    create_the_first_admin(&browser, &server.log())?;
+    restart_with_and_without_an_admin(dealer, server)
 }
 
-/// A Web Admin with a one-node cluster beside it.
+/// A Web Admin with a place for a cluster beside it.
 struct Dealer {
     cluster: TestCluster,
     /// `--data-dir`, and perhaps `--database`.
@@ -38,6 +51,14 @@ struct Dealer {
 }
 
 impl Dealer {
+    fn new(database: Option<String>) -> Result<Dealer> {
+        let cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+        let mut options = vec![format!("--data-dir={}", cluster.scratch("admin").display())];
+        options.extend(database.map(|url| format!("--database={url}")));
+        let console = SocketAddr::from((Ipv4Addr::LOCALHOST, free_tcp_port(Ipv4Addr::LOCALHOST.into())?));
+        Ok(Dealer { cluster, options, console })
+    }
+
     fn arguments<'a>(&'a self, args: &[&'a str]) -> Vec<&'a str> {
         self.options.iter().map(String::as_str).chain(args.iter().copied()).collect()
     }
@@ -70,22 +91,7 @@ impl Dealer {
     }
 }
 
-fn scenario(browser: &TestBrowser, database: Option<String>) -> Result<()> {
-    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
-    cluster.init("n1")?;
-    let mut options = vec![format!("--data-dir={}", cluster.scratch("admin").display())];
-    options.extend(database.map(|url| format!("--database={url}")));
-    let console = SocketAddr::from((Ipv4Addr::LOCALHOST, free_tcp_port(Ipv4Addr::LOCALHOST.into())?));
-    let dealer = Dealer { cluster, options, console };
-    let mut server = dealer.serve("first.log")?;
-
-    create_the_first_admin(browser, &server.log())?;
-    add_a_customer_and_a_site(browser, &dealer)?;
-    let link = invite_a_user(browser);
-    log_in_with_totp(browser, &dealer, &link)?;
-    scope_and_revocation(browser, &dealer)?;
-    commands(browser, &dealer)?;
-
+fn restart_with_and_without_an_admin(dealer: Dealer, mut server: ChildProcess) -> Result<()> {
     ensure!(!server.log().contains(PASSWORD) && server.errors().is_empty(), "{}", server.log());
     server.kill();
     ensure!(!dealer.serve("second.log")?.log().contains("/welcome/"), "there is an admin");
