@@ -12,7 +12,7 @@ build=(make g++ libclang-dev librocksdb-dev jq)
 # What makes the packages.
 dist=(dpkg-dev xz-utils python3 gnupg)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
-# PostgreSQL, of which each test starts a server of its own.
+# PostgreSQL, of which the tests start a server of their own.
 test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
@@ -47,6 +47,23 @@ command -v cargo >/dev/null || {
 cargo_tool() {
     cargo "$1" --version >/dev/null 2>&1 ||
         CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug "cargo-$1" "${@:2}"
+}
+
+# usage: prebuilt_cargo_tool NAME VERSION ARGUMENT...
+# The same for a subcommand that conda-forge has. With micromamba it takes a second, where compiling takes minutes.
+prebuilt_cargo_tool() {
+    ! cargo "$1" --version >/dev/null 2>&1 || return 0
+    if command -v micromamba >/dev/null; then
+        local work program
+        work=$(mktemp -d)
+        program=$work/prefix/bin/cargo-$1
+        if micromamba create -y -q -p "$work/prefix" --override-channels -c conda-forge --no-deps "cargo-$1=$2" >&2 &&
+            "$program" --version >/dev/null; then
+            install -D -t "${CARGO_HOME:-$HOME/.cargo}/bin" "$program"
+        fi
+        rm -rf "$work"
+    fi
+    cargo_tool "$1" --version "$2" "${@:3}"
 }
 
 # Rust's standard library for Windows: from rustup, or else its source, which deploy/windows/cargo.sh then compiles.
@@ -142,10 +159,11 @@ install_packages() {
 # The packages come first: the Cargo tools need a C compiler.
 install_packages
 case "${1:-build}" in
-    lint | test) cargo_tool deny --version 0.19.0 ;;
+    lint | test) prebuilt_cargo_tool deny 0.19.0 ;;
     fuzz) cargo_tool fuzz ;;
     windows | windows-test) windows_std ;;
 esac
+[ "${1:-}" != test ] || prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update
 # It calls the system's xz and gzip, so it needs no optimised compressor of its own.
 case "${1:-build}" in
     dist | dist-test | test) cargo_tool deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
