@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test upgrade-test build dist dist-test windows windows-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
+.PHONY: help demo check test upgrade-test build dist dist-test windows windows-test image tools bench sim accidents fuzz setup lint lint-sources fmt clean containers deny
 
 # Cargo with a compiled RocksDB: Debian's, or with --release a static one.
 CARGO := deploy/cargo.sh
@@ -21,11 +21,13 @@ demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ct
 	@$(CARGO) build --locked $(PRODUCTS) --bin quire-demo
 	@exec target/debug/quire-demo
 
-test: lint ## everything that CI runs
+check: lint ## for every change: lint, and the tests without real clusters
 	@deploy/setup.sh test
-	$(CARGO) test --workspace --doc --locked
-	@# Last, so that its summary is the last line.
-	tests/run.sh --windows-check
+	NEXTEST_PROFILE=check tests/run.sh
+
+test: lint-sources ## everything that CI runs
+	@deploy/setup.sh test
+	tests/run.sh --clippy
 
 upgrade-test: ## upgrade a cluster of each release node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
@@ -93,13 +95,16 @@ setup: ## install what `make test` needs
 	@deploy/setup.sh test
 	@tests/python-setup.sh
 
-lint: deny ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
+lint: lint-sources ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
+	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+
+# What compiles nothing.
+lint-sources: deny
 	$(CARGO) fmt --all --check
 	shellcheck .ci/run deploy/dist/debian/post* $$(find deploy tests -name '*.sh' -not -path '*/target/*')
 	@tests/python-setup.sh
 	target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
 	target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows
-	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
 fmt: ## format the sources
 	$(CARGO) fmt --all
