@@ -1,349 +1,36 @@
 //! The Web Admin: the server to which the clusters of all sites report.
 //!
-//! [`Server::start`] is the entry point for the `serve` command and for tests; [`cli`] is the command line.
-//!
-//! - `clock`: the wall clock.
-//! - `store`: the SQLite or PostgreSQL database with sites, devices, readings, alerts and accounts.
-//! - `alerts`: the work list of alerts, and the sites' rules.
-//! - `billing`: tallies, usage reports and monthly bills.
-//! - `equipment`: which devices are managed, their equipment IDs, and the import of both.
-//! - `supplies`: forecasts, orders and replaced cartridges.
-//! - `link`: TLS, enrolment and the gRPC streams of clusters.
-//! - `privacy`: forgetting of the fields that a site masks.
-//! - `jobs`: requests to sites, and the reports of sites.
-//! - `fleet`: the first page, the device list's filters and a device's history.
-//! - `export`: usage as CSV and xlsx files.
-//! - `delivery`: mail and webhooks.
-//! - `console`: pages and HTTP API for users.
-//! - `sim`: a test API that feeds the store without a network.
+//! [`server::Server::start`] is the entry point for the `serve` command and for tests; [`cli`] is the command line. A module
+//! imports only from the layers below its own, which ARCHITECTURE.md lists. Only `store` has methods of [`store::AdminStore`];
+//! a feature's functions take the store as their first argument.
 //!
 //! Invariant: whatever is acknowledged to a site is on disk.
 //!
 //! Invariant: a site has one stream, that of the highest epoch ever accepted.
 
+mod alert_rules;
 pub mod alerts;
+pub mod authority;
 pub mod billing;
+pub mod bundles;
 pub mod cli;
 mod clock;
 pub mod console;
+mod data_dir;
+pub mod database;
 mod delivery;
 pub mod equipment;
 mod export;
 mod fleet;
+pub mod intake;
 pub mod jobs;
 pub mod link;
+mod list;
+pub mod model;
 pub mod privacy;
+mod secret;
+pub mod server;
 pub mod sim;
+pub mod sites;
 pub mod store;
 pub mod supplies;
-
-use std::fs::File;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-
-use anyhow::Context as _;
-use jiff::tz::TimeZone;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use quire_proto::upstream::enrollment_server::EnrollmentServer;
-use quire_proto::upstream::link_server::LinkServer;
-use quire_web::LimitedListener;
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
-use tonic::codec::CompressionEncoding;
-
-use crate::link::enroll::EnrollmentService;
-use crate::link::tls::AdminCa;
-use crate::link::{LinkRegistry, LinkService, MAX_LINK_MESSAGE_BYTES};
-use crate::store::database::{DatabaseUrl, QUICK_QUERY_TIMEOUT};
-use crate::store::{AdminStore, AdminStoreError};
-
-/// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How soon a revocation, or a job whose signal was lost, reaches a live stream. A poll is one short query.
-const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Old readings are thinned out in pieces, and others write in between. A million devices need three a second.
-const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
-/// How often to check whether more readings have become old enough to thin out.
-const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
-/// A connection has one link or one call of enrolment, and room for the next.
-const STREAMS_PER_CONNECTION: u32 = 2;
-/// How long streams may take to end after a signal.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A command line holds the lock for microseconds; a server for as long as it runs.
-const LOCK_ATTEMPTS: u32 = 10;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
-
-/// Configuration of a [`Server`].
-#[derive(Clone, Debug)]
-pub struct ServerOptions {
-    /// Where the keys and the bundles are, and the database unless it is elsewhere.
-    pub data_dir: PathBuf,
-    /// A PostgreSQL server.
-    pub database: Option<DatabaseUrl>,
-    /// For clusters.
-    pub listen: SocketAddr,
-    /// Where sites reach `listen` from outside; it goes into connection strings.
-    pub public_address: Option<link::connect_string::PublicAddress>,
-    /// For people.
-    pub console: SocketAddr,
-    /// Whether these need a token on a loopback address, too.
-    pub login: bool,
-    /// The console's URL and certificate.
-    pub web: console::ConsoleOptions,
-    /// Where the days and months begin that people are shown the usage of.
-    pub time_zone: TimeZone,
-}
-
-/// A running Web Admin.
-#[derive(Debug)]
-pub struct Server {
-    listen: SocketAddr,
-    console: SocketAddr,
-    pin: String,
-    tasks: JoinSet<(&'static str, anyhow::Result<()>)>,
-    store: AdminStore,
-    stop: CancellationToken,
-    _lock: File,
-}
-
-impl Server {
-    /// Binds, starts every long-lived task by name, and returns.
-    ///
-    /// # Errors
-    /// When the data directory is in use or damaged, or an address cannot be bound.
-    pub async fn start(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<Self> {
-        let dir = &options.data_dir;
-        let authority = Arc::new(AdminCa::open(dir, clock::now())?);
-        let lock = lock(dir).await?;
-        let marker = dir.join(EXTERNAL_DATABASE_MARKER);
-        if options.database.is_some() {
-            std::fs::write(&marker, "").context("note that the database is elsewhere")?;
-        } else if marker.exists() && dir.join("admin.db").exists() {
-            std::fs::remove_file(&marker).context("note that the database is SQLite again")?;
-        }
-        check_database_location(dir, options.database.as_ref())?;
-        let opened = AdminStore::open(dir, options.database.as_ref()).await;
-        let mut store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
-        store.zone = options.time_zone.clone();
-        store.check_authority(&authority.pin()).await?;
-        store.clear_links().await.context("forget old links")?;
-        store.clear_bundle_parts();
-        store
-            .prepare_job_encryption(&jobs::ServerJobKey::of(&authority))
-            .await
-            .context("encrypt waiting jobs")?;
-        let config = authority.server_config(dir, clock::now())?;
-        let listener = bind(options.listen).await?;
-        let links = Arc::new(LinkRegistry::new(Arc::clone(&authority), store.clone(), stop.clone()));
-        let console_listener = bind(options.console).await?;
-        let (listen, console) = (listener.local_addr()?, console_listener.local_addr()?);
-        link::connect_string::record_address(dir, options.public_address.as_ref(), listen)?;
-        // Before the first counter counts.
-        if console::recorder().is_none() {
-            tracing::warn!("another recorder of metrics is installed: /metrics stays empty");
-        }
-        let mut tasks = JoinSet::new();
-        let entrance = LimitedListener::new(listener, link::listener::MAX_UNAUTHENTICATED_CONNECTIONS);
-        let incoming = link::listener::incoming(entrance, config, stop.clone());
-        let enrollment = EnrollmentService::new(Arc::clone(&authority), store.clone());
-        let serving = tonic::transport::Server::builder()
-            .http2_keepalive_interval(Some(KEEP_ALIVE))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-            .max_concurrent_streams(STREAMS_PER_CONNECTION)
-            .add_service(
-                EnrollmentServer::new(enrollment)
-                    .max_decoding_message_size(link::enroll::MAX_ENROLL_MESSAGE_BYTES),
-            )
-            .add_service(
-                LinkServer::new(LinkService(Arc::clone(&links)))
-                    .accept_compressed(CompressionEncoding::Zstd)
-                    .max_decoding_message_size(MAX_LINK_MESSAGE_BYTES),
-            )
-            .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
-        tasks.spawn(async move { ("link", serving.await.context("serve the link")) });
-        let pages = console::start(console_listener, store.clone(), options, listen, stop.clone()).await?;
-        tasks.spawn(async move { ("console", pages.await) });
-        tasks.spawn(jobs::signal::listen(store.clone(), Arc::clone(&links), stop.clone()));
-        tasks.spawn(poll_database(store.clone(), links, stop.clone()));
-        tasks.spawn(billing::bills::run_finalizing(store.clone(), stop.clone()));
-        tasks.spawn(run_maintenance(store.clone(), stop.clone()));
-        tasks.spawn(alerts::run(store.clone(), stop.clone()));
-        tasks.spawn(supplies::run_refresh(store.clone(), stop.clone()));
-        tasks.spawn(delivery::sender::run(store.clone(), jobs::ServerJobKey::of(&authority), stop.clone()));
-        tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));
-        Ok(Server { listen, console, pin: authority.pin(), tasks, store, stop, _lock: lock })
-    }
-
-    /// Where clusters reach it.
-    pub fn listen(&self) -> SocketAddr {
-        self.listen
-    }
-
-    /// Where people reach it.
-    pub fn console(&self) -> SocketAddr {
-        self.console
-    }
-
-    /// `sha256:<hex>` of the CA certificate.
-    pub fn pin(&self) -> &str {
-        &self.pin
-    }
-
-    /// The database, for tests that look into it.
-    pub fn store(&self) -> &AdminStore {
-        &self.store
-    }
-
-    /// Runs until the stop token is cancelled or a task fails; then ends the others.
-    ///
-    /// # Errors
-    /// Of the first task that failed.
-    pub async fn wait(mut self) -> anyhow::Result<()> {
-        let mut outcome = Ok(());
-        if let Some(ended) = self.tasks.join_next().await {
-            outcome = flatten(ended);
-        }
-        self.stop.cancel();
-        let rest = async {
-            while let Some(ended) = self.tasks.join_next().await {
-                if let Err(error) = flatten(ended) {
-                    tracing::debug!(error = format!("{error:#}"), "while stopping");
-                }
-            }
-        };
-        if tokio::time::timeout(STOP_TIMEOUT, rest).await.is_err() {
-            tracing::warn!("not every connection ended in time");
-        }
-        self.store.close().await;
-        outcome
-    }
-}
-
-/// Serves until `stop`.
-///
-/// # Errors
-/// As [`Server::start`] and [`Server::wait`].
-pub async fn run(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<()> {
-    raise_file_limit();
-    let server = Server::start(options, stop).await?;
-    tracing::info!(listen = %server.listen(), console = %server.console(), pin = server.pin(), "serving");
-    server.wait().await
-}
-
-/// Raises the soft limit on open files, often 1,024, to the hard limit: each connected site takes one.
-fn raise_file_limit() {
-    let limits = getrlimit(Resource::RLIMIT_NOFILE);
-    if let Err(error) = limits.and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard)) {
-        tracing::warn!(%error, "cannot raise the limit on open files: for many sites, set `ulimit -n 65536`");
-    }
-}
-
-fn flatten(ended: Result<(&'static str, anyhow::Result<()>), tokio::task::JoinError>) -> anyhow::Result<()> {
-    let (name, result) = ended.context("run a task")?;
-    result.with_context(|| format!("task {name}"))
-}
-
-async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| {
-        format!("listen on {address} (`ss -ltnp` shows who has the port; --listen and --console name others)")
-    })
-}
-
-/// One server a data directory; the operating system lets go of the lock when the process ends.
-async fn lock(dir: &Path) -> anyhow::Result<File> {
-    let file = lock_file(dir)?;
-    for _ in 0..LOCK_ATTEMPTS {
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            // The command line looks for a server by holding the lock for a moment.
-            Err(std::fs::TryLockError::WouldBlock) => tokio::time::sleep(LOCK_PAUSE).await,
-            Err(std::fs::TryLockError::Error(error)) => return Err(error).context("lock the data directory"),
-        }
-    }
-    anyhow::bail!("another quire-admin serves {} already", dir.display())
-}
-
-fn lock_file(dir: &Path) -> anyhow::Result<File> {
-    link::tls::open_private(&dir.join("serve.lock"))
-}
-
-/// Marker file in the data directory of a Web Admin that uses a database server.
-const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
-
-/// Fails if `--database` is missing although this Web Admin uses a database server. The command would
-/// otherwise use an empty or outdated SQLite file beside the keys, and print codes that no server accepts.
-fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
-    let marker = dir.join(EXTERNAL_DATABASE_MARKER);
-    if server.is_none() && marker.exists() {
-        let place = dir.display();
-        anyhow::bail!(
-            "the database of {place} is a PostgreSQL server: name it by --database, or QUIRE_DATABASE as the service \
-             does (to use SQLite instead, delete {})",
-            marker.display()
-        );
-    }
-    Ok(())
-}
-
-/// True while a server runs on the data directory.
-pub(crate) fn is_served(dir: &Path) -> bool {
-    lock_file(dir).is_ok_and(|file| matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
-}
-
-/// Polls for writes of other processes (the command line, another server), and wakes streams and live pages.
-/// While the database is unreachable it keeps trying; streams that need it end, and their sites retry.
-async fn poll_database(
-    store: AdminStore,
-    links: Arc<LinkRegistry>,
-    stop: CancellationToken,
-) -> (&'static str, anyhow::Result<()>) {
-    let watching = async {
-        let (mut connection, mut seen, mut away) = (None, String::new(), false);
-        loop {
-            let looked = async {
-                let version = store.change_marker(&mut connection).await?;
-                if version != seen {
-                    links.wake().await?;
-                    store.notify_changed();
-                    seen = version;
-                }
-                Ok::<_, AdminStoreError>(())
-            };
-            // A server that vanished without a word never answers.
-            let looked = tokio::time::timeout(QUICK_QUERY_TIMEOUT, looked).await;
-            let looked = looked.unwrap_or_else(|late| Err(sqlx::Error::Io(late.into()).into()));
-            match &looked {
-                Ok(()) if away => tracing::info!("the database is back"),
-                Err(error) if !away => {
-                    tracing::error!(%error, "the database is away: trying until it is back")
-                }
-                Ok(()) | Err(_) => {}
-            }
-            away = looked.is_err();
-            tokio::time::sleep(DATABASE_POLL_INTERVAL).await;
-        }
-    };
-    stop.run_until_cancelled(watching).await;
-    ("watch", Ok(()))
-}
-
-/// Thins out old readings to save disk space. It can be
-/// cancelled at any point: each step is a transaction.
-async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
-    let thinning = async {
-        loop {
-            let more = store.compact(clock::now()).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "old readings cannot be thinned out: trying again in a minute");
-                false
-            });
-            tokio::time::sleep(if more { THIN_OUT_PAUSE } else { THIN_OUT_INTERVAL }).await;
-        }
-    };
-    stop.run_until_cancelled(thinning).await;
-    ("history", Ok(()))
-}

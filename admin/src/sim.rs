@@ -8,10 +8,15 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello};
 
-use crate::link::intake::AdmittedLink;
+use crate::intake::{admit, check_in, store_batch};
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
-use crate::store::secret;
-use crate::store::{AdminStore, AuthorizedSite, LinkError, SiteRegistration};
+use crate::model::LinkError;
+use crate::secret;
+use crate::sites::enrolment::SiteRegistration;
+use crate::sites::{add_site_to, register};
+use crate::store::AdminStore;
+use crate::store::links::AdmittedLink;
+use crate::store::sites::AuthorizedSite;
 
 /// The same store, with months that begin at midnight in `zone`.
 pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
@@ -59,7 +64,7 @@ impl EnrolledSite {
         cluster_id: &[u8],
         now: Millis,
     ) -> anyhow::Result<EnrolledSite> {
-        let code = store.add_site_to(name, customer, now).await?.code;
+        let code = add_site_to(store, name, customer, now).await?.code;
         let registration = SiteRegistration {
             code: &code,
             cluster_id,
@@ -67,7 +72,7 @@ impl EnrolledSite {
             request_sha256: &secret::sha256(code.as_bytes()),
             nodes: &[],
         };
-        let (id, _) = store.register(&registration, now).await?;
+        let (id, _) = register(store, &registration, now).await?;
         let site = store.authorized_site(&id).await?.context("find the site that was just enrolled")?;
         Ok(EnrolledSite { store: store.clone(), site })
     }
@@ -113,7 +118,7 @@ impl EnrolledSite {
         epoch: u64,
         now: Millis,
     ) -> Result<(SiteStream, u64), LinkError> {
-        let (holder, welcome) = self.store.admit(&self.site, hello, epoch, now).await?;
+        let (holder, welcome) = admit(&self.store, &self.site, hello, epoch, now).await?;
         Ok((SiteStream { store: self.store.clone(), holder }, welcome.through))
     }
 }
@@ -136,7 +141,7 @@ impl SiteStream {
         entries: &[Bytes],
         now: Millis,
     ) -> Result<u64, LinkError> {
-        Ok(self.store.store_batch(self.holder, first_seq, entries, now).await?.through)
+        Ok(store_batch(&self.store, self.holder, first_seq, entries, now).await?.through)
     }
 
     /// Checks in at the time that `last` names, and ends the stream.
@@ -144,7 +149,7 @@ impl SiteStream {
     /// # Errors
     /// When another stream has replaced this one, or the store fails.
     pub async fn close(self, last: &CheckIn) -> Result<(), LinkError> {
-        self.store.check_in(self.holder, last, Millis(last.at_ms)).await?;
+        check_in(&self.store, self.holder, last, Millis(last.at_ms)).await?;
         Ok(self.store.remove_link(self.holder).await?)
     }
 }

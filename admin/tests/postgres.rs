@@ -12,7 +12,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quire_admin::jobs::JobKind;
+use quire_admin::jobs::{JobKind, add_job};
+use quire_admin::sites::revoke_site;
 use quire_proto::upstream::{Batch, from_site, to_site};
 use site::{AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use sqlx::Executor as _;
@@ -240,7 +241,7 @@ async fn what_is_written_after_somebody_went_is_there() {
     for polls in 2..20 {
         {
             let mut left = polls;
-            let mut gone = pin!(admin.store.revoke_site("nobody", site::now()));
+            let mut gone = pin!(revoke_site(&admin.store, "nobody", site::now()));
             poll_fn(|context| {
                 left -= 1;
                 if left == 0 { Poll::Ready(()) } else { gone.as_mut().poll(context).map(|_| ()) }
@@ -249,7 +250,7 @@ async fn what_is_written_after_somebody_went_is_there() {
         }
         // Each connection has its turn.
         for _ in 0..8 {
-            admin.store.add_job(1, &JobKind::Bundle, site::now()).await.unwrap();
+            add_job(&admin.store, 1, &JobKind::Bundle, site::now()).await.unwrap();
             added += 1;
         }
         assert_eq!(other.jobs(None).await.unwrap().len(), added, "gone at poll {polls}");
@@ -262,7 +263,7 @@ async fn what_is_written_after_somebody_went_is_there() {
 async fn a_nul_that_somebody_types_is_no_failure_of_the_database() {
     let (_dir, admin, _) = enrolled().await;
     let revoked = admin.store.revoke_api_token("\0", site::now()).await;
-    assert!(matches!(revoked, Err(quire_admin::store::ActionError::NotFound(_))), "{revoked:?}");
+    assert!(matches!(revoked, Err(quire_admin::model::ActionError::NotFound(_))), "{revoked:?}");
     for (path, status) in [
         ("/sites/acme-berlin/devices/%00", "404"),
         ("/api/v1/devices?after=%00.1", "200"),
@@ -279,7 +280,8 @@ async fn a_server_with_another_authority_is_refused() {
     let (dir, admin, _) = enrolled().await;
     let other = tempfile::tempdir().unwrap();
     let options = site::options(other.path(), database::url_for(dir.path()).await);
-    let refused = quire_admin::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
+    let refused =
+        quire_admin::server::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains(&admin.pin) && error.contains("ca.pem"), "{error}");
     admin.stop().await;
@@ -321,7 +323,7 @@ async fn who_forgets_to_name_the_database_gets_no_empty_one() {
     let (dir, admin, _) = enrolled().await;
     admin.stop().await;
     let stop = tokio_util::sync::CancellationToken::new();
-    let refused = quire_admin::Server::start(&site::options(dir.path(), None), stop).await;
+    let refused = quire_admin::server::Server::start(&site::options(dir.path(), None), stop).await;
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains("--database") && !dir.path().join("admin.db").exists(), "{error}");
 }

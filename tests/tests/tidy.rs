@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const FOLDERS: &[&str] = &["proto", "coordinator", "node", "web", "admin", "tests"];
 
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
-const LAYERS: &[&[&str]] = &[
+const NODE_LAYERS: &[&[&str]] = &[
     &["clock", "tls", "telemetry"],
     &["net"],
     &["cluster", "routes"],
@@ -20,6 +20,25 @@ const LAYERS: &[&[&str]] = &[
     &["doctor", "privacy", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
     &["config", "cli", "fuzz", "sim", "lib", "main"],
+];
+
+/// Layers of `admin/src`, in the same form.
+const ADMIN_LAYERS: &[&[&str]] = &[
+    &["clock", "secret"],
+    &["database", "authority"],
+    &["model", "data_dir"],
+    &["list"],
+    &["store"],
+    // The features.
+    &["alerts", "bundles", "equipment", "supplies"],
+    &["privacy"],
+    &["jobs"],
+    &["alert_rules", "billing"],
+    &["export", "fleet", "intake", "sites"],
+    &["delivery", "link"],
+    &["console"],
+    &["server"],
+    &["cli", "sim", "lib", "main"],
 ];
 
 const WINDOWS: &str = "node/platform/src/windows";
@@ -77,7 +96,7 @@ fn all_sources() -> Vec<PathBuf> {
 
 /// Whether a file has only tests: it, or a folder above it within its crate, is named `tests` or `*_tests`.
 fn is_test_file(file: &Path) -> bool {
-    let inside = file.strip_prefix(workspace()).unwrap().with_extension("");
+    let inside = file.strip_prefix(workspace()).unwrap_or(file).with_extension("");
     // The first folder is the crate, which may be `tests/` itself.
     inside.iter().skip(1).any(|part| part.to_string_lossy().ends_with("tests"))
 }
@@ -103,10 +122,6 @@ fn product_lines(file: &Path) -> Vec<(usize, String)> {
     lines
 }
 
-fn layer_of(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| layer.contains(&module))
-}
-
 /// The modules that a line names behind `crate::`, braces included.
 fn named(line: &str) -> Vec<String> {
     let word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
@@ -128,28 +143,86 @@ fn named(line: &str) -> Vec<String> {
     found
 }
 
-#[test]
-fn the_nodes_modules_import_only_from_lower_layers() {
-    let src = workspace().join("node/src");
+/// The top-level module of a file below `src`.
+fn module_of(src: &Path, file: &Path) -> String {
+    let first = file.strip_prefix(src).unwrap().iter().next().unwrap();
+    first.to_string_lossy().trim_end_matches(".rs").to_owned()
+}
+
+/// The lines of a crate that import from their own layer or a higher one.
+fn upward_imports(src: &Path, layers: &[&[&str]]) -> Vec<String> {
+    let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
     let mut broken = Vec::new();
-    for file in sources(&src) {
-        let inside = file.strip_prefix(&src).unwrap();
-        let module = inside.iter().next().unwrap().to_string_lossy().trim_end_matches(".rs").to_owned();
+    for file in sources(src) {
+        let (module, inside) = (module_of(src, &file), file.strip_prefix(src).unwrap());
         let Some(layer) = layer_of(&module) else {
             broken.push(format!("{}: its module is in no layer", inside.display()));
             continue;
         };
         // Fuzz targets share their input decoder, which is in `snmp`.
-        if layer == LAYERS.len() - 1 || inside.ends_with("fuzz.rs") {
+        if layer == layers.len() - 1 || inside.ends_with("fuzz.rs") {
             continue;
         }
+        let to_root = "super::".repeat(inside.iter().count() - usize::from(inside.ends_with("mod.rs")));
         for (n, line) in product_lines(&file) {
-            for other in named(&line) {
-                let allowed = other == module || layer_of(&other).is_none_or(|its| its < layer);
-                if !allowed {
+            for other in named(&line.replace(&to_root, "crate::")) {
+                if other != module && layer_of(&other).is_some_and(|its| its >= layer) {
                     broken.push(format!("{}:{n}: {module} must not import {other}", inside.display()));
                 }
             }
+        }
+    }
+    broken
+}
+
+#[test]
+fn modules_import_only_from_lower_layers() {
+    for (src, layers) in [("node/src", NODE_LAYERS), ("admin/src", ADMIN_LAYERS)] {
+        let broken = upward_imports(&workspace().join(src), layers);
+        assert!(broken.is_empty(), "in {src}:\n{}", broken.join("\n"));
+    }
+}
+
+#[test]
+fn the_layer_rule_fails_on_an_upward_import() {
+    let src = tempfile::tempdir().unwrap();
+    fs::create_dir(src.path().join("store")).unwrap();
+    let text = "use crate::model::SiteLine;\nuse crate::console::PageError;\nuse super::super::billing;\n";
+    fs::write(src.path().join("store/sites.rs"), text).unwrap();
+    assert_eq!(
+        upward_imports(src.path(), ADMIN_LAYERS),
+        [
+            "store/sites.rs:2: store must not import console",
+            "store/sites.rs:3: store must not import billing"
+        ]
+    );
+}
+
+/// A method needs no import, so one that a higher layer adds could be called from a lower one.
+#[test]
+fn the_web_admins_types_get_their_methods_in_their_own_module() {
+    let src = workspace().join("admin/src");
+    let (mut defined, mut extended) = (BTreeMap::new(), Vec::new());
+    for file in sources(&src) {
+        for (n, line) in product_lines(&file) {
+            defined.extend(public_type(&line).map(|name| (name.to_owned(), module_of(&src, &file))));
+            if let Some(name) = line.strip_prefix("impl ").and_then(|rest| rest.strip_suffix(" {")) {
+                extended.push((name.to_owned(), file.clone(), n));
+            }
+        }
+    }
+    extended.retain(|(name, file, _)| defined.get(name).is_some_and(|home| *home != module_of(&src, file)));
+    assert!(extended.is_empty(), "write functions instead: {extended:#?}");
+}
+
+#[test]
+fn only_the_console_has_handlers_and_only_the_intake_adds_readings() {
+    let src = workspace().join("admin/src");
+    let mut broken = Vec::new();
+    for (text, home) in [("axum::", "console"), ("askama::", "console"), ("INTO readings", "intake")] {
+        for file in sources(&src).iter().filter(|file| module_of(&src, file) != home) {
+            let lines = product_lines(file).into_iter().filter(|(_, line)| line.contains(text));
+            broken.extend(lines.map(|(n, _)| format!("{}:{n}: `{text}` belongs in {home}", file.display())));
         }
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));

@@ -7,8 +7,10 @@ use quire_proto::id::Millis;
 use quire_proto::store::AlertNews;
 use sqlx::{Any, Transaction};
 
-use crate::delivery::queue_alert;
-use crate::store::{AdminStore, AdminStoreError, int};
+use crate::database::{AdminStoreError, int};
+use crate::store::AdminStore;
+use crate::store::delivery_queue::queue_alert;
+use crate::store::sites::lock_site;
 
 /// Values of `announced`.
 const NOTHING_OUTSTANDING: i64 = 0;
@@ -103,36 +105,28 @@ pub(super) async fn announce(
     update.bind(site).bind(id).bind(announced).bind(quiet_until_ms).execute(&mut **tx).await.map(drop)
 }
 
-/// Locks a site's row, as its stream does before it writes an alert.
-pub(super) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
-    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
-    lock.bind(site).execute(&mut **tx).await.map(drop)
-}
-
-impl AdminStore {
-    /// Queues the messages whose quiet time is over, and the ends of alerts that were cleared without a report,
-    /// such as by a revocation.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn announce_due_alerts(&self, now: Millis) -> Result<(), AdminStoreError> {
-        let now_ms = int(now.0)?;
-        let due = sqlx::query_as(
-            "SELECT site, id FROM alerts WHERE announced > 0 AND announced = 1 AND quiet_until_ms <= $1
-             UNION ALL
-             SELECT site, id FROM alerts WHERE announced > 0 AND announced = 2 AND open = 0 AND quiet_until_ms <= $1
-             LIMIT $2",
-        );
-        let mut due: Vec<(i64, String)> = due.bind(now_ms).bind(MAX_PER_PASS).fetch_all(&self.read).await?;
-        due.sort();
-        for of_site in due.chunk_by(|one, other| one.0 == other.0) {
-            let mut tx = self.begin().await?;
-            lock_site(&mut tx, of_site[0].0).await?;
-            for (site, id) in of_site {
-                announce(&mut tx, *site, id, now_ms).await?;
-            }
-            tx.commit().await?;
+/// Queues the messages whose quiet time is over, and the ends of alerts that were cleared without a report,
+/// such as by a revocation.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn announce_due_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    let now_ms = int(now.0)?;
+    let due = sqlx::query_as(
+        "SELECT site, id FROM alerts WHERE announced > 0 AND announced = 1 AND quiet_until_ms <= $1
+         UNION ALL
+         SELECT site, id FROM alerts WHERE announced > 0 AND announced = 2 AND open = 0 AND quiet_until_ms <= $1
+         LIMIT $2",
+    );
+    let mut due: Vec<(i64, String)> = due.bind(now_ms).bind(MAX_PER_PASS).fetch_all(&store.read).await?;
+    due.sort();
+    for of_site in due.chunk_by(|one, other| one.0 == other.0) {
+        let mut tx = store.begin().await?;
+        lock_site(&mut tx, of_site[0].0).await?;
+        for (site, id) in of_site {
+            announce(&mut tx, *site, id, now_ms).await?;
         }
-        Ok(())
+        tx.commit().await?;
     }
+    Ok(())
 }

@@ -4,12 +4,11 @@ use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::work::{AlertNote, parse_notes};
+use crate::alerts::work::{AlertNote, parse_notes};
 use crate::clock;
-use crate::console::listing::format_time;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::selection::like_pattern;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+use crate::database::{AdminStoreError, fold_case, int, like_pattern, strip_nul, uint};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
 
 /// Alerts that Home shows.
 const FIRST_ALERTS: i64 = 5;
@@ -180,7 +179,7 @@ pub(crate) struct AlertFilter {
 }
 
 /// A filter's text, unless it is empty.
-pub(super) fn given(text: &Option<String>) -> Option<&str> {
+pub(crate) fn given(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
@@ -321,92 +320,99 @@ fn alert_line(row: AlertDbRow, now_ms: i64) -> AlertLine {
     }
 }
 
-impl AdminStore {
-    /// Alerts, open ones first, of each the latest first; `limit` at most.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn alerts(
-        &self,
-        site: Option<&str>,
-        limit: i64,
-        offset: u32,
-    ) -> Result<Vec<AlertLine>, AdminStoreError> {
-        let filter = AlertFilter { site: site.map(str::to_owned), ..AlertFilter::default() };
-        self.filtered_alerts(&filter, (limit, offset), clock::now()).await
-    }
+/// Alerts, open ones first, of each the latest first; `limit` at most.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn alerts(
+    store: &AdminStore,
+    site: Option<&str>,
+    limit: i64,
+    offset: u32,
+) -> Result<Vec<AlertLine>, AdminStoreError> {
+    let filter = AlertFilter { site: site.map(str::to_owned), ..AlertFilter::default() };
+    filtered_alerts(store, &filter, (limit, offset), clock::now()).await
+}
 
-    /// Refuses a filter that names a site or a customer outside the scope.
-    pub(crate) async fn check_alert_filter(&self, filter: &AlertFilter) -> Result<(), ActionError> {
-        if let Some(site) = given(&filter.site)
-            && !self.knows_site(site).await?
-        {
-            return Err(ActionError::no_site(site));
-        }
-        let Some(name) = given(&filter.customer) else { return Ok(()) };
-        let known =
-            sqlx::query(self.scoped("SELECT key FROM customers WHERE folded = $1")).bind(fold_case(name));
-        let known = known.fetch_optional(&self.read).await?;
-        known.map(drop).ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
+/// Refuses a filter that names a site or a customer outside the scope.
+pub(crate) async fn check_alert_filter(store: &AdminStore, filter: &AlertFilter) -> Result<(), ActionError> {
+    if let Some(site) = given(&filter.site)
+        && !store.knows_site(site).await?
+    {
+        return Err(ActionError::no_site(site));
     }
+    let Some(name) = given(&filter.customer) else { return Ok(()) };
+    let known =
+        sqlx::query(store.scoped("SELECT key FROM customers WHERE folded = $1")).bind(fold_case(name));
+    let known = known.fetch_optional(&store.read).await?;
+    known.map(drop).ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
+}
 
-    /// One page of the alerts that match a filter.
-    pub(crate) async fn filtered_alerts(
-        &self,
-        filter: &AlertFilter,
-        (limit, offset): (i64, u32),
-        now: Millis,
-    ) -> Result<Vec<AlertLine>, AdminStoreError> {
-        let ((sql, values), now_ms) = (filter.page_sql(), int(now.0)?);
-        let query = sqlx::query_as(self.scoped(sql)).bind(now_ms);
-        let query = values.into_iter().fold(query, |query, value| query.bind(value));
-        let rows: Vec<AlertDbRow> = query.bind(limit).bind(i64::from(offset)).fetch_all(&self.read).await?;
-        Ok(rows.into_iter().map(|row| alert_line(row, now_ms)).collect())
-    }
+/// One page of the alerts that match a filter.
+pub(crate) async fn filtered_alerts(
+    store: &AdminStore,
+    filter: &AlertFilter,
+    (limit, offset): (i64, u32),
+    now: Millis,
+) -> Result<Vec<AlertLine>, AdminStoreError> {
+    let ((sql, values), now_ms) = (filter.page_sql(), int(now.0)?);
+    let query = sqlx::query_as(store.scoped(sql)).bind(now_ms);
+    let query = values.into_iter().fold(query, |query, value| query.bind(value));
+    let rows: Vec<AlertDbRow> = query.bind(limit).bind(i64::from(offset)).fetch_all(&store.read).await?;
+    Ok(rows.into_iter().map(|row| alert_line(row, now_ms)).collect())
+}
 
-    /// How many alerts that match a filter, whatever its `state`, are to do, acknowledged and snoozed.
-    pub(super) async fn count_alert_work(
-        &self,
-        filter: &AlertFilter,
-        now: Millis,
-    ) -> Result<[u64; 3], AdminStoreError> {
-        let (condition, values) = filter.condition();
-        let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
-            .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql()));
-        let sql =
-            format!("SELECT {} FROM alerts a {JOINS} WHERE a.open = 1 AND {condition}", counts.join(", "));
-        let query = sqlx::query_as(self.scoped(sql)).bind(int(now.0)?);
-        let query = values.into_iter().fold(query, |query, value| query.bind(value));
-        let counts: (i64, i64, i64) = query.fetch_one(&self.read).await?;
-        Ok(<[i64; 3]>::from(counts).map(uint))
-    }
+/// How many alerts that match a filter, whatever its `state`, are to do, acknowledged and snoozed.
+pub(crate) async fn count_alert_work(
+    store: &AdminStore,
+    filter: &AlertFilter,
+    now: Millis,
+) -> Result<[u64; 3], AdminStoreError> {
+    let (condition, values) = filter.condition();
+    let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
+        .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql()));
+    let sql = format!("SELECT {} FROM alerts a {JOINS} WHERE a.open = 1 AND {condition}", counts.join(", "));
+    let query = sqlx::query_as(store.scoped(sql)).bind(int(now.0)?);
+    let query = values.into_iter().fold(query, |query, value| query.bind(value));
+    let counts: (i64, i64, i64) = query.fetch_one(&store.read).await?;
+    Ok(<[i64; 3]>::from(counts).map(uint))
+}
 
-    /// The alerts that wait for a user.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn alerts_to_do(&self, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
-        let (state, managed) = (Some(AlertView::Todo), Some(ManagedAlerts::Yes));
-        let filter = AlertFilter { state, managed, ..AlertFilter::default() };
-        let count = sqlx::query_scalar(self.scoped(format!(
-            "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND NOT EXISTS
-                 (SELECT 1 FROM equipment e WHERE e.site = a.site AND e.device = a.device AND e.managed = 0)",
-            AlertView::Todo.sql()
-        )));
-        let count: i64 = count.bind(int(now.0)?).fetch_one(&self.read).await?;
-        Ok(AlertsToDo {
-            count: uint(count),
-            first: self.filtered_alerts(&filter, (FIRST_ALERTS, 0), now).await?,
-        })
-    }
+/// The alerts that wait for a user.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
+    let (state, managed) = (Some(AlertView::Todo), Some(ManagedAlerts::Yes));
+    let filter = AlertFilter { state, managed, ..AlertFilter::default() };
+    let count = sqlx::query_scalar(store.scoped(format!(
+        "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND NOT EXISTS
+             (SELECT 1 FROM equipment e WHERE e.site = a.site AND e.device = a.device AND e.managed = 0)",
+        AlertView::Todo.sql()
+    )));
+    let count: i64 = count.bind(int(now.0)?).fetch_one(&store.read).await?;
+    Ok(AlertsToDo {
+        count: uint(count),
+        first: filtered_alerts(store, &filter, (FIRST_ALERTS, 0), now).await?,
+    })
+}
 
-    /// The choices of the filters: the names of all customers, and of the rules that have open alerts.
-    pub(super) async fn alert_filter_choices(&self) -> Result<[Vec<String>; 2], AdminStoreError> {
-        let names = |sql| sqlx::query_scalar(self.scoped(sql)).fetch_all(&self.read);
-        let rules = "SELECT DISTINCT a.name FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1
-                     ORDER BY a.name LIMIT 200";
-        Ok([names("SELECT name FROM customers ORDER BY folded").await?, names(rules).await?])
-    }
+/// The choices of the filters: the names of all customers, and of the rules that have open alerts.
+pub(crate) async fn alert_filter_choices(store: &AdminStore) -> Result<[Vec<String>; 2], AdminStoreError> {
+    let names = |sql| sqlx::query_scalar(store.scoped(sql)).fetch_all(&store.read);
+    let rules = "SELECT DISTINCT a.name FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1
+                 ORDER BY a.name LIMIT 200";
+    Ok([names("SELECT name FROM customers ORDER BY folded").await?, names(rules).await?])
+}
+
+/// How many alerts are open.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn count_open_alerts(store: &AdminStore) -> Result<u64, AdminStoreError> {
+    let sql = store.scoped("SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1");
+    let count: i64 = sqlx::query_scalar(sql).fetch_one(&store.read).await?;
+    Ok(uint(count))
 }
 
 #[cfg(test)]

@@ -5,10 +5,13 @@
 
 use quire_proto::id::Millis;
 
-use super::announce::{OPENING_DUE, announce, lock_site};
-use crate::store::{AdminStore, AdminStoreError, int};
+use crate::alerts::announce::{OPENING_DUE, announce};
+use crate::database::{AdminStoreError, int};
+use crate::model::period;
+use crate::store::AdminStore;
+use crate::store::sites::lock_site;
 
-pub(super) const SITE_OVERDUE: &str = "site overdue";
+pub(crate) const SITE_OVERDUE: &str = "site overdue";
 
 /// The id of the alert for the current absence of site `s`.
 macro_rules! current_id {
@@ -17,66 +20,64 @@ macro_rules! current_id {
     };
 }
 
-impl AdminStore {
-    /// Raises the alert for each overdue site that has none.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn raise_overdue_alerts(&self, now: Millis) -> Result<(), AdminStoreError> {
-        let raised = sqlx::query_scalar("SELECT site FROM alerts WHERE own = 1 AND open = 1");
-        let raised: Vec<i64> = raised.fetch_all(&self.read).await?;
-        for site in self.sites(now).await?.iter().filter(|site| site.overdue && !raised.contains(&site.key)) {
-            let last = site.last_message.as_ref().or(site.enrolled_at.as_ref());
-            let Some(last) = last.and_then(|at| at.parse::<Millis>().ok()) else { continue };
-            let since = crate::fleet::local_time(&last.rfc3339(), &self.zone);
-            let mut tx = self.begin().await?;
-            lock_site(&mut tx, site.key).await?;
-            // No row is selected if the site has sent a message, or was revoked, since it was listed.
-            let insert = sqlx::query_scalar(concat!(
-                "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
-                                     cleared_at_ms, own, seen_raises, announced)
-                 SELECT s.key, ",
-                current_id!(),
-                ", $3, '', 'site', $4, '', 1, 1, $5, 0, 1, 1, $6 FROM sites s
-                 WHERE s.key = $1 AND s.revoked_at_ms IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) = $2
-                 ON CONFLICT (site, id) DO NOTHING RETURNING id"
-            ));
-            let insert = insert.bind(site.key).bind(int(last.0)?).bind(SITE_OVERDUE);
-            let insert = insert.bind(format!("No contact with the site since {since}")).bind(int(now.0)?);
-            let id: Option<String> = insert.bind(OPENING_DUE).fetch_optional(&mut *tx).await?;
-            if let Some(id) = id {
-                announce(&mut tx, site.key, &id, int(now.0)?).await?;
-            }
-            tx.commit().await?;
-            self.notify_changed();
-        }
-        Ok(())
-    }
-
-    /// Clears the alerts of the sites that are back.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn clear_overdue_alerts(&self, now: Millis) -> Result<(), AdminStoreError> {
-        let back = sqlx::query_as(concat!(
-            "SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site
-             WHERE a.own = 1 AND a.open = 1 AND a.id <> (",
+/// Raises the alert for each overdue site that has none.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    let raised = sqlx::query_scalar("SELECT site FROM alerts WHERE own = 1 AND open = 1");
+    let raised: Vec<i64> = raised.fetch_all(&store.read).await?;
+    for site in store.sites(now).await?.iter().filter(|site| site.overdue && !raised.contains(&site.key)) {
+        let last = site.last_message.as_ref().or(site.enrolled_at.as_ref());
+        let Some(last) = last.and_then(|at| at.parse::<Millis>().ok()) else { continue };
+        let since = period::local_time(&last.rfc3339(), &store.zone);
+        let mut tx = store.begin().await?;
+        lock_site(&mut tx, site.key).await?;
+        // No row is selected if the site has sent a message, or was revoked, since it was listed.
+        let insert = sqlx::query_scalar(concat!(
+            "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
+                                 cleared_at_ms, own, seen_raises, announced)
+             SELECT s.key, ",
             current_id!(),
-            ")"
+            ", $3, '', 'site', $4, '', 1, 1, $5, 0, 1, 1, $6 FROM sites s
+             WHERE s.key = $1 AND s.revoked_at_ms IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) = $2
+             ON CONFLICT (site, id) DO NOTHING RETURNING id"
         ));
-        let back: Vec<(i64, String)> = back.fetch_all(&self.read).await?;
-        for (site, id) in back {
-            let mut tx = self.begin().await?;
-            lock_site(&mut tx, site).await?;
-            let clear = sqlx::query(
-                "UPDATE alerts SET open = 0, cleared_at_ms = $3, why = 'the site has connected again'
-                 WHERE site = $1 AND id = $2 AND open = 1",
-            );
-            clear.bind(site).bind(&id).bind(int(now.0)?).execute(&mut *tx).await?;
-            announce(&mut tx, site, &id, int(now.0)?).await?;
-            tx.commit().await?;
-            self.notify_changed();
+        let insert = insert.bind(site.key).bind(int(last.0)?).bind(SITE_OVERDUE);
+        let insert = insert.bind(format!("No contact with the site since {since}")).bind(int(now.0)?);
+        let id: Option<String> = insert.bind(OPENING_DUE).fetch_optional(&mut *tx).await?;
+        if let Some(id) = id {
+            announce(&mut tx, site.key, &id, int(now.0)?).await?;
         }
-        Ok(())
+        tx.commit().await?;
+        store.notify_changed();
     }
+    Ok(())
+}
+
+/// Clears the alerts of the sites that are back.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn clear_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    let back = sqlx::query_as(concat!(
+        "SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site
+         WHERE a.own = 1 AND a.open = 1 AND a.id <> (",
+        current_id!(),
+        ")"
+    ));
+    let back: Vec<(i64, String)> = back.fetch_all(&store.read).await?;
+    for (site, id) in back {
+        let mut tx = store.begin().await?;
+        lock_site(&mut tx, site).await?;
+        let clear = sqlx::query(
+            "UPDATE alerts SET open = 0, cleared_at_ms = $3, why = 'the site has connected again'
+             WHERE site = $1 AND id = $2 AND open = 1",
+        );
+        clear.bind(site).bind(&id).bind(int(now.0)?).execute(&mut *tx).await?;
+        announce(&mut tx, site, &id, int(now.0)?).await?;
+        tx.commit().await?;
+        store.notify_changed();
+    }
+    Ok(())
 }

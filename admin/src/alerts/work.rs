@@ -8,12 +8,13 @@ use quire_proto::input::parse_duration_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::announce::lock_site;
-use crate::store::database::{strip_nul, value_rows};
-use crate::store::{ActionError, AdminStore, int};
+use crate::database::{int, strip_nul, value_rows};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::sites::lock_site;
 
 /// The most alerts of one action.
-pub(super) const MAX_SELECTED: usize = 5_000;
+pub(crate) const MAX_SELECTED: usize = 5_000;
 /// Ids in one look-up.
 const IDS_PER_QUERY: usize = 500;
 const MAX_NOTE_CHARS: usize = 500;
@@ -118,86 +119,81 @@ pub(crate) struct AlertActionResult {
     pub(crate) until: Option<String>,
 }
 
-impl AdminStore {
-    /// Applies an action to all of its alerts, or to none.
-    pub(crate) async fn act_on_alerts(
-        &self,
-        action: &AlertAction,
-        now: Millis,
-    ) -> Result<AlertActionResult, ActionError> {
-        let until_ms = action.validate(now).map_err(ActionError::Invalid)?;
-        let alerts = self.find_alerts(&action.ids).await?;
-        let until = (until_ms > 0).then(|| Millis(until_ms).rfc3339());
-        let mut result = AlertActionResult { until, ..AlertActionResult::default() };
-        let (audited, acknowledged_ms, by) = match action.action {
-            AlertVerb::Acknowledge => ("alert.acknowledge", now.0, self.actor()),
-            AlertVerb::Snooze => ("alert.snooze", 0, self.actor()),
-            AlertVerb::Reset => ("alert.reset", 0, ""),
-            AlertVerb::Note => ("alert.note", 0, ""),
-        };
-        let note = Some(action.note.trim()).filter(|note| !note.is_empty());
-        let note = note.map(|text| note_line(&now.rfc3339(), self.actor(), text));
-        let mut tx = self.begin().await?;
-        for of_site in alerts.chunk_by(|one, other| one.0 == other.0) {
-            let site = of_site[0].0;
-            lock_site(&mut tx, site).await?;
-            let mut changed = Vec::new();
-            for (_, id) in of_site {
-                let mut is_changed = false;
-                if action.action != AlertVerb::Note {
-                    let update = sqlx::query(
-                        "UPDATE alerts SET acknowledged_at_ms = $3, snoozed_until_ms = $4, quiet_until_ms = $4,
-                             handled_by = $5
-                         WHERE site = $1 AND id = $2 AND open = 1",
-                    );
-                    let update = update.bind(site).bind(id).bind(int(acknowledged_ms)?).bind(int(until_ms)?);
-                    is_changed = update.bind(strip_nul(by)).execute(&mut *tx).await?.rows_affected() > 0;
-                }
-                match is_changed || action.action == AlertVerb::Note {
-                    true => result.changed += 1,
-                    false => result.cleared += 1,
-                }
-                if let Some(note) = &note {
-                    let append = sqlx::query(
-                        "UPDATE alerts SET notes = notes || $3 WHERE site = $1 AND id = $2 AND length(notes) < $4",
-                    );
-                    let append = append.bind(site).bind(id).bind(note).bind(MAX_NOTES_CHARS);
-                    if append.execute(&mut *tx).await?.rows_affected() == 0 {
-                        let why =
-                            format!("the alert `{id}` has no room for another note: leave the note out");
-                        return Err(ActionError::Conflict(why));
-                    }
-                }
-                changed.extend((is_changed || note.is_some()).then_some(id.as_str()));
+/// Applies an action to all of its alerts, or to none.
+pub(crate) async fn act_on_alerts(
+    store: &AdminStore,
+    action: &AlertAction,
+    now: Millis,
+) -> Result<AlertActionResult, ActionError> {
+    let until_ms = action.validate(now).map_err(ActionError::Invalid)?;
+    let alerts = find_alerts(store, &action.ids).await?;
+    let until = (until_ms > 0).then(|| Millis(until_ms).rfc3339());
+    let mut result = AlertActionResult { until, ..AlertActionResult::default() };
+    let (audited, acknowledged_ms, by) = match action.action {
+        AlertVerb::Acknowledge => ("alert.acknowledge", now.0, store.actor()),
+        AlertVerb::Snooze => ("alert.snooze", 0, store.actor()),
+        AlertVerb::Reset => ("alert.reset", 0, ""),
+        AlertVerb::Note => ("alert.note", 0, ""),
+    };
+    let note = Some(action.note.trim()).filter(|note| !note.is_empty());
+    let note = note.map(|text| note_line(&now.rfc3339(), store.actor(), text));
+    let mut tx = store.begin().await?;
+    for of_site in alerts.chunk_by(|one, other| one.0 == other.0) {
+        let site = of_site[0].0;
+        lock_site(&mut tx, site).await?;
+        let mut changed = Vec::new();
+        for (_, id) in of_site {
+            let mut is_changed = false;
+            if action.action != AlertVerb::Note {
+                let update = sqlx::query(
+                    "UPDATE alerts SET acknowledged_at_ms = $3, snoozed_until_ms = $4, quiet_until_ms = $4,
+                         handled_by = $5
+                     WHERE site = $1 AND id = $2 AND open = 1",
+                );
+                let update = update.bind(site).bind(id).bind(int(acknowledged_ms)?).bind(int(until_ms)?);
+                is_changed = update.bind(strip_nul(by)).execute(&mut *tx).await?.rows_affected() > 0;
             }
-            if !changed.is_empty() {
-                let count = quire_web::counted(&(changed.len() as u64), "alert");
-                let until = result.until.as_ref().map(|at| format!(" until {at}")).unwrap_or_default();
-                let detail = format!("{count}{until}: {}", changed.join(", "));
-                self.audit_site_in(&mut tx, site, audited, &detail).await?;
+            match is_changed || action.action == AlertVerb::Note {
+                true => result.changed += 1,
+                false => result.cleared += 1,
             }
+            if let Some(note) = &note {
+                let append = sqlx::query(
+                    "UPDATE alerts SET notes = notes || $3 WHERE site = $1 AND id = $2 AND length(notes) < $4",
+                );
+                let append = append.bind(site).bind(id).bind(note).bind(MAX_NOTES_CHARS);
+                if append.execute(&mut *tx).await?.rows_affected() == 0 {
+                    let why = format!("the alert `{id}` has no room for another note: leave the note out");
+                    return Err(ActionError::Conflict(why));
+                }
+            }
+            changed.extend((is_changed || note.is_some()).then_some(id.as_str()));
         }
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(result)
+        if !changed.is_empty() {
+            let count = quire_web::counted(&(changed.len() as u64), "alert");
+            let until = result.until.as_ref().map(|at| format!(" until {at}")).unwrap_or_default();
+            let detail = format!("{count}{until}: {}", changed.join(", "));
+            store.audit_site_in(&mut tx, site, audited, &detail).await?;
+        }
     }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(result)
+}
 
-    /// The site's key and the id of each of these alerts, by site.
-    async fn find_alerts(&self, ids: &[String]) -> Result<Vec<(i64, String)>, ActionError> {
-        let mut found: BTreeSet<(i64, String)> = BTreeSet::new();
-        for ids in ids.chunks(IDS_PER_QUERY) {
-            let list = value_rows(1, 0, ids.len());
-            let sql = format!(
-                "SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site WHERE a.id IN {list}"
-            );
-            let query =
-                ids.iter().fold(sqlx::query_as(self.scoped(sql)), |query, id| query.bind(strip_nul(id)));
-            let rows: Vec<(i64, String)> = query.fetch_all(&self.read).await?;
-            if let Some(missing) = ids.iter().find(|id| rows.iter().all(|row| row.1 != **id)) {
-                return Err(ActionError::NotFound(format!("there is no alert `{missing}`")));
-            }
-            found.extend(rows);
+/// The site's key and the id of each of these alerts, by site.
+async fn find_alerts(store: &AdminStore, ids: &[String]) -> Result<Vec<(i64, String)>, ActionError> {
+    let mut found: BTreeSet<(i64, String)> = BTreeSet::new();
+    for ids in ids.chunks(IDS_PER_QUERY) {
+        let list = value_rows(1, 0, ids.len());
+        let sql =
+            format!("SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site WHERE a.id IN {list}");
+        let query = ids.iter().fold(sqlx::query_as(store.scoped(sql)), |query, id| query.bind(strip_nul(id)));
+        let rows: Vec<(i64, String)> = query.fetch_all(&store.read).await?;
+        if let Some(missing) = ids.iter().find(|id| rows.iter().all(|row| row.1 != **id)) {
+            return Err(ActionError::NotFound(format!("there is no alert `{missing}`")));
         }
-        Ok(found.into_iter().collect())
+        found.extend(rows);
     }
+    Ok(found.into_iter().collect())
 }

@@ -17,13 +17,16 @@ use quire_proto::store::Tally;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 use tokio_util::sync::CancellationToken;
 
-use crate::billing::period::{Month, Period};
+use crate::billing::manual_devices::adopt_manual_devices;
 use crate::billing::report::{USAGE_SQL, UsageDbRow};
-use crate::billing::schedule::{self, SiteBilling};
+use crate::billing::schedule::{self, SiteBilling, site_billing};
 use crate::billing::typed_chain::TypedSite;
-use crate::billing::{tally, typed_meters};
+use crate::billing::typed_meters;
 use crate::clock;
-use crate::store::{AdminStore, AdminStoreError, LinkError, int, uint};
+use crate::database::{self, AdminStoreError, int, uint};
+use crate::model::period::{Month, Period};
+use crate::model::{LinkError, tally};
+use crate::store::{AdminStore, delivery_queue, tallies};
 
 /// Time after startup in which sites can deliver their backlog, before a period is finalised without it.
 const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -55,8 +58,8 @@ pub(crate) async fn run_finalizing(
     let finalizing = async {
         loop {
             let step = match started.elapsed() >= CATCH_UP_PERIOD {
-                true => store.finalize_month(clock::now()).await,
-                false => store.adopt_manual_devices().await.map(|()| false),
+                true => finalize_month(&store, clock::now()).await,
+                false => adopt_manual_devices(&store).await.map(|()| false),
             };
             let more = step.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot store the bills of a final period: trying again in a minute");
@@ -71,60 +74,58 @@ pub(crate) async fn run_finalizing(
     ("billing", Ok(()))
 }
 
-impl AdminStore {
-    /// Stores the bills of each customer's next period, if that has become final; false if none has. Several
-    /// periods of a customer are due if no server ran for that long.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn finalize_month(&self, now: Millis) -> Result<bool, AdminStoreError> {
-        self.adopt_manual_devices().await?;
-        let sites = self.site_billing(&mut *self.read.acquire().await?, None).await?;
-        if sites.iter().all(|site| self.due_period(site, (now, u64::MAX)).is_none()) {
-            return Ok(false);
-        }
-        let read: Option<i64> = sqlx::query_scalar(
-            "SELECT max(at_ms) FROM (SELECT max(metered_at_ms) AS at_ms FROM devices
-                                     UNION ALL SELECT max(at_ms) FROM typed_meters) latest",
-        )
-        .fetch_one(&self.read)
-        .await?;
-        let times = (now, uint(read.unwrap_or(0)));
-        let due = sites.iter().filter(|site| self.due_period(site, times).is_some());
-        let customers: BTreeSet<i64> = due.map(|site| site.customer_key).collect();
-        for customer in &customers {
-            self.store_bills(*customer, times).await?;
-        }
-        Ok(!customers.is_empty())
+/// Stores the bills of each customer's next period, if that has become final; false if none has. Several
+/// periods of a customer are due if no server ran for that long.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
+    adopt_manual_devices(store).await?;
+    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    if sites.iter().all(|site| due_period(store, site, (now, u64::MAX)).is_none()) {
+        return Ok(false);
     }
+    let read: Option<i64> = sqlx::query_scalar(
+        "SELECT max(at_ms) FROM (SELECT max(metered_at_ms) AS at_ms FROM devices
+                                 UNION ALL SELECT max(at_ms) FROM typed_meters) latest",
+    )
+    .fetch_one(&store.read)
+    .await?;
+    let times = (now, uint(read.unwrap_or(0)));
+    let due = sites.iter().filter(|site| due_period(store, site, times).is_some());
+    let customers: BTreeSet<i64> = due.map(|site| site.customer_key).collect();
+    for customer in &customers {
+        store_bills(store, *customer, times).await?;
+    }
+    Ok(!customers.is_empty())
+}
 
-    /// A site's open period, if its time has come and any device was read since it began. So if this clock is
-    /// months ahead, no more than one period is final too early.
-    fn due_period(&self, site: &SiteBilling, (now, last_read_ms): (Millis, u64)) -> Option<Period> {
-        site.open_period(&self.zone)
-            .filter(|open| open.final_at(&self.zone) <= now && open.from.0 < last_read_ms)
-    }
+/// A site's open period, if its time has come and any device was read since it began. So if this clock is
+/// months ahead, no more than one period is final too early.
+fn due_period(store: &AdminStore, site: &SiteBilling, (now, last_read_ms): (Millis, u64)) -> Option<Period> {
+    site.open_period(&store.zone)
+        .filter(|open| open.final_at(&store.zone) <= now && open.from.0 < last_read_ms)
+}
 
-    /// Stores the bills of a customer's earliest due period, and queues their delivery.
-    async fn store_bills(&self, customer: i64, times: (Millis, u64)) -> Result<(), AdminStoreError> {
-        let mut tx = self.begin().await?;
-        schedule::lock_customer_sites(&mut tx, customer).await?;
-        // Another server may have been quicker, or the schedule may have changed.
-        let sites = self.site_billing(&mut tx, Some(customer)).await?;
-        let due: Vec<(&SiteBilling, Period)> =
-            sites.iter().filter_map(|site| Some((site, self.due_period(site, times)?))).collect();
-        let Some(first) = due.iter().map(|due| due.1).min_by_key(|period| (period.to, period.from)) else {
-            return Ok(());
-        };
-        let (month, mut lines) = (Month::of_period_end(first.to, &self.zone), 0);
-        for (site, period) in due.into_iter().filter(|due| due.1.to == first.to) {
-            lines += store_site_bills(&mut tx, site, (month, period)).await?;
-        }
-        if lines > 0 {
-            crate::delivery::queue_bill(&mut tx, customer, first).await?;
-        }
-        Ok(tx.commit().await?)
+/// Stores the bills of a customer's earliest due period, and queues their delivery.
+async fn store_bills(store: &AdminStore, customer: i64, times: (Millis, u64)) -> Result<(), AdminStoreError> {
+    let mut tx = store.begin().await?;
+    schedule::lock_customer_sites(&mut tx, customer).await?;
+    // Another server may have been quicker, or the schedule may have changed.
+    let sites = site_billing(store, &mut tx, Some(customer)).await?;
+    let due: Vec<(&SiteBilling, Period)> =
+        sites.iter().filter_map(|site| Some((site, due_period(store, site, times)?))).collect();
+    let Some(first) = due.iter().map(|due| due.1).min_by_key(|period| (period.to, period.from)) else {
+        return Ok(());
+    };
+    let (month, mut lines) = (Month::of_period_end(first.to, &store.zone), 0);
+    for (site, period) in due.into_iter().filter(|due| due.1.to == first.to) {
+        lines += store_site_bills(&mut tx, site, (month, period)).await?;
     }
+    if lines > 0 {
+        delivery_queue::queue_bill(&mut tx, customer, first).await?;
+    }
+    Ok(tx.commit().await?)
 }
 
 /// Stores a site's usage since its last final period as the bills of `period`. Returns the number of lines.
@@ -144,7 +145,7 @@ async fn store_site_bills(
     let stored = read.bind(i64::MAX).bind(from_ms).execute(&mut **tx).await?.rows_affected();
     let typed = typed_rows(tx, site, (ended_ms, until_ms)).await?;
     for row in &typed {
-        let sql = format!("{INSERT_BILL_SQL} VALUES {}", crate::store::database::value_rows(1, 0, 16));
+        let sql = format!("{INSERT_BILL_SQL} VALUES {}", database::value_rows(1, 0, 16));
         let mut insert =
             sqlx::query(AssertSqlSafe(sql)).bind(until_ms).bind(from_ms).bind(site.key).bind(&row.id);
         for text in
@@ -228,7 +229,7 @@ async fn tally_before_billing(
         .bind(site)
         .fetch_one(&mut **tx)
         .await?;
-    Ok(tally::neighbours(tx, site, device, began).await?.0.unwrap_or_default())
+    Ok(tallies::neighbours(tx, site, device, began).await?.0.unwrap_or_default())
 }
 
 /// Removes the billed usage of some devices before readings move between them, and returns its sum for
@@ -272,7 +273,7 @@ pub(crate) async fn redistribute_billed(
     let ended = sqlx::query_scalar("SELECT coalesce(ended_ms, 0) FROM sites WHERE key = $1").bind(site);
     let ended: i64 = ended.fetch_one(&mut **tx).await?;
     for (n, device) in devices.iter().enumerate() {
-        let (before, after) = tally::neighbours(tx, site, device, ended).await?;
+        let (before, after) = tallies::neighbours(tx, site, device, ended).await?;
         // A device without readings is gone.
         let Some(mut counted) = before.or(after) else { continue };
         tally::add_used(&mut left, &tally_before_billing(tx, site, device).await?);
@@ -318,7 +319,7 @@ mod tests {
     async fn a_month_ends_without_writing_the_rows_of_devices() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        store.add_site("acme", Millis(1)).await.unwrap();
+        add_site(&store, "acme", Millis(1)).await.unwrap();
         for statement in [
             "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1, ended_ms = 0",
             "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, tally,
@@ -329,7 +330,7 @@ mod tests {
         ] {
             store.execute(sqlx::query(statement)).await.unwrap();
         }
-        assert!(store.finalize_month("1970-02-05T00:00:00Z".parse().unwrap()).await.unwrap());
+        assert!(finalize_month(&store, "1970-02-05T00:00:00Z".parse().unwrap()).await.unwrap());
         let billed: Vec<u8> =
             sqlx::query_scalar("SELECT tally FROM billed").fetch_one(&store.read).await.unwrap();
         assert_eq!(billed, [0x08, 0x05]);

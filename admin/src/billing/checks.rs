@@ -10,14 +10,18 @@ use serde::{Deserialize, Serialize};
 use sqlx::AssertSqlSafe;
 use utoipa::ToSchema;
 
-use crate::billing::period::{DAY_MS, Month};
-use crate::billing::report::{SitePeriod, UsagePeriod, UsageQuery, UsageReport, recently_typed_sql};
+use crate::billing::report::{
+    SitePeriod, UsagePeriod, UsageQuery, UsageReport, recently_typed_sql, usage_report,
+};
+use crate::billing::schedule::{self, site_billing};
 use crate::billing::typed_input::is_unusual;
-use crate::billing::typed_meters::lock_billed_site;
+use crate::billing::typed_meters::{lock_billed_site, metered_device};
 use crate::billing::usage::{UsageLine, device_title};
-use crate::console::listing::format_time;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::{ActionError, AdminStore, AdminStoreError, uint};
+use crate::database::{self, AdminStoreError, fold_case, strip_nul, uint};
+use crate::jobs::site_status;
+use crate::model::period::{self, DAY_MS, Month};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
 
 /// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
 const MAX_READING_AGE_MS: u64 = 3 * DAY_MS;
@@ -179,202 +183,197 @@ const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
         UNION ALL SELECT site, folded FROM manual_devices WHERE retired_at_ms = 0) x
      JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
 
-impl AdminStore {
-    /// The devices that lack a meter for their next bill, without those for which a user accepted that.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn meters_missing(&self, now: Millis) -> Result<MissingMeters, AdminStoreError> {
-        let sites = self.site_billing(&mut *self.read.acquire().await?, None).await?;
-        let open = |site: crate::billing::schedule::SiteBilling| {
-            Some(SitePeriod { period: site.open_period(&self.zone)?, site, customer: None, is_final: false })
-        };
-        let sites: Vec<SitePeriod> = sites.into_iter().filter_map(open).collect();
-        let rows = self.missing_rows(&sites, now, (false, 5)).await?;
-        let meter = |row: &MissingRow| MissingMeter {
-            site: sites
-                .iter()
-                .find(|of| of.site.key == row.site)
-                .map(|of| of.site.name.clone())
-                .unwrap_or_default(),
-            id: row.id.clone(),
-            title: row.title(),
-            serial: row.serial.clone(),
-            last_at: row.last_ms().map(format_time),
-        };
-        Ok(MissingMeters {
-            count: rows.first().map_or(0, |row| uint(row.found)),
-            first: rows.iter().map(meter).collect(),
+/// The devices that lack a meter for their next bill, without those for which a user accepted that.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMeters, AdminStoreError> {
+    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let open = |site: schedule::SiteBilling| {
+        Some(SitePeriod { period: site.open_period(&store.zone)?, site, customer: None, is_final: false })
+    };
+    let sites: Vec<SitePeriod> = sites.into_iter().filter_map(open).collect();
+    let rows = missing_rows(store, &sites, now, (false, 5)).await?;
+    let meter = |row: &MissingRow| MissingMeter {
+        site: sites
+            .iter()
+            .find(|of| of.site.key == row.site)
+            .map(|of| of.site.name.clone())
+            .unwrap_or_default(),
+        id: row.id.clone(),
+        title: row.title(),
+        serial: row.serial.clone(),
+        last_at: row.last_ms().map(format_time),
+    };
+    Ok(MissingMeters {
+        count: rows.first().map_or(0, |row| uint(row.found)),
+        first: rows.iter().map(meter).collect(),
+    })
+}
+
+async fn missing_rows(
+    store: &AdminStore,
+    sites: &[SitePeriod],
+    now: Millis,
+    (with_accepted, limit): (bool, i64),
+) -> Result<Vec<MissingRow>, AdminStoreError> {
+    let active = sites.iter().filter(|of| of.site.revoked_at_ms.is_none());
+    let values: Vec<String> = active
+        .map(|of| format!("({}, {}, {})", of.site.key, of.period.from.0, of.period.to.min(now).0))
+        .collect();
+    if values.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {MISSING_SQL}", values.join(", "));
+    // The text has the present time, so it is never used again.
+    let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
+    for number in [MAX_READING_AGE_MS, MAX_TYPED_AGE_MS, now.0, u64::from(with_accepted)] {
+        query = query.bind(database::int(number)?);
+    }
+    Ok(query.bind(limit).fetch_all(&store.read).await?)
+}
+
+/// All findings in the open periods of the sites in scope, or of one site or customer; accepted ones last.
+///
+/// # Errors
+/// [`ActionError::NotFound`] for an unknown site or customer.
+pub async fn billing_checks(
+    store: &AdminStore,
+    (site, customer): (Option<String>, Option<String>),
+    now: Millis,
+) -> Result<Vec<CheckLine>, ActionError> {
+    let query = UsageQuery { site, customer, managed: Some(true), ..UsageQuery::new(UsagePeriod::Open) };
+    let mut report = usage_report(store, &query, now).await?;
+    report.sites.retain(|of| of.site.revoked_at_ms.is_none());
+    let accepted: Vec<(i64, String, String, String)> = sqlx::query_as(store.scoped(
+        "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
+    ))
+    .fetch_all(&store.read)
+    .await?;
+    let accepted: BTreeMap<_, _> =
+        accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), by)).collect();
+    let sites: BTreeMap<i64, &SitePeriod> = report.sites.iter().map(|of| (of.site.key, of)).collect();
+    let mut found = usage_findings(store, &report).await?;
+    let missing = missing_rows(store, &report.sites, now, (true, i64::MAX)).await?;
+    found.extend(missing.into_iter().map(|row| missing_finding(store, row)));
+    let line = |finding: BillingFinding| {
+        let BillingFinding { site, device, kind, .. } = &finding;
+        let of = sites.get(site)?;
+        Some(CheckLine {
+            accepted_by: accepted.get(&(*site, device.clone(), kind.word().to_owned())).cloned(),
+            kind: finding.kind,
+            customer: of.site.customer.clone(),
+            site: of.site.name.clone(),
+            device: finding.device,
+            title: finding.title,
+            serial: finding.serial,
+            equipment_id: finding.equipment_id,
+            what: finding.what,
+            month: Month::of_period_end(of.period.to, &store.zone).short(),
+            final_at: of.period.final_at(&store.zone).rfc3339(),
+            is_site_case: finding.is_site_case,
         })
-    }
+    };
+    let mut lines: Vec<CheckLine> = found.into_iter().filter_map(line).collect();
+    lines.sort_by_cached_key(|line| {
+        (line.accepted_by.is_some(), line.final_at.clone(), fold_case(&line.site), line.kind)
+    });
+    Ok(lines)
+}
 
-    async fn missing_rows(
-        &self,
-        sites: &[SitePeriod],
-        now: Millis,
-        (with_accepted, limit): (bool, i64),
-    ) -> Result<Vec<MissingRow>, AdminStoreError> {
-        let active = sites.iter().filter(|of| of.site.revoked_at_ms.is_none());
-        let values: Vec<String> = active
-            .map(|of| format!("({}, {}, {})", of.site.key, of.period.from.0, of.period.to.min(now).0))
-            .collect();
-        if values.is_empty() {
-            return Ok(Vec::new());
+fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
+    let day = |at_ms| period::local(Millis(uint(at_ms)), &store.zone).strftime("%-d %b %Y").to_string();
+    let what = match row.last_ms() {
+        Some(at_ms) => {
+            format!("The last meter is of {}. Pages since then go on a later bill.", day(at_ms))
         }
-        let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {MISSING_SQL}", values.join(", "));
-        // The text has the present time, so it is never used again.
-        let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
-        for number in [MAX_READING_AGE_MS, MAX_TYPED_AGE_MS, now.0, u64::from(with_accepted)] {
-            query = query.bind(crate::store::int(number)?);
-        }
-        Ok(query.bind(limit).fetch_all(&self.read).await?)
+        None => "No meter was typed in yet. Pages count from the first one on.".to_owned(),
+    };
+    BillingFinding {
+        title: row.title(),
+        site: row.site,
+        device: row.id,
+        serial: row.serial,
+        equipment_id: row.equipment_id,
+        kind: CheckKind::Missing,
+        what,
+        is_site_case: false,
     }
+}
 
-    /// All findings in the open periods of the sites in scope, or of one site or customer; accepted ones last.
-    ///
-    /// # Errors
-    /// [`ActionError::NotFound`] for an unknown site or customer.
-    pub async fn billing_checks(
-        &self,
-        (site, customer): (Option<String>, Option<String>),
-        now: Millis,
-    ) -> Result<Vec<CheckLine>, ActionError> {
-        let query = UsageQuery { site, customer, managed: Some(true), ..UsageQuery::new(UsagePeriod::Open) };
-        let mut report = self.usage_report(&query, now).await?;
-        report.sites.retain(|of| of.site.revoked_at_ms.is_none());
-        let accepted: Vec<(i64, String, String, String)> = sqlx::query_as(self.scoped(
-            "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
-        ))
-        .fetch_all(&self.read)
-        .await?;
-        let accepted: BTreeMap<_, _> =
-            accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), by)).collect();
-        let sites: BTreeMap<i64, &SitePeriod> = report.sites.iter().map(|of| (of.site.key, of)).collect();
-        let mut found = self.usage_findings(&report).await?;
-        let missing = self.missing_rows(&report.sites, now, (true, i64::MAX)).await?;
-        found.extend(missing.into_iter().map(|row| self.missing_finding(row)));
-        let line = |finding: BillingFinding| {
-            let BillingFinding { site, device, kind, .. } = &finding;
-            let of = sites.get(site)?;
-            Some(CheckLine {
-                accepted_by: accepted.get(&(*site, device.clone(), kind.word().to_owned())).cloned(),
-                kind: finding.kind,
-                customer: of.site.customer.clone(),
-                site: of.site.name.clone(),
-                device: finding.device,
-                title: finding.title,
-                serial: finding.serial,
-                equipment_id: finding.equipment_id,
-                what: finding.what,
-                month: Month::of_period_end(of.period.to, &self.zone).short(),
-                final_at: of.period.final_at(&self.zone).rfc3339(),
-                is_site_case: finding.is_site_case,
-            })
-        };
-        let mut lines: Vec<CheckLine> = found.into_iter().filter_map(line).collect();
-        lines.sort_by_cached_key(|line| {
-            (line.accepted_by.is_some(), line.final_at.clone(), fold_case(&line.site), line.kind)
-        });
-        Ok(lines)
+/// Resets, jumps and duplicates.
+async fn usage_findings(
+    store: &AdminStore,
+    report: &UsageReport,
+) -> Result<Vec<BillingFinding>, AdminStoreError> {
+    let shared: Vec<String> =
+        sqlx::query_scalar(store.scoped(SHARED_SERIALS_SQL)).fetch_all(&store.read).await?;
+    let shared: BTreeSet<String> = shared.iter().map(|serial| fold_case(serial)).collect();
+    let mut cases = BTreeMap::<i64, BTreeSet<String>>::new();
+    for of in &report.sites {
+        let reported = site_status(store, of.site.key).await?.and_then(|status| status.report);
+        let devices = reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
+        cases.insert(of.site.key, devices.collect());
     }
-
-    fn missing_finding(&self, row: MissingRow) -> BillingFinding {
-        let day = |at_ms| {
-            crate::billing::period::local(Millis(uint(at_ms)), &self.zone).strftime("%-d %b %Y").to_string()
+    let mut found = Vec::new();
+    let each = |line: UsageLine| {
+        let is_case = cases.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
+        let is_shared =
+            !shared.is_empty() && line.serial.as_ref().is_some_and(|it| shared.contains(&fold_case(it)));
+        let duplicate = match (is_case, is_shared) {
+            (true, _) => Some(
+                "Its site cannot tell whether this is one printer or two. Its pages may be billed twice.",
+            ),
+            (false, true) => Some("A device at another site has the same serial number. Both are billed."),
+            (false, false) => None,
         };
-        let what = match row.last_ms() {
-            Some(at_ms) => {
-                format!("The last meter is of {}. Pages since then go on a later bill.", day(at_ms))
+        let duplicate = duplicate.map(|what| (CheckKind::Duplicate, what.to_owned()));
+        found.extend(counter_finding(&line).into_iter().chain(duplicate).map(|(kind, what)| {
+            BillingFinding {
+                site: line.key,
+                device: line.id.clone(),
+                title: line.title(),
+                serial: line.serial.clone(),
+                equipment_id: line.equipment_id.clone(),
+                kind,
+                what,
+                is_site_case: is_case,
             }
-            None => "No meter was typed in yet. Pages count from the first one on.".to_owned(),
-        };
-        BillingFinding {
-            title: row.title(),
-            site: row.site,
-            device: row.id,
-            serial: row.serial,
-            equipment_id: row.equipment_id,
-            kind: CheckKind::Missing,
-            what,
-            is_site_case: false,
-        }
-    }
+        }));
+        Ok::<(), AdminStoreError>(())
+    };
+    report.each(each).await?;
+    Ok(found)
+}
 
-    /// Resets, jumps and duplicates.
-    async fn usage_findings(&self, report: &UsageReport) -> Result<Vec<BillingFinding>, AdminStoreError> {
-        let shared: Vec<String> =
-            sqlx::query_scalar(self.scoped(SHARED_SERIALS_SQL)).fetch_all(&self.read).await?;
-        let shared: BTreeSet<String> = shared.iter().map(|serial| fold_case(serial)).collect();
-        let mut cases = BTreeMap::<i64, BTreeSet<String>>::new();
-        for of in &report.sites {
-            let reported = self.site_status(of.site.key).await?.and_then(|status| status.report);
-            let devices =
-                reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
-            cases.insert(of.site.key, devices.collect());
-        }
-        let mut found = Vec::new();
-        let each = |line: UsageLine| {
-            let is_case = cases.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
-            let is_shared =
-                !shared.is_empty() && line.serial.as_ref().is_some_and(|it| shared.contains(&fold_case(it)));
-            let duplicate = match (is_case, is_shared) {
-                (true, _) => Some(
-                    "Its site cannot tell whether this is one printer or two. Its pages may be billed twice.",
-                ),
-                (false, true) => {
-                    Some("A device at another site has the same serial number. Both are billed.")
-                }
-                (false, false) => None,
-            };
-            let duplicate = duplicate.map(|what| (CheckKind::Duplicate, what.to_owned()));
-            found.extend(counter_finding(&line).into_iter().chain(duplicate).map(|(kind, what)| {
-                BillingFinding {
-                    site: line.key,
-                    device: line.id.clone(),
-                    title: line.title(),
-                    serial: line.serial.clone(),
-                    equipment_id: line.equipment_id.clone(),
-                    kind,
-                    what,
-                    is_site_case: is_case,
-                }
-            }));
-            Ok::<(), AdminStoreError>(())
-        };
-        report.each(each).await?;
-        Ok(found)
-    }
-
-    /// Records that a user has seen a finding, and that the device is billed as it stands; or takes that back.
-    ///
-    /// # Errors
-    /// [`ActionError::NotFound`] for an unknown site or device.
-    pub async fn accept_check(&self, acceptance: &CheckAcceptance) -> Result<(), ActionError> {
-        let device = self.metered_device(&acceptance.site, &acceptance.device).await?;
-        let kind = acceptance.kind.word();
-        let mut tx = self.begin().await?;
-        lock_billed_site(&mut tx, &device.site).await?;
-        let delete = sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND device = $2 AND kind = $3");
-        delete.bind(device.site.key).bind(&device.id).bind(kind).execute(&mut *tx).await?;
-        if !acceptance.undo {
-            let insert = sqlx::query(
-                "INSERT INTO accepted_checks (site, device, kind, accepted_by) VALUES ($1, $2, $3, $4)",
-            );
-            insert
-                .bind(device.site.key)
-                .bind(&device.id)
-                .bind(kind)
-                .bind(strip_nul(self.actor()))
-                .execute(&mut *tx)
-                .await?;
-        }
-        let action = if acceptance.undo { "check.reopen" } else { "check.accept" };
-        self.audit_site_in(&mut tx, device.site.key, action, &format!("device {}: {kind}", device.id))
+/// Records that a user has seen a finding, and that the device is billed as it stands; or takes that back.
+///
+/// # Errors
+/// [`ActionError::NotFound`] for an unknown site or device.
+pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> Result<(), ActionError> {
+    let device = metered_device(store, &acceptance.site, &acceptance.device).await?;
+    let kind = acceptance.kind.word();
+    let mut tx = store.begin().await?;
+    lock_billed_site(&mut tx, &device.site).await?;
+    let delete = sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND device = $2 AND kind = $3");
+    delete.bind(device.site.key).bind(&device.id).bind(kind).execute(&mut *tx).await?;
+    if !acceptance.undo {
+        let insert = sqlx::query(
+            "INSERT INTO accepted_checks (site, device, kind, accepted_by) VALUES ($1, $2, $3, $4)",
+        );
+        insert
+            .bind(device.site.key)
+            .bind(&device.id)
+            .bind(kind)
+            .bind(strip_nul(store.actor()))
+            .execute(&mut *tx)
             .await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(())
     }
+    let action = if acceptance.undo { "check.reopen" } else { "check.accept" };
+    store.audit_site_in(&mut tx, device.site.key, action, &format!("device {}: {kind}", device.id)).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
 }
 
 /// A [`CheckLine`] without what its site's period adds.

@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
-use crate::billing::typed_meters::{self, lock_billed_site};
+use crate::billing::typed_meters::{self, billed_site, lock_billed_site, metered_device};
 use crate::billing::{bills, schedule};
-use crate::store::database::fold_case;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
+use crate::database::{AdminStoreError, fold_case, int};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::{equipment, secret};
 
 /// The beginning of a manual device's id. The ids that sites give have no hyphen.
 const ID_PREFIX: &str = "manual-";
@@ -66,133 +68,124 @@ fn checked_text(what: &str, text: Option<&str>) -> Result<Option<String>, Action
     Ok(Some(text).filter(|text| !text.is_empty()))
 }
 
-impl AdminStore {
-    /// The manual devices in scope that are not removed: all, or those of one site.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn manual_devices(&self, site: Option<&str>) -> Result<Vec<ManualDeviceLine>, AdminStoreError> {
-        let rows = sqlx::query_as(self.scoped(
-            "SELECT c.name AS customer, s.name AS site, m.id AS device, m.serial, m.model, e.equipment_id,
-                    (SELECT max(day) FROM typed_meters t WHERE t.site = m.site AND t.device = m.id) AS last_typed
-             FROM manual_devices m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
-             LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
-             WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL AND ($1 IS NULL OR s.folded = $1)
-             ORDER BY s.folded, m.folded",
-        ));
-        Ok(rows.bind(site.map(fold_case)).fetch_all(&self.read).await?)
-    }
+/// The manual devices in scope that are not removed: all, or those of one site.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn manual_devices(
+    store: &AdminStore,
+    site: Option<&str>,
+) -> Result<Vec<ManualDeviceLine>, AdminStoreError> {
+    let rows = sqlx::query_as(store.scoped(
+        "SELECT c.name AS customer, s.name AS site, m.id AS device, m.serial, m.model, e.equipment_id,
+                (SELECT max(day) FROM typed_meters t WHERE t.site = m.site AND t.device = m.id) AS last_typed
+         FROM manual_devices m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
+         LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
+         WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL AND ($1 IS NULL OR s.folded = $1)
+         ORDER BY s.folded, m.folded",
+    ));
+    Ok(rows.bind(site.map(fold_case)).fetch_all(&store.read).await?)
+}
 
-    /// Adds a device by its serial number. For a serial number that was added before, it updates that device, and
-    /// takes back its removal. The site need not be enrolled.
-    ///
-    /// # Errors
-    /// [`ActionError::Conflict`] if the site reports a device with that serial number.
-    pub async fn add_manual_device(
-        &self,
-        new: &NewManualDevice,
-        now: Millis,
-    ) -> Result<ManualDeviceLine, ActionError> {
-        let site = self.billed_site(&new.site).await?;
-        let serial = checked_text("a serial number", Some(&new.serial))?;
-        let serial =
-            serial.ok_or_else(|| ActionError::Invalid("type in the device's serial number".to_owned()))?;
-        let model = checked_text("a model", new.model.as_deref())?;
-        let equipment_id = checked_text("an equipment ID", new.equipment_id.as_deref())?;
-        let mut tx = self.begin().await?;
-        lock_billed_site(&mut tx, &site).await?;
-        let known = sqlx::query_scalar(
-            "SELECT id FROM device_list WHERE site = $1 AND serial = $2
-             UNION ALL SELECT id FROM manual_devices WHERE site = $1 AND folded = $2",
-        );
-        let mut known: Vec<String> =
-            known.bind(site.key).bind(fold_case(&serial)).fetch_all(&mut *tx).await?;
-        if !known.iter().all(|id| is_manual(id)) {
-            let why = format!(
-                "`{}` already reports a device `{serial}`: type in the meters of that one",
-                site.name
-            );
-            return Err(ActionError::Conflict(why));
-        }
-        let fresh = format!("{ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
-        let id = known.pop().unwrap_or(fresh);
+/// Adds a device by its serial number. For a serial number that was added before, it updates that device, and
+/// takes back its removal. The site need not be enrolled.
+///
+/// # Errors
+/// [`ActionError::Conflict`] if the site reports a device with that serial number.
+pub async fn add_manual_device(
+    store: &AdminStore,
+    new: &NewManualDevice,
+    now: Millis,
+) -> Result<ManualDeviceLine, ActionError> {
+    let site = billed_site(store, &new.site).await?;
+    let serial = checked_text("a serial number", Some(&new.serial))?;
+    let serial =
+        serial.ok_or_else(|| ActionError::Invalid("type in the device's serial number".to_owned()))?;
+    let model = checked_text("a model", new.model.as_deref())?;
+    let equipment_id = checked_text("an equipment ID", new.equipment_id.as_deref())?;
+    let mut tx = store.begin().await?;
+    lock_billed_site(&mut tx, &site).await?;
+    let known = sqlx::query_scalar(
+        "SELECT id FROM device_list WHERE site = $1 AND serial = $2
+         UNION ALL SELECT id FROM manual_devices WHERE site = $1 AND folded = $2",
+    );
+    let mut known: Vec<String> = known.bind(site.key).bind(fold_case(&serial)).fetch_all(&mut *tx).await?;
+    if !known.iter().all(|id| is_manual(id)) {
+        let why =
+            format!("`{}` already reports a device `{serial}`: type in the meters of that one", site.name);
+        return Err(ActionError::Conflict(why));
+    }
+    let fresh = format!("{ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
+    let id = known.pop().unwrap_or(fresh);
+    let put = sqlx::query(
+        "INSERT INTO manual_devices (site, id, serial, folded, model) VALUES ($1, $2, $3, $4, $5)
+         ON CONFLICT (site, id) DO UPDATE SET serial = excluded.serial, retired_at_ms = 0,
+             model = coalesce(excluded.model, manual_devices.model)",
+    );
+    put.bind(site.key).bind(&id).bind(&serial).bind(fold_case(&serial)).bind(model).execute(&mut *tx).await?;
+    if let Some(equipment_id) = equipment_id {
         let put = sqlx::query(
-            "INSERT INTO manual_devices (site, id, serial, folded, model) VALUES ($1, $2, $3, $4, $5)
-             ON CONFLICT (site, id) DO UPDATE SET serial = excluded.serial, retired_at_ms = 0,
-                 model = coalesce(excluded.model, manual_devices.model)",
+            "INSERT INTO equipment (site, device, equipment_id, search) VALUES ($1, $2, $3, $4)
+             ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
         );
         put.bind(site.key)
             .bind(&id)
-            .bind(&serial)
-            .bind(fold_case(&serial))
-            .bind(model)
+            .bind(&equipment_id)
+            .bind(fold_case(&equipment_id))
             .execute(&mut *tx)
             .await?;
-        if let Some(equipment_id) = equipment_id {
-            let put = sqlx::query(
-                "INSERT INTO equipment (site, device, equipment_id, search) VALUES ($1, $2, $3, $4)
-                 ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
-            );
-            put.bind(site.key)
-                .bind(&id)
-                .bind(&equipment_id)
-                .bind(fold_case(&equipment_id))
-                .execute(&mut *tx)
-                .await?;
-        }
-        schedule::begin_billing(&mut tx, site.key, now, &self.zone).await?;
-        self.audit_site_in(&mut tx, site.key, "device.add", &format!("device {id}, serial {serial}")).await?;
-        tx.commit().await?;
-        self.notify_changed();
-        let added = self.manual_devices(Some(&site.name)).await?.into_iter().find(|line| line.device == id);
-        added.ok_or_else(|| ActionError::NotFound("the device was removed meanwhile".to_owned()))
     }
+    schedule::begin_billing(&mut tx, site.key, now, &store.zone).await?;
+    store.audit_site_in(&mut tx, site.key, "device.add", &format!("device {id}, serial {serial}")).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    let added = manual_devices(store, Some(&site.name)).await?.into_iter().find(|line| line.device == id);
+    added.ok_or_else(|| ActionError::NotFound("the device was removed meanwhile".to_owned()))
+}
 
-    /// Removes a manual device. Its typed meters are still billed; later periods do not list it.
-    ///
-    /// # Errors
-    /// [`ActionError`] for a device that is unknown, or that its site reports.
-    pub async fn remove_manual_device(
-        &self,
-        site: &str,
-        device: &str,
-        now: Millis,
-    ) -> Result<(), ActionError> {
-        let device = self.metered_device(site, device).await?;
-        if !is_manual(&device.id) {
-            let why = "its site reports this device: mark it as not managed instead";
-            return Err(ActionError::Invalid(why.to_owned()));
-        }
-        let mut tx = self.begin().await?;
-        lock_billed_site(&mut tx, &device.site).await?;
-        let retire = sqlx::query("UPDATE manual_devices SET retired_at_ms = $1 WHERE site = $2 AND id = $3");
-        retire.bind(int(now.0)?).bind(device.site.key).bind(&device.id).execute(&mut *tx).await?;
-        self.audit_site_in(&mut tx, device.site.key, "device.remove", &format!("device {}", device.id))
-            .await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(())
+/// Removes a manual device. Its typed meters are still billed; later periods do not list it.
+///
+/// # Errors
+/// [`ActionError`] for a device that is unknown, or that its site reports.
+pub async fn remove_manual_device(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+    now: Millis,
+) -> Result<(), ActionError> {
+    let device = metered_device(store, site, device).await?;
+    if !is_manual(&device.id) {
+        let why = "its site reports this device: mark it as not managed instead";
+        return Err(ActionError::Invalid(why.to_owned()));
     }
+    let mut tx = store.begin().await?;
+    lock_billed_site(&mut tx, &device.site).await?;
+    let retire = sqlx::query("UPDATE manual_devices SET retired_at_ms = $1 WHERE site = $2 AND id = $3");
+    retire.bind(int(now.0)?).bind(device.site.key).bind(&device.id).execute(&mut *tx).await?;
+    store.audit_site_in(&mut tx, device.site.key, "device.remove", &format!("device {}", device.id)).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}
 
-    /// Joins each manual device that is not removed with the one device of its site that reports its serial number.
-    pub(super) async fn adopt_manual_devices(&self) -> Result<(), AdminStoreError> {
-        let found: Vec<(i64, String, String)> = sqlx::query_as(
-            "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
-             JOIN device_list l ON l.site = m.site AND l.serial = m.folded
-             WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
-        )
-        .fetch_all(&self.read)
-        .await?;
-        for (site, manual, reported) in found {
-            let mut tx = self.begin().await?;
-            if adopt(&mut tx, site, (&manual, &reported)).await? {
-                let detail = format!("device {manual} is reported as device {reported}");
-                self.acting_as("Web Admin").audit_site_in(&mut tx, site, "device.adopt", &detail).await?;
-                tx.commit().await?;
-            }
+/// Joins each manual device that is not removed with the one device of its site that reports its serial number.
+pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), AdminStoreError> {
+    let found: Vec<(i64, String, String)> = sqlx::query_as(
+        "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
+         JOIN device_list l ON l.site = m.site AND l.serial = m.folded
+         WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
+    )
+    .fetch_all(&store.read)
+    .await?;
+    for (site, manual, reported) in found {
+        let mut tx = store.begin().await?;
+        if adopt(&mut tx, site, (&manual, &reported)).await? {
+            let detail = format!("device {manual} is reported as device {reported}");
+            store.acting_as("Web Admin").audit_site_in(&mut tx, site, "device.adopt", &detail).await?;
+            tx.commit().await?;
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// False if either device is gone meanwhile.
@@ -213,14 +206,14 @@ async fn adopt(
     }
     typed_meters::hand_over(tx, site, (manual, reported)).await?;
     bills::add_billed(tx, site, (manual, reported)).await?;
-    crate::equipment::follow_readings(tx, site, manual, reported).await?;
+    equipment::follow_readings(tx, site, manual, reported).await?;
     Ok(true)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::SiteRegistration;
+    use crate::sites::enrolment::SiteRegistration;
 
     #[tokio::test]
     async fn a_site_enrols_again_after_its_manual_device_was_added_again() {
@@ -232,8 +225,8 @@ mod tests {
             ..NewManualDevice::default()
         };
         for now in [Millis(1_700_000_000_000), Millis(1_700_000_001_000)] {
-            let code = store.add_site("acme", now).await.unwrap();
-            let added = store.add_manual_device(&new, now).await.unwrap();
+            let code = add_site(&store, "acme", now).await.unwrap();
+            let added = add_manual_device(&store, &new, now).await.unwrap();
             let registration = SiteRegistration {
                 code: &code,
                 cluster_id: &[7; 16],
@@ -241,10 +234,10 @@ mod tests {
                 request_sha256: &secret::sha256(code.as_bytes()),
                 nodes: &[],
             };
-            store.register(&registration, now).await.unwrap();
-            let listed = store.manual_devices(None).await.unwrap();
+            register(&store, &registration, now).await.unwrap();
+            let listed = manual_devices(&store, None).await.unwrap();
             assert!(matches!(&listed[..], [one] if one.device == added.device), "{listed:?}");
-            assert!(store.revoke_site("acme", now).await.unwrap());
+            assert!(revoke_site(&store, "acme", now).await.unwrap());
         }
         store.close().await;
     }

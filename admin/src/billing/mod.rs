@@ -1,9 +1,6 @@
 //! Billing: the pages that each device printed in a period, and the bills of final periods.
 //!
-//! - `tally`: what a device had counted by each reading.
-//! - `units`: the parts of a total that were counted in impressions, sheets and other units.
-//! - `month_ends`: a cache of the tallies at month boundaries.
-//! - `period`, `schedule`: periods, months and time zones; each customer's billing day and period length.
+//! - `schedule`: each customer's billing day and period length.
 //! - `usage`, `report`: the lines and sums of a usage report; its selection and queries.
 //! - `bills`: the stored lines of final periods.
 //! - `typed_meters`, `typed_input`, `typed_chain`: meters that users type in, their typo checks, and their tallies.
@@ -14,20 +11,16 @@
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies
 //! of two readings, in any time zone. It never decreases: a late reading is placed between its neighbours, no
 //! reading is dated later than its arrival, and when readings move to another device, both devices are
-//! recounted. Old readings are thinned out only where that changes no result (`store::history`).
+//! recounted. Old readings are thinned out only where that changes no result (`intake::history`).
 //!
 //! Invariant: the bills that were sent add up, too. See `bills`.
 
-pub(super) mod bills;
+pub mod bills;
 pub mod checks;
 pub mod manual_devices;
-pub(super) mod month_ends;
-pub mod period;
 pub mod report;
 pub mod schedule;
-pub(super) mod tally;
 mod typed_chain;
 mod typed_input;
 pub mod typed_meters;
-pub mod units;
 pub mod usage;

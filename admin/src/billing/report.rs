@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::TryStreamExt as _;
 use quire_proto::id::Millis;
 
-use crate::billing::month_ends::kept_sql;
-use crate::billing::period::{self, Month, Period};
-use crate::billing::schedule::SiteBilling;
-use crate::billing::tally::tally_sql;
+use crate::billing::schedule::{SiteBilling, site_billing};
 use crate::billing::typed_chain::TypedSite;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
-use crate::store::database::fold_case;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+use crate::database::{self, AdminStoreError, fold_case, int, uint};
+use crate::model::ActionError;
+use crate::model::period::{self, Month, Period};
+use crate::store::AdminStore;
+use crate::store::tallies::{kept_sql, tally_sql};
 
 /// The time that a report covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,119 +199,118 @@ pub struct UsageReport {
     pub(crate) sites: Vec<SitePeriod>,
 }
 
-impl AdminStore {
-    /// Resolves a selection.
-    ///
-    /// # Errors
-    /// [`ActionError::NotFound`] for an unknown site or customer, and [`ActionError::Invalid`] for a period that has
-    /// not begun: in its report, every device would pass for one that could not be read.
-    pub async fn usage_report(&self, query: &UsageQuery, now: Millis) -> Result<UsageReport, ActionError> {
-        let customer = match &query.customer {
-            Some(name) => Some(self.customer(name).await?.name),
-            None => None,
-        };
-        let mut sites = self.site_billing(&mut *self.read.acquire().await?, None).await?;
-        if let Some(name) = &query.site {
-            let folded = fold_case(name);
-            sites.retain(|site| site.folded == folded);
-            sites.first().ok_or_else(|| ActionError::no_site(name))?;
+/// Resolves a selection.
+///
+/// # Errors
+/// [`ActionError::NotFound`] for an unknown site or customer, and [`ActionError::Invalid`] for a period that has
+/// not begun: in its report, every device would pass for one that could not be read.
+pub async fn usage_report(
+    store: &AdminStore,
+    query: &UsageQuery,
+    now: Millis,
+) -> Result<UsageReport, ActionError> {
+    let customer = match &query.customer {
+        Some(name) => Some(store.customer(name).await?.name),
+        None => None,
+    };
+    let mut sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    if let Some(name) = &query.site {
+        let folded = fold_case(name);
+        sites.retain(|site| site.folded == folded);
+        sites.first().ok_or_else(|| ActionError::no_site(name))?;
+    }
+    let mut billed = final_periods(store, query.period).await?;
+    let resolve = |site: SiteBilling| resolve(store, billed.remove(&site.key), site, query.period);
+    let mut sites: Vec<SitePeriod> = sites.into_iter().filter_map(resolve).collect();
+    sites.retain(|of| of.period.has_begun(now) && (customer.is_none() || of.customer == customer));
+    if query.site.is_none() && sites.iter().any(|of| of.is_final) {
+        // A final report stays as it was sent: without the sites whose billing began later.
+        sites.retain(|of| {
+            of.is_final || of.site.billed_from_ms.is_none_or(|began| uint(began) < of.period.to.0)
+        });
+    }
+    if let UsagePeriod::Month(month) = query.period
+        && sites.is_empty()
+        && !month.period(&store.zone).has_begun(now)
+    {
+        return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
+    }
+    let terms = quire_web::search::terms(&query.text);
+    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, sites })
+}
+
+/// The final periods that a selection may mean, by site.
+async fn final_periods(
+    store: &AdminStore,
+    period: UsagePeriod,
+) -> Result<BTreeMap<i64, FinalPeriodRow>, AdminStoreError> {
+    let select = "SELECT p.site, p.from_ms, p.until_ms, p.customer AS customer_key, c.name AS customer
+         FROM bill_periods p LEFT JOIN customers c ON c.key = p.customer";
+    let rows = match period {
+        UsagePeriod::Open => return Ok(BTreeMap::new()),
+        UsagePeriod::Month(month) => {
+            sqlx::query_as(store.scoped(format!("{select} WHERE p.month = $1"))).bind(month.short())
         }
-        let mut billed = self.final_periods(query.period).await?;
-        let resolve = |site: SiteBilling| self.resolve(billed.remove(&site.key), site, query.period);
-        let mut sites: Vec<SitePeriod> = sites.into_iter().filter_map(resolve).collect();
-        sites.retain(|of| of.period.has_begun(now) && (customer.is_none() || of.customer == customer));
-        if query.site.is_none() && sites.iter().any(|of| of.is_final) {
-            // A final report stays as it was sent: without the sites whose billing began later.
-            sites.retain(|of| {
-                of.is_final || of.site.billed_from_ms.is_none_or(|began| uint(began) < of.period.to.0)
-            });
+        UsagePeriod::Exact(period) => {
+            let rows =
+                sqlx::query_as(store.scoped(format!("{select} WHERE p.from_ms = $1 AND p.until_ms = $2")));
+            rows.bind(int(period.from.0)?).bind(int(period.to.0)?)
         }
-        if let UsagePeriod::Month(month) = query.period
-            && sites.is_empty()
-            && !month.period(&self.zone).has_begun(now)
-        {
-            return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
-        }
-        let terms = quire_web::search::terms(&query.text);
-        Ok(UsageReport { store: self.clone(), query: query.clone(), terms, sites })
-    }
+    };
+    let rows: Vec<FinalPeriodRow> = rows.fetch_all(&store.read).await?;
+    Ok(rows.into_iter().map(|row| (row.site, row)).collect())
+}
 
-    /// The final periods that a selection may mean, by site.
-    async fn final_periods(
-        &self,
-        period: UsagePeriod,
-    ) -> Result<BTreeMap<i64, FinalPeriodRow>, AdminStoreError> {
-        let select = "SELECT p.site, p.from_ms, p.until_ms, p.customer AS customer_key, c.name AS customer
-             FROM bill_periods p LEFT JOIN customers c ON c.key = p.customer";
-        let rows = match period {
-            UsagePeriod::Open => return Ok(BTreeMap::new()),
-            UsagePeriod::Month(month) => {
-                sqlx::query_as(self.scoped(format!("{select} WHERE p.month = $1"))).bind(month.short())
-            }
-            UsagePeriod::Exact(period) => {
-                let rows =
-                    sqlx::query_as(self.scoped(format!("{select} WHERE p.from_ms = $1 AND p.until_ms = $2")));
-                rows.bind(int(period.from.0)?).bind(int(period.to.0)?)
-            }
-        };
-        let rows: Vec<FinalPeriodRow> = rows.fetch_all(&self.read).await?;
-        Ok(rows.into_iter().map(|row| (row.site, row)).collect())
-    }
+fn resolve(
+    store: &AdminStore,
+    billed: Option<FinalPeriodRow>,
+    site: SiteBilling,
+    asked: UsagePeriod,
+) -> Option<SitePeriod> {
+    let stored =
+        billed.as_ref().map(|row| Period { from: Millis(uint(row.from_ms)), to: Millis(uint(row.until_ms)) });
+    let here = |at| period::nearest_midnight(at, &store.zone);
+    let period = match (asked, stored) {
+        (UsagePeriod::Exact(period), _) => period,
+        // In another time zone than that of the bills, it is worked out from the readings.
+        (_, Some(stored)) => Period { from: here(stored.from), to: here(stored.to) },
+        (UsagePeriod::Month(month), None) => site.period_in(month, &store.zone)?,
+        (UsagePeriod::Open, None) => site.open_period(&store.zone)?,
+    };
+    let is_final = stored == Some(period);
+    let customer = match billed {
+        Some(row) if row.customer_key.is_some() => row.customer,
+        _ => Some(site.customer.clone()),
+    };
+    (is_final || !site.is_superseded()).then_some(SitePeriod { site, customer, period, is_final })
+}
 
-    fn resolve(
-        &self,
-        billed: Option<FinalPeriodRow>,
-        site: SiteBilling,
-        asked: UsagePeriod,
-    ) -> Option<SitePeriod> {
-        let stored = billed
-            .as_ref()
-            .map(|row| Period { from: Millis(uint(row.from_ms)), to: Millis(uint(row.until_ms)) });
-        let here = |at| period::nearest_midnight(at, &self.zone);
-        let period = match (asked, stored) {
-            (UsagePeriod::Exact(period), _) => period,
-            // In another time zone than that of the bills, it is worked out from the readings.
-            (_, Some(stored)) => Period { from: here(stored.from), to: here(stored.to) },
-            (UsagePeriod::Month(month), None) => site.period_in(month, &self.zone)?,
-            (UsagePeriod::Open, None) => site.open_period(&self.zone)?,
-        };
-        let is_final = stored == Some(period);
-        let customer = match billed {
-            Some(row) if row.customer_key.is_some() => row.customer,
-            _ => Some(site.customer.clone()),
-        };
-        (is_final || !site.is_superseded()).then_some(SitePeriod { site, customer, period, is_final })
-    }
+/// What devices used in exactly this period, by site and id, those behind `after`.
+///
+/// # Errors
+/// [`ActionError`] for an unknown site, and when the store fails.
+pub async fn usage(
+    store: &AdminStore,
+    site: Option<&str>,
+    period: Period,
+    after: Option<UsageCursor>,
+    limit: u32,
+) -> Result<Vec<UsageLine>, ActionError> {
+    let query = UsageQuery { site: site.map(str::to_owned), ..UsageQuery::new(UsagePeriod::Exact(period)) };
+    Ok(usage_report(store, &query, period.to).await?.page(after, limit).await?)
+}
 
-    /// What devices used in exactly this period, by site and id, those behind `after`.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown site, and when the store fails.
-    pub async fn usage(
-        &self,
-        site: Option<&str>,
-        period: Period,
-        after: Option<UsageCursor>,
-        limit: u32,
-    ) -> Result<Vec<UsageLine>, ActionError> {
-        let query =
-            UsageQuery { site: site.map(str::to_owned), ..UsageQuery::new(UsagePeriod::Exact(period)) };
-        Ok(self.usage_report(&query, period.to).await?.page(after, limit).await?)
-    }
-
-    /// What the devices of each site used together in exactly this period. Below several sites follows their sum.
-    ///
-    /// # Errors
-    /// As [`Self::usage`].
-    pub async fn usage_sums(
-        &self,
-        site: Option<&str>,
-        period: Period,
-    ) -> Result<Vec<SiteUsage>, ActionError> {
-        let query =
-            UsageQuery { site: site.map(str::to_owned), ..UsageQuery::new(UsagePeriod::Exact(period)) };
-        Ok(self.usage_report(&query, period.to).await?.sums().await?)
-    }
+/// What the devices of each site used together in exactly this period. Below several sites follows their sum.
+///
+/// # Errors
+/// As [`usage`].
+pub async fn usage_sums(
+    store: &AdminStore,
+    site: Option<&str>,
+    period: Period,
+) -> Result<Vec<SiteUsage>, ActionError> {
+    let query = UsageQuery { site: site.map(str::to_owned), ..UsageQuery::new(UsagePeriod::Exact(period)) };
+    Ok(usage_report(store, &query, period.to).await?.sums().await?)
 }
 
 impl UsageReport {
@@ -447,8 +446,7 @@ impl UsageReport {
         let UsageLine { serial, vendor, model, name, location, asset, equipment_id, customer, .. } = line;
         let texts =
             [serial, vendor, model, name, location, asset, equipment_id, customer].map(Option::as_deref);
-        let text =
-            crate::store::device::search_text(texts.into_iter().chain([Some(&*line.site), Some(&*line.id)]));
+        let text = database::search_text(texts.into_iter().chain([Some(&*line.site), Some(&*line.id)]));
         self.terms.iter().all(|term| text.contains(term.as_str()))
     }
 }
@@ -478,7 +476,7 @@ mod tests {
     async fn a_report_is_of_one_moment() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        store.add_site("acme", Millis(1)).await.unwrap();
+        add_site(&store, "acme", Millis(1)).await.unwrap();
         for statement in [
             "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
             "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, reading, meters)
@@ -500,7 +498,7 @@ mod tests {
             Ok::<(), AdminStoreError>(())
         };
         let query = UsageQuery::new(UsagePeriod::Exact(Period { from: Millis(0), to: Millis(2) }));
-        store.usage_report(&query, Millis(3)).await.unwrap().each(each).await.unwrap();
+        usage_report(&store, &query, Millis(3)).await.unwrap().each(each).await.unwrap();
         assert_eq!(lines, 2000);
         store.close().await;
     }

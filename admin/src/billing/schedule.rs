@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use sqlx::{Any, AnyConnection, Transaction};
 use utoipa::ToSchema;
 
-use crate::billing::period::{self, Month, Period};
+use crate::database::{AdminStoreError, int, uint};
+use crate::model::ActionError;
+use crate::model::period::{self, Month, Period};
+use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
 
 /// The length of a billing period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
@@ -190,98 +192,98 @@ impl SiteBilling {
     }
 }
 
-impl AdminStore {
-    /// All registrations in scope by key, or those of one customer.
-    pub(crate) async fn site_billing(
-        &self,
-        connection: &mut AnyConnection,
-        customer: Option<i64>,
-    ) -> Result<Vec<SiteBilling>, sqlx::Error> {
-        let sql = self.scoped(
-            "SELECT s.key, s.name, s.folded, c.key AS customer_key, c.name AS customer, c.billing_day, c.billing_months,
-                    c.billing_first_month, s.billed_from_ms, s.ended_ms, s.rescheduled_ms, s.revoked_at_ms,
-                    (SELECT count(*) FROM sites l WHERE l.cluster_id = s.cluster_id AND +l.customer = s.customer
-                         AND l.enrolled_at_ms > s.enrolled_at_ms) AS successors,
-                    coalesce((SELECT m.site FROM typed_meters m WHERE m.site = s.key LIMIT 1), 0) AS typed
-             FROM sites s JOIN customers c ON c.key = s.customer WHERE $1 = 0 OR c.key = $1 ORDER BY s.key",
-        );
-        sqlx::query_as(sql).bind(customer.unwrap_or(0)).fetch_all(connection).await
-    }
+/// All registrations in scope by key, or those of one customer.
+pub(crate) async fn site_billing(
+    store: &AdminStore,
+    connection: &mut AnyConnection,
+    customer: Option<i64>,
+) -> Result<Vec<SiteBilling>, sqlx::Error> {
+    let sql = store.scoped(
+        "SELECT s.key, s.name, s.folded, c.key AS customer_key, c.name AS customer, c.billing_day, c.billing_months,
+                c.billing_first_month, s.billed_from_ms, s.ended_ms, s.rescheduled_ms, s.revoked_at_ms,
+                (SELECT count(*) FROM sites l WHERE l.cluster_id = s.cluster_id AND +l.customer = s.customer
+                     AND l.enrolled_at_ms > s.enrolled_at_ms) AS successors,
+                coalesce((SELECT m.site FROM typed_meters m WHERE m.site = s.key LIMIT 1), 0) AS typed
+         FROM sites s JOIN customers c ON c.key = s.customer WHERE $1 = 0 OR c.key = $1 ORDER BY s.key",
+    );
+    sqlx::query_as(sql).bind(customer.unwrap_or(0)).fetch_all(connection).await
+}
 
-    /// The schedules of the customers in scope, by name.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn billing_schedules(&self, now: Millis) -> Result<Vec<ScheduleLine>, AdminStoreError> {
-        let rows: Vec<(i64, String, i64, i64, i64)> = sqlx::query_as(self.scoped(
-            "SELECT key, name, billing_day, billing_months, billing_first_month FROM customers ORDER BY folded",
-        ))
-        .fetch_all(&self.read)
-        .await?;
-        let sites = self.site_billing(&mut *self.read.acquire().await?, None).await?;
-        let zone = &self.zone;
-        let line = |(key, customer, billing_day, billing_months, billing_first_month)| {
-            let schedule = BillingSchedule { billing_day, billing_months, billing_first_month };
-            let own = sites.iter().filter(|site| site.customer_key == key);
-            let open = own.filter_map(|site| site.open_period(zone)).min_by_key(|open| (open.to, open.from));
-            let open = open.unwrap_or_else(|| schedule.first_not_final(None, now, zone));
-            ScheduleLine {
-                customer,
-                day: billing_day,
-                period: if billing_months == 1 { PeriodLength::Monthly } else { PeriodLength::Quarterly },
-                first_month: billing_first_month,
-                month: Month::of_period_end(open.to, zone).short(),
-                from: open.from.rfc3339(),
-                to: open.to.rfc3339(),
-                final_at: open.final_at(zone).rfc3339(),
-                open,
-            }
-        };
-        Ok(rows.into_iter().map(line).collect())
-    }
-
-    /// The schedule of one customer in scope.
-    pub(crate) async fn billing_schedule(
-        &self,
-        name: &str,
-        now: Millis,
-    ) -> Result<ScheduleLine, ActionError> {
-        let name = self.customer(name).await?.name;
-        let found = self.billing_schedules(now).await?.into_iter().find(|line| line.customer == name);
-        found.ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
-    }
-
-    /// Changes a customer's schedule. Final periods stay; the open one gets a new end.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown customer, and for a day or month that does not exist.
-    pub async fn set_billing_schedule(
-        &self,
-        customer: &str,
-        change: &ScheduleChange,
-        now: Millis,
-    ) -> Result<ScheduleLine, ActionError> {
-        let customer = self.customer(customer).await?;
-        let mut tx = self.begin().await?;
-        lock_customer_sites(&mut tx, customer.key).await?;
-        let before = schedule_of(&mut tx, customer.key).await?;
-        let after = before.changed(change)?;
-        if after != before {
-            let update = sqlx::query(
-                "UPDATE customers SET billing_day = $1, billing_months = $2, billing_first_month = $3 WHERE key = $4",
-            );
-            let update = update.bind(after.billing_day).bind(after.billing_months);
-            update.bind(after.billing_first_month).bind(customer.key).execute(&mut *tx).await?;
-            let sites = sqlx::query("UPDATE sites SET rescheduled_ms = $1 WHERE customer = $2");
-            sites.bind(int(now.0)?).bind(customer.key).execute(&mut *tx).await?;
-            let detail = &format!("{}, was {}", after.describe(), before.describe());
-            let (target, concerns) = (&customer.name, &CustomerScope::one(customer.key));
-            self.audit_in(&mut tx, AuditEvent { action: "billing.schedule", target, detail, concerns })
-                .await?;
+/// The schedules of the customers in scope, by name.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn billing_schedules(
+    store: &AdminStore,
+    now: Millis,
+) -> Result<Vec<ScheduleLine>, AdminStoreError> {
+    let rows: Vec<(i64, String, i64, i64, i64)> = sqlx::query_as(store.scoped(
+        "SELECT key, name, billing_day, billing_months, billing_first_month FROM customers ORDER BY folded",
+    ))
+    .fetch_all(&store.read)
+    .await?;
+    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let zone = &store.zone;
+    let line = |(key, customer, billing_day, billing_months, billing_first_month)| {
+        let schedule = BillingSchedule { billing_day, billing_months, billing_first_month };
+        let own = sites.iter().filter(|site| site.customer_key == key);
+        let open = own.filter_map(|site| site.open_period(zone)).min_by_key(|open| (open.to, open.from));
+        let open = open.unwrap_or_else(|| schedule.first_not_final(None, now, zone));
+        ScheduleLine {
+            customer,
+            day: billing_day,
+            period: if billing_months == 1 { PeriodLength::Monthly } else { PeriodLength::Quarterly },
+            first_month: billing_first_month,
+            month: Month::of_period_end(open.to, zone).short(),
+            from: open.from.rfc3339(),
+            to: open.to.rfc3339(),
+            final_at: open.final_at(zone).rfc3339(),
+            open,
         }
-        tx.commit().await?;
-        self.billing_schedule(&customer.name, now).await
+    };
+    Ok(rows.into_iter().map(line).collect())
+}
+
+/// The schedule of one customer in scope.
+pub(crate) async fn billing_schedule(
+    store: &AdminStore,
+    name: &str,
+    now: Millis,
+) -> Result<ScheduleLine, ActionError> {
+    let name = store.customer(name).await?.name;
+    let found = billing_schedules(store, now).await?.into_iter().find(|line| line.customer == name);
+    found.ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
+}
+
+/// Changes a customer's schedule. Final periods stay; the open one gets a new end.
+///
+/// # Errors
+/// [`ActionError`] for an unknown customer, and for a day or month that does not exist.
+pub async fn set_billing_schedule(
+    store: &AdminStore,
+    customer: &str,
+    change: &ScheduleChange,
+    now: Millis,
+) -> Result<ScheduleLine, ActionError> {
+    let customer = store.customer(customer).await?;
+    let mut tx = store.begin().await?;
+    lock_customer_sites(&mut tx, customer.key).await?;
+    let before = schedule_of(&mut tx, customer.key).await?;
+    let after = before.changed(change)?;
+    if after != before {
+        let update = sqlx::query(
+            "UPDATE customers SET billing_day = $1, billing_months = $2, billing_first_month = $3 WHERE key = $4",
+        );
+        let update = update.bind(after.billing_day).bind(after.billing_months);
+        update.bind(after.billing_first_month).bind(customer.key).execute(&mut *tx).await?;
+        let sites = sqlx::query("UPDATE sites SET rescheduled_ms = $1 WHERE customer = $2");
+        sites.bind(int(now.0)?).bind(customer.key).execute(&mut *tx).await?;
+        let detail = &format!("{}, was {}", after.describe(), before.describe());
+        let (target, concerns) = (&customer.name, &CustomerScope::one(customer.key));
+        store.audit_in(&mut tx, AuditEvent { action: "billing.schedule", target, detail, concerns }).await?;
     }
+    tx.commit().await?;
+    billing_schedule(store, &customer.name, now).await
 }
 
 /// Locks out finalisation, changes of schedule, and all writers for a customer's sites.

@@ -15,9 +15,10 @@ use sqlx::AnyConnection;
 
 use crate::billing::report::UsageDbRow;
 use crate::billing::schedule::SiteBilling;
-use crate::billing::tally::{self, TOTAL, stand_of, stand_or_insert, tally_sql};
-use crate::billing::units;
-use crate::store::uint;
+use crate::database::uint;
+use crate::model::tally::{self, TOTAL, stand_of, stand_or_insert};
+use crate::model::units;
+use crate::store::tallies::tally_sql;
 
 /// The typed meters of site `$1`, of device `$2` or of all if that is empty. Each has the tally of the reading
 /// before it, and of the two after it: the second one confirms a reset.

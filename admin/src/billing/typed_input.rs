@@ -4,7 +4,7 @@ use quire_proto::reading::Counters;
 use quire_web::grouped;
 
 use crate::billing::usage::unclassified;
-use crate::store::ActionError;
+use crate::model::ActionError;
 
 /// No device has counted this much.
 const MAX_COUNT: u64 = 999_999_999_999;

@@ -13,16 +13,15 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::billing::manual_devices::is_manual;
-use crate::billing::period::{self, DAY_MS};
-use crate::billing::schedule::SiteBilling;
-use crate::billing::tally;
+use crate::billing::schedule::{SiteBilling, site_billing};
 use crate::billing::typed_chain::{MarkedTally, TypedChain};
 pub(crate) use crate::billing::typed_input::parse_count;
 use crate::billing::typed_input::{TypedCounts, TypedNeighbours, complete, counts_of};
 use crate::billing::usage::{CounterSnapshot, device_title};
-use crate::console::listing::format_time;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+use crate::database::{AdminStoreError, fold_case, int, strip_nul, uint};
+use crate::model::period::{self, DAY_MS};
+use crate::model::{ActionError, format_time, tally};
+use crate::store::{AdminStore, tallies};
 
 /// The pages a day that are expected of a device whose rate is not known.
 const DEFAULT_PAGES_PER_DAY: u64 = 300;
@@ -114,209 +113,209 @@ pub(crate) struct MeteredDevice {
     removed_at: Option<Millis>,
 }
 
-impl AdminStore {
-    /// The latest registration of a site in scope.
-    pub(crate) async fn billed_site(&self, name: &str) -> Result<SiteBilling, ActionError> {
-        let (sites, folded) =
-            (self.site_billing(&mut *self.read.acquire().await?, None).await?, fold_case(name));
-        sites.into_iter().rfind(|site| site.folded == folded).ok_or_else(|| ActionError::no_site(name))
-    }
+/// The latest registration of a site in scope.
+pub(crate) async fn billed_site(store: &AdminStore, name: &str) -> Result<SiteBilling, ActionError> {
+    let (sites, folded) =
+        (site_billing(store, &mut *store.read.acquire().await?, None).await?, fold_case(name));
+    sites.into_iter().rfind(|site| site.folded == folded).ok_or_else(|| ActionError::no_site(name))
+}
 
-    /// A reported or manual device of a site in scope, by its id or else by its serial number. A serial number
-    /// means a current device before an expired or removed one.
-    pub(crate) async fn metered_device(
-        &self,
-        site: &str,
-        device: &str,
-    ) -> Result<MeteredDevice, ActionError> {
-        type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>, i64);
-        let site = self.billed_site(site).await?;
-        let rows = sqlx::query_as(
-            "SELECT id, vendor, model, serial, first_seen_ms, expired_at_ms FROM devices
-             WHERE site = $1 AND (id = $2 OR lower(serial) = $3)
-             UNION ALL SELECT id, NULL, model, serial, NULL, retired_at_ms FROM manual_devices
-             WHERE site = $1 AND (id = $2 OR folded = $3)",
-        );
-        let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
-        let mut rows: Vec<Row> = rows.fetch_all(&self.read).await?;
-        if rows.iter().any(|row| row.0 == device) {
-            rows.retain(|row| row.0 == device);
-        } else if rows.iter().any(|row| row.5 == 0) {
-            rows.retain(|row| row.5 == 0);
+/// A reported or manual device of a site in scope, by its id or else by its serial number. A serial number
+/// means a current device before an expired or removed one.
+pub(crate) async fn metered_device(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+) -> Result<MeteredDevice, ActionError> {
+    type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>, i64);
+    let site = billed_site(store, site).await?;
+    let rows = sqlx::query_as(
+        "SELECT id, vendor, model, serial, first_seen_ms, expired_at_ms FROM devices
+         WHERE site = $1 AND (id = $2 OR lower(serial) = $3)
+         UNION ALL SELECT id, NULL, model, serial, NULL, retired_at_ms FROM manual_devices
+         WHERE site = $1 AND (id = $2 OR folded = $3)",
+    );
+    let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
+    let mut rows: Vec<Row> = rows.fetch_all(&store.read).await?;
+    if rows.iter().any(|row| row.0 == device) {
+        rows.retain(|row| row.0 == device);
+    } else if rows.iter().any(|row| row.5 == 0) {
+        rows.retain(|row| row.5 == 0);
+    }
+    let name = &site.name;
+    if rows.len() > 1 {
+        let why =
+            format!("several devices of `{name}` have the serial number `{device}`: name one by its id");
+        return Err(ActionError::Invalid(why));
+    }
+    let missing =
+        || ActionError::NotFound(format!("`{name}` has no device with the id or serial number `{device}`"));
+    let (id, vendor, model, serial, first_seen_ms, left_ms) = rows.pop().ok_or_else(missing)?;
+    let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&id));
+    let removed_at = (left_ms > 0 && is_manual(&id)).then_some(Millis(uint(left_ms)));
+    Ok(MeteredDevice { site, id, title, serial, first_seen_ms, removed_at })
+}
+
+/// Today, or the last day of the site's open period if that has ended and will soon be final.
+pub(crate) fn default_meter_day(store: &AdminStore, site: &SiteBilling, now: Millis) -> Date {
+    let today = period::local(now, &store.zone).date();
+    let closing = site.open_period(&store.zone).filter(|open| now.0 < open.final_at(&store.zone).0 + DAY_MS);
+    closing.map_or(today, |open| open.last_day(&store.zone).min(today))
+}
+
+/// A device's latest meters, read or typed.
+pub(crate) async fn latest_meters(
+    store: &AdminStore,
+    device: &MeteredDevice,
+) -> Result<Option<CounterSnapshot>, AdminStoreError> {
+    let mut tx = store.read.begin().await?;
+    let (previous, _, _) = surroundings(&mut tx, device, i64::MAX).await?;
+    Ok(previous.map(|(tally, typed)| CounterSnapshot {
+        at: Millis(tally.at_ms).rfc3339(),
+        counters: tally::lifetime_totals(&tally),
+        typed,
+    }))
+}
+
+/// Stores a typed meter, in place of one of the same day.
+///
+/// # Errors
+/// [`ActionError::Conflict`] if it looks like a typo and is not confirmed; [`ActionError::Invalid`] if it is
+/// incomplete, or dated in the future, in a final period or after the device's removal.
+pub async fn type_meter(
+    store: &AdminStore,
+    new: &NewTypedMeter,
+    now: Millis,
+) -> Result<TypedMeterLine, ActionError> {
+    let device = metered_device(store, &new.site, &new.device).await?;
+    let day = match new.date.as_deref().map(str::trim).filter(|date| !date.is_empty()) {
+        Some(date) => parse_day(store, date, now)?,
+        None => default_meter_day(store, &device.site, now),
+    };
+    if device.removed_at.is_some_and(|at| period::local(at, &store.zone).date() < day) {
+        return Err(ActionError::Invalid(format!(
+            "the device was removed before {day}: add it again, or choose an earlier day"
+        )));
+    }
+    let at_ms = match day.cmp(&period::local(now, &store.zone).date()) {
+        std::cmp::Ordering::Less => period::midnight(day, &store.zone).0 + DAY_MS / 2,
+        std::cmp::Ordering::Equal => now.0,
+        std::cmp::Ordering::Greater => {
+            return Err(ActionError::Invalid(format!("{day} is in the future")));
         }
-        let name = &site.name;
-        if rows.len() > 1 {
-            let why =
-                format!("several devices of `{name}` have the serial number `{device}`: name one by its id");
-            return Err(ActionError::Invalid(why));
+    };
+    let mut tx = store.begin().await?;
+    let ended_ms = lock_billed_site(&mut tx, &device.site).await?;
+    let billed = sqlx::query_scalar("SELECT count(*) FROM billed WHERE site = $1 AND device = $2");
+    let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut *tx).await?;
+    if billed > 0 && int(at_ms)? <= ended_ms {
+        let first = period::local(Millis(uint(ended_ms)), &store.zone).strftime("%-d %B %Y").to_string();
+        return Err(ActionError::Invalid(format!(
+            "the period of {day} is final: choose {first} or a later day"
+        )));
+    }
+    let was = delete_meter(&mut tx, &device, day).await?;
+    let counts = checked_counts(&mut tx, &device, new, at_ms).await?;
+    let mut insert = sqlx::query(
+        "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",
+    );
+    insert = insert.bind(device.site.key).bind(&device.id).bind(day.to_string()).bind(int(at_ms)?);
+    for count in counts {
+        insert = insert.bind(count.map(int).transpose()?);
+    }
+    let insert = insert.bind(i64::from(new.restarted)).bind(strip_nul(store.actor())).bind(int(now.0)?);
+    insert.execute(&mut *tx).await?;
+    let named = ["total", "mono", "colour"].into_iter().zip(counts);
+    let mut parts: Vec<String> =
+        named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
+    parts.extend(new.restarted.then(|| "counters restarted".to_owned()));
+    parts.extend(new.confirm.then(|| "confirmed".to_owned()));
+    parts.extend(was.map(|total| format!("total was {total}")));
+    let detail = format!("device {} on {day}: {}", device.id, parts.join(", "));
+    store.audit_site_in(&mut tx, device.site.key, "meter.type", &detail).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    let stored = typed_meters(store, Some(&device.site.name), Some(&device.id)).await?;
+    let stored = stored.into_iter().find(|line| line.date == day.to_string());
+    stored.ok_or_else(|| ActionError::NotFound("the meter was removed meanwhile".to_owned()))
+}
+
+/// Removes a typed meter whose period is not final.
+///
+/// # Errors
+/// [`ActionError`] if there is none on that day, or its period is final.
+pub async fn remove_typed_meter(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+    date: &str,
+    now: Millis,
+) -> Result<(), ActionError> {
+    let device = metered_device(store, site, device).await?;
+    let day = parse_day(store, date, now)?;
+    let mut tx = store.begin().await?;
+    lock_billed_site(&mut tx, &device.site).await?;
+    let total = delete_meter(&mut tx, &device, day).await?;
+    let total =
+        total.ok_or_else(|| ActionError::NotFound(format!("the device has no typed meter of {day}")))?;
+    let detail = format!("device {} on {day}: total was {total}", device.id);
+    store.audit_site_in(&mut tx, device.site.key, "meter.remove", &detail).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}
+
+fn parse_day(store: &AdminStore, text: &str, now: Millis) -> Result<Date, ActionError> {
+    match parse_date(text).map_err(ActionError::Invalid)? {
+        DateInput::Month(_) => {
+            Err(ActionError::Invalid(format!("`{text}` is a month: name a day, as in 2026-12-31")))
         }
-        let missing = || {
-            ActionError::NotFound(format!("`{name}` has no device with the id or serial number `{device}`"))
-        };
-        let (id, vendor, model, serial, first_seen_ms, left_ms) = rows.pop().ok_or_else(missing)?;
-        let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&id));
-        let removed_at = (left_ms > 0 && is_manual(&id)).then_some(Millis(uint(left_ms)));
-        Ok(MeteredDevice { site, id, title, serial, first_seen_ms, removed_at })
+        date => Ok(period::local(date.start(&store.zone, now), &store.zone).date()),
     }
+}
 
-    /// Today, or the last day of the site's open period if that has ended and will soon be final.
-    pub(crate) fn default_meter_day(&self, site: &SiteBilling, now: Millis) -> Date {
-        let today = period::local(now, &self.zone).date();
-        let closing =
-            site.open_period(&self.zone).filter(|open| now.0 < open.final_at(&self.zone).0 + DAY_MS);
-        closing.map_or(today, |open| open.last_day(&self.zone).min(today))
-    }
-
-    /// A device's latest meters, read or typed.
-    pub(crate) async fn latest_meters(
-        &self,
-        device: &MeteredDevice,
-    ) -> Result<Option<CounterSnapshot>, AdminStoreError> {
-        let mut tx = self.read.begin().await?;
-        let (previous, _, _) = surroundings(&mut tx, device, i64::MAX).await?;
-        Ok(previous.map(|(tally, typed)| CounterSnapshot {
-            at: Millis(tally.at_ms).rfc3339(),
-            counters: tally::lifetime_totals(&tally),
-            typed,
-        }))
-    }
-
-    /// Stores a typed meter, in place of one of the same day.
-    ///
-    /// # Errors
-    /// [`ActionError::Conflict`] if it looks like a typo and is not confirmed; [`ActionError::Invalid`] if it is
-    /// incomplete, or dated in the future, in a final period or after the device's removal.
-    pub async fn type_meter(&self, new: &NewTypedMeter, now: Millis) -> Result<TypedMeterLine, ActionError> {
-        let device = self.metered_device(&new.site, &new.device).await?;
-        let day = match new.date.as_deref().map(str::trim).filter(|date| !date.is_empty()) {
-            Some(date) => self.parse_day(date, now)?,
-            None => self.default_meter_day(&device.site, now),
-        };
-        if device.removed_at.is_some_and(|at| period::local(at, &self.zone).date() < day) {
-            return Err(ActionError::Invalid(format!(
-                "the device was removed before {day}: add it again, or choose an earlier day"
-            )));
-        }
-        let at_ms = match day.cmp(&period::local(now, &self.zone).date()) {
-            std::cmp::Ordering::Less => period::midnight(day, &self.zone).0 + DAY_MS / 2,
-            std::cmp::Ordering::Equal => now.0,
-            std::cmp::Ordering::Greater => {
-                return Err(ActionError::Invalid(format!("{day} is in the future")));
-            }
-        };
-        let mut tx = self.begin().await?;
-        let ended_ms = lock_billed_site(&mut tx, &device.site).await?;
-        let billed = sqlx::query_scalar("SELECT count(*) FROM billed WHERE site = $1 AND device = $2");
-        let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut *tx).await?;
-        if billed > 0 && int(at_ms)? <= ended_ms {
-            let first = period::local(Millis(uint(ended_ms)), &self.zone).strftime("%-d %B %Y").to_string();
-            return Err(ActionError::Invalid(format!(
-                "the period of {day} is final: choose {first} or a later day"
-            )));
-        }
-        let was = delete_meter(&mut tx, &device, day).await?;
-        let counts = checked_counts(&mut tx, &device, new, at_ms).await?;
-        let mut insert = sqlx::query(
-            "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms)
-             VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",
-        );
-        insert = insert.bind(device.site.key).bind(&device.id).bind(day.to_string()).bind(int(at_ms)?);
-        for count in counts {
-            insert = insert.bind(count.map(int).transpose()?);
-        }
-        let insert = insert.bind(i64::from(new.restarted)).bind(strip_nul(self.actor())).bind(int(now.0)?);
-        insert.execute(&mut *tx).await?;
-        let named = ["total", "mono", "colour"].into_iter().zip(counts);
-        let mut parts: Vec<String> =
-            named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
-        parts.extend(new.restarted.then(|| "counters restarted".to_owned()));
-        parts.extend(new.confirm.then(|| "confirmed".to_owned()));
-        parts.extend(was.map(|total| format!("total was {total}")));
-        let detail = format!("device {} on {day}: {}", device.id, parts.join(", "));
-        self.audit_site_in(&mut tx, device.site.key, "meter.type", &detail).await?;
-        tx.commit().await?;
-        self.notify_changed();
-        let stored = self.typed_meters(Some(&device.site.name), Some(&device.id)).await?;
-        let stored = stored.into_iter().find(|line| line.date == day.to_string());
-        stored.ok_or_else(|| ActionError::NotFound("the meter was removed meanwhile".to_owned()))
-    }
-
-    /// Removes a typed meter whose period is not final.
-    ///
-    /// # Errors
-    /// [`ActionError`] if there is none on that day, or its period is final.
-    pub async fn remove_typed_meter(
-        &self,
-        site: &str,
-        device: &str,
-        date: &str,
-        now: Millis,
-    ) -> Result<(), ActionError> {
-        let device = self.metered_device(site, device).await?;
-        let day = self.parse_day(date, now)?;
-        let mut tx = self.begin().await?;
-        lock_billed_site(&mut tx, &device.site).await?;
-        let total = delete_meter(&mut tx, &device, day).await?;
-        let total =
-            total.ok_or_else(|| ActionError::NotFound(format!("the device has no typed meter of {day}")))?;
-        let detail = format!("device {} on {day}: total was {total}", device.id);
-        self.audit_site_in(&mut tx, device.site.key, "meter.remove", &detail).await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(())
-    }
-
-    fn parse_day(&self, text: &str, now: Millis) -> Result<Date, ActionError> {
-        match parse_date(text).map_err(ActionError::Invalid)? {
-            DateInput::Month(_) => {
-                Err(ActionError::Invalid(format!("`{text}` is a month: name a day, as in 2026-12-31")))
-            }
-            date => Ok(period::local(date.start(&self.zone, now), &self.zone).date()),
-        }
-    }
-
-    /// The typed meters in scope, latest first: all, or those of one site or of one device id.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn typed_meters(
-        &self,
-        site: Option<&str>,
-        device: Option<&str>,
-    ) -> Result<Vec<TypedMeterLine>, AdminStoreError> {
-        let rows = sqlx::query_as(self.scoped(
-            "SELECT c.name AS customer, s.name AS site, m.device, d.vendor, coalesce(d.model, a.model) AS model,
-                    coalesce(d.serial, a.serial) AS serial, m.day, m.total, m.mono, m.color, m.restarted, m.locked,
-                    m.typed_by, m.typed_at_ms
-             FROM typed_meters m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
-             LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
-             LEFT JOIN manual_devices a ON a.site = m.site AND a.id = m.device
-             WHERE ($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR m.device = $2)
-             ORDER BY m.at_ms DESC, m.site, m.device",
-        ));
-        let rows: Vec<TypedMeterRow> =
-            rows.bind(site.map(fold_case)).bind(device.map(strip_nul)).fetch_all(&self.read).await?;
-        let line = |row: TypedMeterRow| TypedMeterLine {
-            title: device_title(
-                row.vendor.as_deref(),
-                row.model.as_deref(),
-                row.serial.as_ref().unwrap_or(&row.device),
-            ),
-            customer: row.customer,
-            site: row.site,
-            device: row.device,
-            serial: row.serial,
-            date: row.day,
-            total: uint(row.total),
-            mono: row.mono.map(uint),
-            color: row.color.map(uint),
-            restarted: row.restarted == 1,
-            is_final: row.locked == 1,
-            by: row.typed_by,
-            typed_at: format_time(row.typed_at_ms),
-        };
-        Ok(rows.into_iter().map(line).collect())
-    }
+/// The typed meters in scope, latest first: all, or those of one site or of one device id.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn typed_meters(
+    store: &AdminStore,
+    site: Option<&str>,
+    device: Option<&str>,
+) -> Result<Vec<TypedMeterLine>, AdminStoreError> {
+    let rows = sqlx::query_as(store.scoped(
+        "SELECT c.name AS customer, s.name AS site, m.device, d.vendor, coalesce(d.model, a.model) AS model,
+                coalesce(d.serial, a.serial) AS serial, m.day, m.total, m.mono, m.color, m.restarted, m.locked,
+                m.typed_by, m.typed_at_ms
+         FROM typed_meters m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
+         LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
+         LEFT JOIN manual_devices a ON a.site = m.site AND a.id = m.device
+         WHERE ($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR m.device = $2)
+         ORDER BY m.at_ms DESC, m.site, m.device",
+    ));
+    let rows: Vec<TypedMeterRow> =
+        rows.bind(site.map(fold_case)).bind(device.map(strip_nul)).fetch_all(&store.read).await?;
+    let line = |row: TypedMeterRow| TypedMeterLine {
+        title: device_title(
+            row.vendor.as_deref(),
+            row.model.as_deref(),
+            row.serial.as_ref().unwrap_or(&row.device),
+        ),
+        customer: row.customer,
+        site: row.site,
+        device: row.device,
+        serial: row.serial,
+        date: row.day,
+        total: uint(row.total),
+        mono: row.mono.map(uint),
+        color: row.color.map(uint),
+        restarted: row.restarted == 1,
+        is_final: row.locked == 1,
+        by: row.typed_by,
+        typed_at: format_time(row.typed_at_ms),
+    };
+    Ok(rows.into_iter().map(line).collect())
 }
 
 /// Locks out other writers for a site that is not revoked, and returns the end of its last final period.
@@ -356,7 +355,7 @@ async fn surroundings(
     device: &MeteredDevice,
     at_ms: i64,
 ) -> Result<(Option<MarkedTally>, Option<MarkedTally>, u64), sqlx::Error> {
-    let (before, after) = tally::neighbours(tx, device.site.key, &device.id, at_ms).await?;
+    let (before, after) = tallies::neighbours(tx, device.site.key, &device.id, at_ms).await?;
     let chain =
         TypedChain::load(tx, device.site.key, Some(&device.id)).await?.remove(&device.id).unwrap_or_default();
     let first =

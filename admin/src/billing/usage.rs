@@ -15,11 +15,11 @@ use quire_proto::reading::Counters;
 use quire_proto::store::Tally;
 use serde::Serialize;
 
+use crate::billing::manual_devices;
 use crate::billing::report::{SitePeriod, UsageDbRow};
-use crate::billing::tally;
-use crate::billing::units::{self, UsageByUnit};
-use crate::store::database::fold_case;
-use crate::store::uint;
+use crate::database::{fold_case, uint};
+use crate::model::tally;
+use crate::model::units::{self, UsageByUnit};
 
 /// What counters counted in a period.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
@@ -193,7 +193,7 @@ impl UsageLine {
         };
         let mut line = UsageLine {
             site: of.site.name.clone(),
-            is_manual: crate::billing::manual_devices::is_manual(&row.id),
+            is_manual: manual_devices::is_manual(&row.id),
             id: row.id,
             serial: row.serial,
             vendor: row.vendor,

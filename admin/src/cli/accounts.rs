@@ -6,15 +6,16 @@ use anyhow::bail;
 use axum::http::Uri;
 use clap::{Args, Subcommand};
 
-use super::columns::{AUDIT, TOKENS, USERS};
-use super::print::{ListingFormat, ListingWriter};
-use super::sites::with_hint;
-use super::{StoreLocation, buffered, print, print_line};
+use crate::cli::sites::with_hint;
+use crate::cli::{StoreLocation, buffered, delivery, print};
 use crate::clock;
+use crate::list::columns::{AUDIT, TOKENS, USERS};
+use crate::list::writer::{ListingFormat, ListingWriter, print_line};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, parse_ttl};
 use crate::store::accounts::users::UserLine;
 use crate::store::accounts::{AccountRights, AdminRole};
-use crate::store::{ActionError, AdminStore};
 
 #[derive(Args, Debug)]
 pub(super) struct RightsOptions {
@@ -193,7 +194,7 @@ async fn add_user(
     rights: &RightsOptions,
     password: Option<&str>,
 ) -> anyhow::Result<()> {
-    let password = super::delivery::read_secret_option("password", password)?;
+    let password = delivery::read_secret_option("password", password)?;
     let password = password.as_deref();
     let store = place.initialize().await?;
     let user = store

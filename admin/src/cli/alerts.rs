@@ -5,12 +5,17 @@ use std::io;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
-use super::columns::{ALERT_EXPORT, ALERT_LIST, ALERT_PREVIEW, ALERT_RULE_RESULTS, ALERT_RULES};
-use super::print::ListingFormat;
-use super::{print, print_line};
-use crate::alerts::rules::{AlertRuleDraft, AlertRuleSites};
-use crate::alerts::{AlertAction, AlertFilter, AlertVerb};
+use crate::alert_rules::draft::AlertRuleDraft;
+use crate::alert_rules::{
+    AlertRuleSites, alert_rules, preview_alert_rule, remove_alert_rule, send_alert_rule,
+};
+use crate::alerts::{
+    AlertAction, AlertFilter, AlertVerb, act_on_alerts, check_alert_filter, filtered_alerts,
+};
+use crate::cli::print;
 use crate::clock;
+use crate::list::columns::{ALERT_EXPORT, ALERT_LIST, ALERT_PREVIEW, ALERT_RULE_RESULTS, ALERT_RULES};
+use crate::list::writer::{ListingFormat, print_line};
 use crate::store::AdminStore;
 
 #[derive(Args, Debug)]
@@ -57,8 +62,8 @@ struct SelectedAlerts {
 pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow::Result<()> {
     let (action, alerts, duration) = match &args.command {
         None => {
-            store.check_alert_filter(&args.filter).await?;
-            let alerts = store.filtered_alerts(&args.filter, (i64::MAX, 0), clock::now()).await?;
+            check_alert_filter(store, &args.filter).await?;
+            let alerts = filtered_alerts(store, &args.filter, (i64::MAX, 0), clock::now()).await?;
             let columns = if args.format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
             return print(args.format, columns, &alerts);
         }
@@ -69,7 +74,7 @@ pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow:
     };
     let (ids, note) = (alerts.ids.clone(), alerts.note.clone().unwrap_or_default());
     let action = AlertAction { ids, action, duration: duration.to_owned(), note };
-    let result = store.act_on_alerts(&action, clock::now()).await?;
+    let result = act_on_alerts(store, &action, clock::now()).await?;
     let mut text = format!("changed {}", quire_web::counted(&result.changed, "alert"));
     text.extend(result.until.map(|at| format!(", snoozed until {at}")));
     text.extend((result.cleared > 0).then(|| format!("; {} had already cleared", result.cleared)));
@@ -114,16 +119,18 @@ struct RuleAtSites {
 pub(super) async fn run_rule(store: &AdminStore, args: &AlertRuleArgs) -> anyhow::Result<()> {
     let now = clock::now();
     let results = match &args.command {
-        AlertRuleCommand::List => return print(args.format, ALERT_RULES, &store.alert_rules().await?),
+        AlertRuleCommand::List => return print(args.format, ALERT_RULES, &alert_rules(store).await?),
         AlertRuleCommand::Preview(RuleAtSites { rule, sites }) => {
-            let preview = store.preview_alert_rule(rule, sites, now).await?;
+            let preview = preview_alert_rule(store, rule, sites, now).await?;
             preview.warnings.iter().for_each(|text| print_line(io::stderr(), &format!("warning: {text}")));
             let alerts = quire_web::counted(&preview.count, "alert");
             print_line(io::stderr(), &format!("{alerts} would open for `{}`", preview.when));
             return print(args.format, ALERT_PREVIEW, &preview.alerts);
         }
-        AlertRuleCommand::Set(RuleAtSites { rule, sites }) => store.send_alert_rule(rule, sites, now).await?,
-        AlertRuleCommand::Remove { name, sites } => store.remove_alert_rule(name, sites, now).await?,
+        AlertRuleCommand::Set(RuleAtSites { rule, sites }) => {
+            send_alert_rule(store, rule, sites, now).await?
+        }
+        AlertRuleCommand::Remove { name, sites } => remove_alert_rule(store, name, sites, now).await?,
     };
     print(args.format, ALERT_RULE_RESULTS, &results)?;
     match results.iter().filter(|result| result.error.is_some()).count() as u64 {

@@ -4,62 +4,20 @@ use std::io;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
-use quire_web::columns::Column;
 
-use super::print::ListingFormat;
-use super::sites::with_hint;
-use super::{List, check_site, print, print_line};
-use crate::billing::checks::CheckAcceptance;
-use crate::billing::manual_devices::NewManualDevice;
-use crate::billing::period;
-use crate::billing::schedule::ScheduleChange;
-use crate::billing::typed_meters::NewTypedMeter;
+use crate::billing::checks::{CheckAcceptance, accept_check, billing_checks};
+use crate::billing::manual_devices::{
+    NewManualDevice, add_manual_device, manual_devices, remove_manual_device,
+};
+use crate::billing::schedule::{ScheduleChange, billing_schedules, set_billing_schedule};
+use crate::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter, typed_meters};
+use crate::cli::sites::with_hint;
+use crate::cli::{List, check_site, print};
 use crate::clock;
-use crate::store::{ActionError, AdminStore};
-
-pub(crate) const SCHEDULE_COLUMNS: &[Column] = &[
-    ("CUSTOMER", "customer"),
-    ("DAY", "day"),
-    ("PERIOD", "period"),
-    ("FIRST MONTH", "first_month"),
-    ("MONTH", "month"),
-    ("FROM", "from"),
-    ("TO", "to"),
-    ("FINAL AT", "final_at"),
-];
-pub(crate) const CHECK_COLUMNS: &[Column] = &[
-    ("KIND", "kind"),
-    ("CUSTOMER", "customer"),
-    ("SITE", "site"),
-    ("DEVICE", "device"),
-    ("SERIAL", "serial"),
-    ("EQUIPMENT ID", "equipment_id"),
-    ("MONTH", "month"),
-    ("ACCEPTED BY", "accepted_by"),
-    ("WHAT", "what"),
-];
-pub(crate) const TYPED_METER_COLUMNS: &[Column] = &[
-    ("CUSTOMER", "customer"),
-    ("SITE", "site"),
-    ("DEVICE", "device"),
-    ("SERIAL", "serial"),
-    ("DATE", "date"),
-    ("TOTAL", "total"),
-    ("MONO", "mono"),
-    ("COLOR", "color"),
-    ("RESTARTED", "restarted"),
-    ("FINAL", "final"),
-    ("BY", "by"),
-];
-pub(crate) const MANUAL_DEVICE_COLUMNS: &[Column] = &[
-    ("CUSTOMER", "customer"),
-    ("SITE", "site"),
-    ("DEVICE", "device"),
-    ("SERIAL", "serial"),
-    ("MODEL", "model"),
-    ("EQUIPMENT ID", "equipment_id"),
-    ("LAST TYPED", "last_typed"),
-];
+use crate::list::columns::{CHECK_COLUMNS, MANUAL_DEVICE_COLUMNS, SCHEDULE_COLUMNS, TYPED_METER_COLUMNS};
+use crate::list::writer::{ListingFormat, print_line};
+use crate::model::{ActionError, period};
+use crate::store::AdminStore;
 
 #[derive(Args, Debug)]
 pub(super) struct BillingOptions {
@@ -126,22 +84,21 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
     let now = clock::now();
     let done = match &options.command {
         BillingCommand::Periods { format } => {
-            return print(*format, SCHEDULE_COLUMNS, &store.billing_schedules(now).await?);
+            return print(*format, SCHEDULE_COLUMNS, &billing_schedules(&store, now).await?);
         }
         BillingCommand::Set { customer, change } => {
-            let line = store
-                .set_billing_schedule(customer, change, now)
+            let line = set_billing_schedule(&store, customer, change, now)
                 .await
                 .map_err(with_hint("customer list"))?;
             let (days, final_on) = (line.open.days(&store.zone), line.open.final_on(&store.zone));
             format!("the open period of {} is {days}, final on {final_on}", line.customer)
         }
         BillingCommand::Checks { customer, list } => {
-            let lines = store.billing_checks((list.site.clone(), customer.clone()), now).await;
+            let lines = billing_checks(&store, (list.site.clone(), customer.clone()), now).await;
             return print(list.format, CHECK_COLUMNS, &lines.map_err(with_hint("site list"))?);
         }
         BillingCommand::Accept(acceptance) => {
-            store.accept_check(acceptance).await.map_err(with_hint("billing checks"))?;
+            accept_check(&store, acceptance).await.map_err(with_hint("billing checks"))?;
             if acceptance.undo { "the finding is open again" } else { "accepted" }.to_owned()
         }
         BillingCommand::Meters(list) => {
@@ -149,11 +106,11 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             return print(
                 list.format,
                 TYPED_METER_COLUMNS,
-                &store.typed_meters(list.site.as_deref(), None).await?,
+                &typed_meters(&store, list.site.as_deref(), None).await?,
             );
         }
         BillingCommand::Type(new) => {
-            let line = store.type_meter(new, now).await.map_err(|error| match error {
+            let line = type_meter(&store, new, now).await.map_err(|error| match error {
                 ActionError::Conflict(why) => anyhow!("{why} with --confirm; after a reset, use --restarted"),
                 ActionError::NotFound(why) if why.contains("no device") => {
                     anyhow!("{why}: `billing add-device` adds one")
@@ -163,7 +120,7 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             format!("typed for device {} on {}: total {}", line.device, line.date, line.total)
         }
         BillingCommand::RemoveMeter { site, device, date } => {
-            store.remove_typed_meter(site, device, date, now).await.map_err(with_hint("billing meters"))?;
+            remove_typed_meter(&store, site, device, date, now).await.map_err(with_hint("billing meters"))?;
             "removed the typed meter".to_owned()
         }
         BillingCommand::Devices(list) => {
@@ -171,15 +128,15 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             return print(
                 list.format,
                 MANUAL_DEVICE_COLUMNS,
-                &store.manual_devices(list.site.as_deref()).await?,
+                &manual_devices(&store, list.site.as_deref()).await?,
             );
         }
         BillingCommand::AddDevice(new) => {
-            let line = store.add_manual_device(new, now).await.map_err(with_hint("site list"))?;
+            let line = add_manual_device(&store, new, now).await.map_err(with_hint("site list"))?;
             format!("added device {}: its pages count from its first `billing type` on", line.device)
         }
         BillingCommand::RemoveDevice { site, device } => {
-            store.remove_manual_device(site, device, now).await.map_err(with_hint("billing devices"))?;
+            remove_manual_device(&store, site, device, now).await.map_err(with_hint("billing devices"))?;
             "removed the device: its typed meters are still billed".to_owned()
         }
     };

@@ -7,14 +7,20 @@ use anyhow::{Context as _, bail};
 use clap::{ArgAction, Args, Subcommand};
 use quire_web::outgoing::mail::RelaySecurity;
 
-use super::print::{ListingFormat, ListingWriter};
-use super::sites::with_hint;
-use super::{buffered, print, print_line};
-use crate::delivery::destinations::{DESTINATION_COLUMNS, DeliveryTopic, DestinationChange};
-use crate::delivery::log::{DELIVERY_COLUMNS, DeliveryFilter, DeliveryState};
-use crate::delivery::relay::RelayChange;
+use crate::cli::sites::with_hint;
+use crate::cli::{buffered, print};
+use crate::delivery;
+use crate::delivery::destinations::{
+    DESTINATION_COLUMNS, DeliveryTopic, DestinationChange, destinations, remove_destination, save_destination,
+};
+use crate::delivery::log::{
+    DELIVERY_COLUMNS, DeliveryFilter, DeliveryState, deliveries, retry_deliveries, test_destination,
+};
+use crate::delivery::relay::{RelayChange, mail_relay, remove_mail_relay, set_mail_relay};
 use crate::export::{CsvDelimiter, ExportFormat};
-use crate::store::{ActionError, AdminStore};
+use crate::list::writer::{ListingFormat, ListingWriter, print_line};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RelayCommand {
@@ -163,12 +169,12 @@ pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> any
                 user: user.clone(),
                 password: read_secret_option("password", password.as_deref())?,
             };
-            store.set_mail_relay(&change).await?;
+            set_mail_relay(store, &change).await?;
             print_line(io::stderr(), "set the mail relay: `destination test` tries it");
         }
-        RelayCommand::Show => print_line(io::stdout(), &serde_json::to_string(&store.mail_relay().await?)?),
+        RelayCommand::Show => print_line(io::stdout(), &serde_json::to_string(&mail_relay(store).await?)?),
         RelayCommand::Remove => {
-            store.remove_mail_relay().await?;
+            remove_mail_relay(store).await?;
             print_line(io::stderr(), "removed the mail relay");
         }
     }
@@ -209,19 +215,19 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
                 all_customers: Some(options.customer.is_empty()),
                 ..options.change()?
             };
-            let line = store.save_destination(None, &change).await.map_err(explain)?;
+            let line = save_destination(store, None, &change).await.map_err(explain)?;
             format!("added {}: {} to {}, for {}", line.name, line.summary(), line.address, line.granted)
         }
         DestinationCommand::List { format } => {
-            return print(*format, DESTINATION_COLUMNS, &store.destinations(None).await?);
+            return print(*format, DESTINATION_COLUMNS, &destinations(store, None).await?);
         }
         DestinationCommand::Change { destination, rename, options } => {
             let change = DestinationChange { name: rename.clone(), ..options.change()? };
-            let line = store.save_destination(Some(destination), &change).await.map_err(explain)?;
+            let line = save_destination(store, Some(destination), &change).await.map_err(explain)?;
             format!("changed {}: {} to {}, for {}", line.name, line.summary(), line.address, line.granted)
         }
         DestinationCommand::Test { destination } => {
-            let line = store.test_destination(destination).await.map_err(explain)?;
+            let line = test_destination(store, destination).await.map_err(explain)?;
             match line.state {
                 DeliveryState::Sent => format!("sent a test message to {}", line.destination),
                 DeliveryState::Failed => bail!("the test failed: {}", line.error.unwrap_or_default()),
@@ -233,11 +239,11 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
             }
         }
         DestinationCommand::Retry { destination, delivery } => {
-            let count = store.retry_deliveries(destination, *delivery).await.map_err(explain)?;
+            let count = retry_deliveries(store, destination, *delivery).await.map_err(explain)?;
             format!("queued {} again", quire_web::counted(&count, "message"))
         }
         DestinationCommand::Remove { destination } => {
-            format!("removed {}", store.remove_destination(destination).await.map_err(explain)?)
+            format!("removed {}", remove_destination(store, destination).await.map_err(explain)?)
         }
     };
     print_line(io::stderr(), &done);
@@ -247,11 +253,12 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
 pub(super) async fn list_deliveries(store: &AdminStore, options: &DeliveriesOptions) -> anyhow::Result<()> {
     let mut filter = DeliveryFilter { state: options.state, ..DeliveryFilter::default() };
     if let Some(wanted) = &options.destination {
-        filter.destination = Some(store.destination(wanted).await.map_err(explain)?.id);
+        filter.destination =
+            Some(delivery::destinations::destination(store, wanted).await.map_err(explain)?.id);
     }
     let mut printer = ListingWriter::new(options.format, DELIVERY_COLUMNS, buffered())?;
     loop {
-        let lines = store.deliveries(&filter, 1000).await?;
+        let lines = deliveries(store, &filter, 1000).await?;
         let Some(last) = lines.last() else { return printer.finish() };
         filter.before = Some(last.id);
         lines.iter().try_for_each(|line| printer.line(line))?;

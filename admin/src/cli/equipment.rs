@@ -9,11 +9,16 @@ use quire_proto::input::same_name;
 use quire_web::columns::Column;
 use quire_web::input_file;
 
-use super::print::ListingFormat;
-use super::{print, print_line};
+use crate::cli::print;
+use crate::equipment::import::import_equipment;
 use crate::equipment::sheet::{MAX_SHEET_BYTES, read_sheet};
-use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, parse_managed};
-use crate::store::{ActionError, AdminStore};
+use crate::equipment::{
+    EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, parse_managed, set_equipment,
+};
+use crate::list::columns::IMPORTED_ROWS;
+use crate::list::writer::{ListingFormat, print_line};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 
 const EQUIPMENT: &[Column] = &[
     ("SITE", "site"),
@@ -22,16 +27,6 @@ const EQUIPMENT: &[Column] = &[
     ("SERIAL", "serial"),
     ("MANAGED", "managed"),
     ("EQUIPMENT ID", "equipment_id"),
-];
-pub(crate) const IMPORTED_ROWS: &[Column] = &[
-    ("SHEET", "sheet"),
-    ("ROW", "row"),
-    ("SERIAL", "serial"),
-    ("SITE", "before.site"),
-    ("NEW MANAGED", "managed"),
-    ("NEW EQUIPMENT ID", "equipment_id"),
-    ("OLD EQUIPMENT ID", "before.equipment_id"),
-    ("NOT USED BECAUSE", "problem"),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -86,13 +81,13 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
             let devices = devices.iter().map(|typed| Ok((site.clone(), device_id(&lines, site, typed)?)));
             let devices = devices.collect::<anyhow::Result<Vec<_>>>()?;
             let edit = EquipmentEdit { managed: *managed, equipment_id: equipment_id.clone() };
-            print(ListingFormat::Table, EQUIPMENT, &store.set_equipment(&devices, &edit).await?)
+            print(ListingFormat::Table, EQUIPMENT, &set_equipment(store, &devices, &edit).await?)
         }
         EquipmentCommand::Import { file, preview, format } => {
             let read =
                 || read_sheet(&input_file::read_bytes(file, MAX_SHEET_BYTES)?).map_err(|why| anyhow!(why));
             let rows = read().with_context(|| format!("read {}", input_file::display_name(file)))?;
-            let result = store.import_equipment(&rows, !preview).await?;
+            let result = import_equipment(store, &rows, !preview).await?;
             if !result.rows.is_empty() || *format != ListingFormat::Table {
                 print(*format, IMPORTED_ROWS, &result.rows)?;
             }
@@ -113,7 +108,7 @@ async fn list(
     {
         return Err(ActionError::no_site(site).into());
     }
-    Ok(store.equipment(&EquipmentQuery { site, managed, ..EquipmentQuery::default() }).await?)
+    Ok(equipment(store, &EquipmentQuery { site, managed, ..EquipmentQuery::default() }).await?)
 }
 
 /// The id of the one device that has this id or serial number.

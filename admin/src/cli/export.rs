@@ -6,13 +6,16 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::print::ListingFormat;
-use super::sites::with_hint;
-use super::{print, print_line};
 use crate::billing::report::UsageReport;
+use crate::cli::print;
+use crate::cli::sites::with_hint;
 use crate::export::columns::{self, LayoutColumn};
-use crate::export::layouts::{LAYOUT_COLUMNS, LayoutChange};
+use crate::export::layouts::{
+    LAYOUT_COLUMNS, LayoutChange, export_style, layouts, remove_layout, save_layout,
+};
+use crate::export::spool::export_usage;
 use crate::export::{CsvDelimiter, ExportFormat};
+use crate::list::writer::{ListingFormat, print_line};
 use crate::store::AdminStore;
 
 /// How usage is printed.
@@ -83,8 +86,8 @@ impl UsageOutputOptions {
         report: &UsageReport,
         format: ExportFormat,
     ) -> anyhow::Result<u64> {
-        let style = store.export_style(format, self.layout.as_deref(), self.delimiter).await;
-        let mut export = store.export_usage(report, style.map_err(with_hint("layout list"))?).await?;
+        let style = export_style(store, format, self.layout.as_deref(), self.delimiter).await;
+        let mut export = export_usage(store, report, style.map_err(with_hint("layout list"))?).await?;
         match self.output.as_ref().filter(|path| path.as_os_str() != "-") {
             Some(path) => {
                 let written =
@@ -166,26 +169,24 @@ pub(super) async fn run_layout(store: &AdminStore, command: &LayoutCommand) -> a
             bail!("name at least one --column: `layout columns` lists them")
         }
         LayoutCommand::Add { name, customer, options } => {
-            let line = store
-                .save_layout(None, &options.change(Some(name), customer.as_ref()))
+            let line = save_layout(store, None, &options.change(Some(name), customer.as_ref()))
                 .await
                 .map_err(hint)?;
             format!("added {}: {}", line.name, line.headers())
         }
-        LayoutCommand::List { format } => return print(*format, LAYOUT_COLUMNS, &store.layouts().await?),
+        LayoutCommand::List { format } => return print(*format, LAYOUT_COLUMNS, &layouts(store).await?),
         LayoutCommand::Columns => {
             print_line(io::stdout(), &columns::names().join("\n"));
             return Ok(());
         }
         LayoutCommand::Change { layout, rename, options } => {
-            let line = store
-                .save_layout(Some(layout), &options.change(rename.as_ref(), None))
+            let line = save_layout(store, Some(layout), &options.change(rename.as_ref(), None))
                 .await
                 .map_err(hint)?;
             format!("changed {}: {}", line.name, line.headers())
         }
         LayoutCommand::Remove { layout } => {
-            format!("removed {}", store.remove_layout(layout).await.map_err(hint)?)
+            format!("removed {}", remove_layout(store, layout).await.map_err(hint)?)
         }
     };
     print_line(io::stderr(), &done);

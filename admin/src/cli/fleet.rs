@@ -6,12 +6,15 @@ use clap::{Args, ValueEnum};
 use quire_web::columns::Column;
 use serde_json::{Value, json};
 
-use super::print::{ListingFormat, ListingWriter};
-use super::{Zone, buffered, columns, print, print_line};
+use crate::cli::{Zone, buffered, print};
 use crate::clock;
 use crate::fleet::filter::DeviceFilter;
-use crate::fleet::history::{HISTORY_PERIODS, LevelHistory, period_days};
+use crate::fleet::history::{HISTORY_PERIODS, LevelHistory, device_history_by_name, period_days};
+use crate::fleet::home;
+use crate::list::columns;
+use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::store::AdminStore;
+use crate::supplies::{refresh_supplies, refresh_supplies_of};
 
 const HOME: &[Column] = &[("KIND", "kind"), ("COUNT", "count"), ("LISTED BY", "command")];
 const PAGES: &[Column] = &[
@@ -72,8 +75,8 @@ pub(super) struct HistoryOptions {
 
 pub(super) async fn print_home(mut store: AdminStore, options: &HomeOptions) -> anyhow::Result<()> {
     store.zone = options.zone.time_zone.clone();
-    store.refresh_supplies(clock::now()).await?;
-    let home = serde_json::to_value(store.home(clock::now()).await?)?;
+    refresh_supplies(&store, clock::now()).await?;
+    let home = serde_json::to_value(home::home(&store, clock::now()).await?)?;
     let lines = [
         ("sites", "site list"),
         ("silent", "devices --silent --managed yes"),
@@ -103,9 +106,9 @@ pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions
     let (device, days) =
         ((options.site.as_str(), options.device.as_str()), period_days(Some(&options.period))?);
     if let Some(site) = store.site_key(&options.site).await? {
-        store.refresh_supplies_of(Some(site)).await?;
+        refresh_supplies_of(&store, Some(site)).await?;
     }
-    let history = store.device_history_by_name(device, days, clock::now()).await?;
+    let history = device_history_by_name(&store, device, days, clock::now()).await?;
     if let Some(why) = &history.why_silent {
         print_line(io::stderr(), why);
     }

@@ -9,12 +9,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use quire_proto::input::parse_duration;
 use quire_web::input_file::read_text;
 
-use super::print_line;
 use crate::clock;
 use crate::jobs::{
-    DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice, SegmentVerb,
-    SettingsUpdate, SiteStatus,
+    self, DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice,
+    SegmentVerb, SettingsUpdate, SiteStatus, add_job, cancel_job, site_status, wait_for_job,
 };
+use crate::list::writer::print_line;
 use crate::store::AdminStore;
 
 /// How long `--wait` is silent before it says that the site has not fetched the job.
@@ -183,7 +183,7 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
         JobCommand::KeepApart { case } => identity(IdentityAction::KeepApart { case: case.clone() }),
         JobCommand::Undo { decision } => identity(IdentityAction::Undo { decision: *decision }),
     };
-    let id = store.add_job(site, &kind, clock::now()).await?;
+    let id = add_job(store, site, &kind, clock::now()).await?;
     print_line(io::stdout(), &id);
     if args.wait {
         return wait(store, site, &id, args.timeout.unwrap_or(Duration::MAX)).await;
@@ -208,13 +208,13 @@ fn device_edit(device: &str, values: &[(DeviceField, String)]) -> DeviceEdit {
 }
 
 async fn wait(store: &AdminStore, site: i64, id: &str, timeout: Duration) -> anyhow::Result<()> {
-    let first = store.wait_for_job(id, timeout.min(QUIET_WAIT)).await?;
+    let first = wait_for_job(store, id, timeout.min(QUIET_WAIT)).await?;
     if first.is_some_and(|job| job.can_cancel()) {
         let due = status(store, site).await?.next_check_in;
         let when = due.map_or("when it next connects".to_owned(), |at| format!("at its next check-in, {at}"));
         print_line(io::stderr(), &format!("quire-admin: waiting: the site fetches the job {when}"));
     }
-    let job = store.wait_for_job(id, timeout.saturating_sub(QUIET_WAIT)).await?;
+    let job = wait_for_job(store, id, timeout.saturating_sub(QUIET_WAIT)).await?;
     let job = job.with_context(|| format!("no job `{id}`"))?;
     // The text is the site's, and may have escape sequences.
     let detail = job.detail.unwrap_or_default().replace(|c: char| c.is_control() && c != '\n', " ");
@@ -229,16 +229,16 @@ async fn wait(store: &AdminStore, site: i64, id: &str, timeout: Duration) -> any
 
 async fn cancel(store: &AdminStore, site: i64, id: &str) -> anyhow::Result<()> {
     let name = status(store, site).await?.site;
-    if store.job(id).await?.is_none_or(|job| job.site != name) {
+    if jobs::job(store, id).await?.is_none_or(|job| job.site != name) {
         bail!("site `{name}` has no job `{id}`: `quire-admin jobs` lists them");
     }
-    store.cancel_job(id, clock::now()).await?;
+    cancel_job(store, id, clock::now()).await?;
     print_line(io::stderr(), &format!("cancelled {id}"));
     Ok(())
 }
 
 async fn status(store: &AdminStore, site: i64) -> anyhow::Result<SiteStatus> {
-    store.site_status(site).await?.context("the site no longer exists")
+    site_status(store, site).await?.context("the site no longer exists")
 }
 
 /// Prints the settings that a site reported, and their version on standard error.

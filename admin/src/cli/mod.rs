@@ -1,7 +1,6 @@
 //! The command line of `quire-admin`.
 //!
-//! This file defines the arguments and runs the commands. `print` writes listings, and `columns` defines
-//! their columns. Commands use the database directly, whether or not a server is running on it.
+//! This file defines the arguments and runs the commands. Commands use the database directly, whether or not a server is running on it.
 //!
 //! Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for
 //! wrong usage.
@@ -9,13 +8,11 @@
 mod accounts;
 mod alerts;
 pub(super) mod billing;
-pub(super) mod columns;
 mod delivery;
 pub(super) mod equipment;
 mod export;
 mod fleet;
 mod jobs;
-pub(super) mod print;
 mod sites;
 pub(super) mod supplies;
 mod usage;
@@ -35,13 +32,17 @@ use quire_web::columns::{Column, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::ServerOptions;
-use crate::billing::period;
-use crate::cli::columns::{BUNDLES, JOBS, LINKS};
-use crate::cli::print::{ListingFormat, ListingWriter, is_broken_pipe};
-use crate::console::{ConsoleOptions, ConsoleTlsFiles};
+use crate::bundles::{bundles, get_bundle};
+use crate::console::ConsoleOptions;
+use crate::console::ConsoleTlsFiles;
+use crate::data_dir;
+use crate::database::DatabaseUrl;
+use crate::link::connect_string;
+use crate::list::columns::{self, BUNDLES, JOBS, LINKS};
+use crate::list::writer::{ListingFormat, ListingWriter, is_broken_pipe, print_line};
+use crate::model::period;
+use crate::server::{self, ServerOptions};
 use crate::store::AdminStore;
-use crate::store::database::DatabaseUrl;
 
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]
@@ -167,7 +168,7 @@ struct Serve {
     listen: SocketAddr,
     /// The address of --listen from outside, for the connection strings of new sites [default: that address, or this host's name]
     #[arg(long, value_name = "HOST[:PORT]")]
-    public_address: Option<crate::link::connect_string::PublicAddress>,
+    public_address: Option<connect_string::PublicAddress>,
     /// Where people reach it; a loopback address needs no login to read
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:8480")]
     console: SocketAddr,
@@ -287,11 +288,6 @@ fn start_log(format: LogFormat) {
     }
 }
 
-/// Writes a line and ignores errors: the stream's reader may be gone.
-pub(crate) fn print_line(mut stream: impl io::Write, text: &str) {
-    let _ = writeln!(stream, "{text}");
-}
-
 /// The data directory and database that a command works on.
 #[derive(Clone, Copy)]
 struct StoreLocation<'a> {
@@ -310,7 +306,7 @@ impl StoreLocation<'_> {
     }
 
     async fn open_or_create(self) -> anyhow::Result<AdminStore> {
-        crate::check_database_location(self.dir, self.server)?;
+        data_dir::check_database_location(self.dir, self.server)?;
         let opened = AdminStore::open(self.dir, self.server).await;
         opened.with_context(|| format!("open the database of {}", self.dir.display()))
     }
@@ -341,7 +337,7 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::Jobs(list) => {
             let store = place.open().await?;
             check_site(&store, list).await?;
-            let jobs = store.jobs(list.site.as_deref()).await?;
+            let jobs = crate::jobs::jobs(&store, list.site.as_deref()).await?;
             print(list.format, JOBS, &jobs)
         }
         Command::Alerts(args) => alerts::run_alerts(&place.open().await?, args).await,
@@ -349,10 +345,10 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::Bundles { list, command: None } => {
             let store = place.open().await?;
             check_site(&store, list).await?;
-            print(list.format, BUNDLES, &store.bundles(list.site.as_deref()).await?)
+            print(list.format, BUNDLES, &bundles(&store, list.site.as_deref()).await?)
         }
         Command::Bundles { command: Some(BundleCommand::Get { id, file, force }), .. } => {
-            let bytes = place.open().await?.get_bundle(id, file, *force).await?;
+            let bytes = get_bundle(&place.open().await?, id, file, *force).await?;
             print_line(io::stdout(), &format!("{}: {bytes} octets", file.display()));
             Ok(())
         }
@@ -360,7 +356,8 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::Settings { site } => jobs::print_settings(&place.open().await?, site).await,
         Command::Report { site } => {
             let store = place.open().await?;
-            jobs::print_report(&store, site, store.tracks_live_servers() || crate::is_served(place.dir)).await
+            jobs::print_report(&store, site, store.tracks_live_servers() || data_dir::is_served(place.dir))
+                .await
         }
         Command::ApiToken { command } => accounts::run_token(&place.open().await?, command).await,
     }
@@ -391,7 +388,7 @@ async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> 
         web: ConsoleOptions { url: options.console_url.clone(), tls },
         time_zone: options.zone.time_zone.clone(),
     };
-    crate::run(&options, stop).await
+    server::run(&options, stop).await
 }
 
 async fn check_site(store: &AdminStore, list: &List) -> anyhow::Result<()> {
@@ -404,7 +401,7 @@ async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()>
     check_site(&store, list).await?;
     let mut links = store.links(list.site.as_deref()).await?;
     // Rows that a killed server left behind are not live.
-    let served = store.tracks_live_servers() || crate::is_served(place.dir);
+    let served = store.tracks_live_servers() || data_dir::is_served(place.dir);
     links.retain(|_| served);
     print(list.format, LINKS, &links)
 }

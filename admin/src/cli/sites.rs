@@ -6,14 +6,16 @@ use anyhow::bail;
 use clap::Subcommand;
 use quire_proto::enrollment::EnrollmentString;
 
-use super::columns::{CUSTOMERS, SITES};
-use super::print::ListingFormat;
-use super::{StoreLocation, print, print_line};
-use crate::clock;
+use crate::authority::AdminCa;
+use crate::cli::{StoreLocation, print};
 use crate::link::connect_string;
-use crate::link::tls::AdminCa;
+use crate::list::columns::{CUSTOMERS, SITES};
+use crate::list::writer::{ListingFormat, print_line};
+use crate::model::ActionError;
+use crate::sites::{add_site_to, change_site, renew_site_code, revoke_site};
+use crate::store::AdminStore;
 use crate::store::customers::checked_name;
-use crate::store::{ActionError, AdminStore};
+use crate::{clock, data_dir};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CustomerCommand {
@@ -138,21 +140,21 @@ pub(super) async fn run_site(place: StoreLocation<'_>, command: &SiteCommand) ->
         SiteCommand::Code { name } => {
             let store = place.open().await?;
             store.check_authority(&AdminCa::open(place.dir, now)?.pin()).await?;
-            let code = store.renew_site_code(name, now).await.map_err(hint)?.code;
+            let code = renew_site_code(&store, name, now).await.map_err(hint)?.code;
             print_code(&code, &connect_string::for_code(place.dir, &code)?);
         }
         SiteCommand::Rename { name, new_name } => {
             let site =
-                place.open().await?.change_site(name, Some(new_name), None, now).await.map_err(hint)?;
+                change_site(&place.open().await?, name, Some(new_name), None, now).await.map_err(hint)?;
             print_line(io::stderr(), &format!("renamed {name} to {}", site.name));
         }
         SiteCommand::Move { name, customer } => {
             let site =
-                place.open().await?.change_site(name, None, Some(customer), now).await.map_err(hint)?;
+                change_site(&place.open().await?, name, None, Some(customer), now).await.map_err(hint)?;
             print_line(io::stderr(), &format!("moved {} to {}", site.name, site.customer));
         }
         SiteCommand::Revoke { name } => {
-            if !place.open().await?.revoke_site(name, now).await? {
+            if !revoke_site(&place.open().await?, name, now).await? {
                 bail!("no site named `{name}` that is not revoked");
             }
             print_line(io::stderr(), &format!("revoked {name}"));
@@ -164,7 +166,7 @@ pub(super) async fn run_site(place: StoreLocation<'_>, command: &SiteCommand) ->
 async fn add_site(place: StoreLocation<'_>, name: &str, customer: Option<&str>) -> anyhow::Result<()> {
     let name = checked_name("site", name)?;
     let store = place.initialize().await?;
-    let added = match store.add_site_to(&name, customer, clock::now()).await {
+    let added = match add_site_to(&store, &name, customer, clock::now()).await {
         Err(ActionError::Conflict(why)) => {
             bail!("{why}, or get a new code for it with `site code \"{name}\"`")
         }
@@ -185,7 +187,7 @@ fn print_code(code: &str, connect: &EnrollmentString) {
 async fn list_sites(place: StoreLocation<'_>, format: ListingFormat) -> anyhow::Result<()> {
     let store = place.open().await?;
     let mut sites = store.sites(clock::now()).await?;
-    let served = store.tracks_live_servers() || crate::is_served(place.dir);
+    let served = store.tracks_live_servers() || data_dir::is_served(place.dir);
     for site in &mut sites {
         site.connected &= served;
     }

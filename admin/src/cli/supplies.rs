@@ -5,84 +5,15 @@
 use std::io;
 
 use clap::{Args, Subcommand};
-use quire_web::columns::Columns;
 
-use super::print::{ListingFormat, ListingWriter};
-use super::{buffered, columns, print_line};
+use crate::cli::buffered;
 use crate::clock;
+use crate::list::columns::{self, CARTRIDGES, SUPPLIES};
+use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::store::AdminStore;
-use crate::supplies::{OrderAction, SupplyFilter, SupplyName, SupplyStage};
-
-/// Columns for a CSV file, after those of the supply's place.
-macro_rules! with_place {
-    ($($column:expr),* $(,)?) => {
-        &[
-            ("CUSTOMER", "customer"),
-            ("SITE", "site"),
-            ("DEVICE", "device"),
-            ("VENDOR", "vendor"),
-            ("MODEL", "model"),
-            ("SERIAL", "serial"),
-            ("EQUIPMENT_ID", "equipment_id"),
-            ("LOCATION", "location"),
-            ("INDEX", "index"),
-            ("NAME", "name"),
-            ("PART_NUMBER", "part_number"),
-            ("KIND", "kind"),
-            ("COLOR", "color"),
-            $($column),*
-        ]
-    };
-}
-
-pub(crate) const SUPPLIES: Columns = Columns {
-    table: &[
-        ("SITE", "site"),
-        ("DEVICE", "device"),
-        ("SERIAL", "serial"),
-        ("LOCATION", "location"),
-        ("INDEX", "index"),
-        ("NAME", "name"),
-        ("PERCENT", "percent"),
-        ("STATE", "state"),
-        ("DAYS LEFT", "days_left"),
-        ("EMPTY AT", "empty_at"),
-        ("ORDERED AT", "ordered_at"),
-    ],
-    csv: with_place![
-        ("PERCENT", "percent"),
-        ("FILLS", "fills"),
-        ("STATE", "state"),
-        ("DAYS_LEFT", "days_left"),
-        ("EMPTY_AT", "empty_at"),
-        ("EMPTY_EARLIEST", "empty_earliest"),
-        ("EMPTY_LATEST", "empty_latest"),
-        ("READ_AT", "read_at"),
-        ("ORDERED_AT", "ordered_at"),
-        ("ORDERED_BY", "ordered_by"),
-        ("MANAGED", "managed"),
-    ],
-};
-
-pub(crate) const CARTRIDGES: Columns = Columns {
-    table: &[
-        ("SITE", "site"),
-        ("DEVICE", "device"),
-        ("SERIAL", "serial"),
-        ("NAME", "name"),
-        ("REPLACED AT", "replaced_at"),
-        ("PAGES", "pages"),
-        ("COMPLETE", "complete"),
-        ("PERCENT LEFT", "percent_left"),
-    ],
-    csv: with_place![
-        ("FIRST_READ_AT", "first_read_at"),
-        ("REPLACED_AT", "replaced_at"),
-        ("PAGES", "pages"),
-        ("COMPLETE", "complete"),
-        ("PERCENT_LEFT", "percent_left"),
-        ("EARLY", "early"),
-    ],
+use crate::supplies::{
+    OrderAction, SupplyFilter, SupplyName, SupplyStage, change_orders, each_cartridge, each_supply,
+    refresh_supplies_of,
 };
 
 #[derive(Args, Debug)]
@@ -140,24 +71,24 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
             let query = SupplyFilter { early: *only_early, ..filter.clone() }.query(None)?;
             refresh(store, query.site.as_deref()).await?;
             let mut writer = writer(CARTRIDGES, *format)?;
-            store.each_cartridge(&query, clock::now(), |line| writer.line(line)).await?;
+            each_cartridge(store, &query, clock::now(), |line| writer.line(line)).await?;
             writer.finish()
         }
         None => {
             let query = SupplyFilter { show: Some(args.stage), ..args.filter.clone() }.query(None)?;
             refresh(store, query.site.as_deref()).await?;
             let mut writer = writer(SUPPLIES, args.format)?;
-            store.each_supply(&query, clock::now(), |line| writer.line(line)).await?;
+            each_supply(store, &query, clock::now(), |line| writer.line(line)).await?;
             writer.finish()
         }
     }
 }
 
 async fn refresh(store: &AdminStore, site: Option<&str>) -> anyhow::Result<()> {
-    let Some(name) = site else { return Ok(store.refresh_supplies_of(None).await?) };
+    let Some(name) = site else { return Ok(refresh_supplies_of(store, None).await?) };
     anyhow::ensure!(store.knows_site(name).await?, "no site named `{name}`");
     if let Some(key) = store.site_key(name).await? {
-        store.refresh_supplies_of(Some(key)).await?;
+        refresh_supplies_of(store, Some(key)).await?;
     }
     Ok(())
 }
@@ -167,7 +98,7 @@ async fn change(store: &AdminStore, action: OrderAction, named: &NamedSupplies) 
     let supply =
         |index: &u32| SupplyName { site: named.site.clone(), device: named.device.clone(), index: *index };
     let supplies: Vec<SupplyName> = named.indexes.iter().map(supply).collect();
-    let count = store.change_orders(action, &supplies, clock::now()).await?;
+    let count = change_orders(store, action, &supplies, clock::now()).await?;
     print_line(io::stdout(), &action.report(count));
     Ok(())
 }

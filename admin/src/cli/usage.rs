@@ -5,15 +5,16 @@ use std::io;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _};
 
-use super::columns::{self, SUMS, USAGE};
-use super::export::{UsageOutput, UsageOutputOptions};
-use super::print::{ListingFormat, ListingWriter};
-use super::{Cli, Zone, buffered, print, print_line};
-use crate::billing::period::{Month, Period, PeriodBound};
-use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset};
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset, usage_report};
 use crate::billing::usage::UsageTotals;
+use crate::cli::export::{UsageOutput, UsageOutputOptions};
+use crate::cli::{Cli, Zone, buffered, print};
 use crate::clock;
-use crate::store::{ActionError, AdminStore};
+use crate::list::columns::{self, SUMS, USAGE};
+use crate::list::writer::{ListingFormat, ListingWriter, print_line};
+use crate::model::ActionError;
+use crate::model::period::{Month, Period, PeriodBound};
+use crate::store::AdminStore;
 
 #[derive(Args, Debug)]
 pub(super) struct UsageOptions {
@@ -88,7 +89,7 @@ async fn report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<Us
         text: options.search.clone().unwrap_or_default(),
         only: options.only,
     };
-    let report = match store.usage_report(&query, now).await {
+    let report = match usage_report(store, &query, now).await {
         Err(ActionError::Invalid(why)) => refuse(why),
         report => report?,
     };

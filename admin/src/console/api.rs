@@ -1,31 +1,26 @@
-//! The listings of the HTTP API, `/api/v1`, and the errors of all its routes.
-//!
-//! Listings are paged. If there is more, the `Link` header (RFC 8288) holds the query of the next page. See
-//! `docs/api.md`.
+//! The listings of sites, jobs and readings in the HTTP API.
 
 use std::fmt::Display;
-use std::sync::LazyLock;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quire_web::api::ApiDescription;
-pub(crate) use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
+use crate::bundles::{self, BundleLine};
 use crate::clock;
-use crate::console::listing::{DeviceLine, DeviceQuery, LinkLine, ReadingLine, SiteLine};
-use crate::console::pages::percent_encode;
+use crate::console::error::AdminApiError;
+
 use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable};
-use crate::jobs::JobLine;
-use crate::link::bundles::BundleLine;
-use crate::store::database::strip_nul;
-use crate::store::{ActionError, AdminStoreError};
+use crate::database::strip_nul;
+use crate::jobs::{self, JobLine};
+use crate::model::href::percent_encode;
+use crate::model::{ActionError, DeviceLine, LinkLine, ReadingLine, SiteLine};
+use crate::store::device_query::DeviceQuery;
 
 /// Objects in a response by default, and at most. Each is about 2 KiB.
 pub(crate) const DEFAULT_PAGE_SIZE: u32 = 1000;
@@ -33,42 +28,6 @@ pub(crate) const MAX_PAGE_SIZE: u32 = 10_000;
 
 /// The states of a job.
 const JOB_STATES: [&str; 4] = ["pending", "sent", "done", "failed"];
-
-pub(super) const DESCRIPTION: ApiDescription = ApiDescription {
-    title: "Quire Web Admin",
-    about: "Customers, sites, devices, usage, jobs, users and tokens. A caller sees only its own customers. \
-            A key whose value is not known is left out. Later releases may add keys.",
-    token_command: "quire-admin api-token create --role ROLE",
-    failure: ("503", "The database failed"),
-};
-
-/// An error response of the API: status code and message.
-pub(crate) struct AdminApiError(pub(crate) StatusCode, pub(crate) String);
-
-impl IntoResponse for AdminApiError {
-    fn into_response(self) -> Response {
-        (self.0, Json(ApiErrorBody { error: self.1 })).into_response()
-    }
-}
-
-impl From<AdminStoreError> for AdminApiError {
-    fn from(error: AdminStoreError) -> Self {
-        tracing::error!(%error, "answer a request");
-        AdminApiError(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
-    }
-}
-
-impl From<ActionError> for AdminApiError {
-    fn from(error: ActionError) -> Self {
-        match error {
-            ActionError::Invalid(why) => AdminApiError(StatusCode::BAD_REQUEST, why),
-            ActionError::Forbidden(why) => AdminApiError(StatusCode::FORBIDDEN, why),
-            ActionError::NotFound(why) => AdminApiError(StatusCode::NOT_FOUND, why),
-            ActionError::Conflict(why) => AdminApiError(StatusCode::CONFLICT, why),
-            ActionError::Store(error) => error.into(),
-        }
-    }
-}
 
 fn bad_request(why: impl Into<String>) -> AdminApiError {
     AdminApiError(StatusCode::BAD_REQUEST, why.into())
@@ -153,15 +112,6 @@ pub(crate) fn routes() -> RouteTable {
         .api(RouteAccess::Viewer, routes!(readings))
         .api(RouteAccess::Viewer, routes!(jobs))
         .api(RouteAccess::Viewer, routes!(bundles))
-        .api(RouteAccess::Public, routes!(get_openapi))
-}
-
-/// Get this document.
-#[utoipa::path(get, path = "/api/v1/openapi.json", tag = "openapi",
-    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
-async fn get_openapi() -> Response {
-    static DOCUMENT: LazyLock<Value> = LazyLock::new(super::openapi);
-    Json(&*DOCUMENT).into_response()
 }
 
 type ListResult = Result<Response, AdminApiError>;
@@ -191,7 +141,7 @@ async fn jobs(caller: AdminCaller, page: ListParams) -> ListResult {
     if page.state.as_deref().is_some_and(|state| !JOB_STATES.contains(&state)) {
         return Err(bad_request(format!("`state` is one of {}", JOB_STATES.join(", "))));
     }
-    let mut jobs = caller.store.jobs(page.site.as_deref()).await?;
+    let mut jobs = jobs::jobs(&caller.store, page.site.as_deref()).await?;
     jobs.retain(|job| page.state.as_ref().is_none_or(|state| *state == job.state));
     page.paginate(jobs)
 }
@@ -201,7 +151,7 @@ async fn jobs(caller: AdminCaller, page: ListParams) -> ListResult {
     params(ListParams),
     responses((status = 200, description = "One page of bundles", body = [BundleLine])))]
 async fn bundles(caller: AdminCaller, page: ListParams) -> ListResult {
-    page.paginate(caller.store.bundles(page.site.as_deref()).await?)
+    page.paginate(bundles::bundles(&caller.store, page.site.as_deref()).await?)
 }
 
 /// Parses the cursor of a device listing: id and registration of the previous page's last device. With an

@@ -1,5 +1,7 @@
 //! The frame of every page: the navigation, and who is logged in.
 
+use crate::model::href;
+
 /// A tab: its path, its label, and whether only admins see it. Pages below no tab's path belong to the first.
 const TABS: &[(&str, &str, bool)] = &[
     ("/", "Home", false),
@@ -54,6 +56,6 @@ impl PageFrame {
 
     /// The login page, leading back to this one.
     pub(crate) fn login_href(&self) -> String {
-        format!("/login?to={}", super::pages::percent_encode(&self.path))
+        format!("/login?to={}", href::percent_encode(&self.path))
     }
 }

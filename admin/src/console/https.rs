@@ -144,3 +144,12 @@ impl Listener for HttpsListener {
         self.listener.local_addr()
     }
 }
+
+/// How browsers reach the console.
+#[derive(Clone, Debug, Default)]
+pub struct ConsoleOptions {
+    /// Scheme, host and port for invitation and reset links.
+    pub url: Option<String>,
+    /// Serves HTTPS instead of HTTP.
+    pub tls: Option<ConsoleTlsFiles>,
+}

@@ -9,14 +9,16 @@ use quire_proto::id::Millis;
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
-use super::pages::{device_href, find_device, percent_encode};
-use super::site::SiteHeader;
-use super::table::csv_download;
-use super::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
-use crate::cli::columns::JOBS;
 use crate::clock;
-use crate::jobs::{JobFilter, JobLine, SiteStatus};
-use crate::store::ActionError;
+use crate::console::pages::find_device;
+use crate::console::site::SiteHeader;
+use crate::console::table::csv_download;
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::jobs::{self, JobFilter, JobLine, SiteStatus, cancel_job, recent_jobs, site_status};
+use crate::list::columns::JOBS;
+use crate::model::ActionError;
+use crate::model::href::{device_href, percent_encode};
+use crate::privacy::tables;
 
 const ROWS_PER_PAGE: usize = 50;
 /// The options of the state filter.
@@ -73,7 +75,7 @@ impl JobView {
     }
 
     pub(super) fn has_bundle(&self) -> bool {
-        let forgotten = self.job.detail.as_deref() == Some(crate::privacy::tables::FORGOTTEN_RESULT);
+        let forgotten = self.job.detail.as_deref() == Some(tables::FORGOTTEN_RESULT);
         self.job.kind == "bundle" && self.job.state == "done" && !forgotten
     }
 }
@@ -86,7 +88,7 @@ pub(super) async fn followed(
     if query.job.is_empty() {
         return Ok(None);
     }
-    let job = caller.store.job(&query.job).await?;
+    let job = jobs::job(&caller.store, &query.job).await?;
     Ok(views(caller, job.into_iter().collect()).await?.pop())
 }
 
@@ -104,7 +106,7 @@ pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Ve
         }
         if job.is_open() && !statuses.contains_key(&job.site) {
             let status = match caller.store.site_key(&job.site).await? {
-                Some(key) => caller.store.site_status(key).await?,
+                Some(key) => site_status(&caller.store, key).await?,
                 None => None,
             };
             statuses.insert(job.site.clone(), status);
@@ -236,11 +238,11 @@ async fn list(caller: &AdminCaller, query: JobListQuery) -> Result<Response, Pag
         ..JobFilter::default()
     };
     if query.format == "csv" {
-        return csv_download("jobs", JOBS, &caller.store.recent_jobs(&matching).await?);
+        return csv_download("jobs", JOBS, &recent_jobs(&caller.store, &matching).await?);
     }
     // One more than is shown says whether there is a next page.
     let (limit, offset) = (ROWS_PER_PAGE as i64 + 1, i64::from(query.page) * ROWS_PER_PAGE as i64);
-    let mut jobs = caller.store.recent_jobs(&JobFilter { limit, offset, ..matching }).await?;
+    let mut jobs = recent_jobs(&caller.store, &JobFilter { limit, offset, ..matching }).await?;
     let has_older = jobs.len() > ROWS_PER_PAGE;
     jobs.truncate(ROWS_PER_PAGE);
     let jobs = views(caller, jobs).await?;
@@ -260,7 +262,7 @@ async fn cancel(
     Path(id): Path<String>,
     Form(form): Form<CancelForm>,
 ) -> Result<Response, PageError> {
-    let notice = match caller.store.cancel_job(&id, clock::now()).await {
+    let notice = match cancel_job(&caller.store, &id, clock::now()).await {
         Ok(_) => Notice::success("The job is cancelled. The site will not get it."),
         Err(ActionError::Conflict(_)) => {
             Notice::error("The job cannot be cancelled any more: the site has picked it up, or it has ended.")

@@ -8,20 +8,22 @@ use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use quire_web::api::ApiErrorBody;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::api::{AdminApiError, ApiErrorBody};
-use super::{AdminCaller, RouteAccess, RouteTable};
+use crate::bundles::open_bundle;
 use crate::clock;
+use crate::console::error::AdminApiError;
+use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::jobs::{
-    DeviceEdit, DevicePart, IdentityAction, JobKind, JobLine, MAX_SETTINGS_BYTES, SegmentChoice, SegmentVerb,
-    SettingsUpdate, SiteStatus,
+    self, DeviceEdit, DevicePart, IdentityAction, JobKind, JobLine, MAX_SETTINGS_BYTES, SegmentChoice,
+    SegmentVerb, SettingsUpdate, SiteStatus, add_job, device_parts, site_status, wait_for_job,
 };
-use crate::store::ActionError;
+use crate::model::ActionError;
 
 /// The longest that a request may wait for a job's end, in seconds.
 const MAX_WAIT_SECONDS: u64 = 120;
@@ -213,8 +215,8 @@ async fn site_key(caller: &AdminCaller, site: &str) -> Result<i64, AdminApiError
 async fn create_job(caller: AdminCaller, Json(request): Json<JobRequest>) -> Result<Response, AdminApiError> {
     let site = site_key(&caller, &request.site).await?;
     let kind = request.into_kind().map_err(ActionError::Invalid)?;
-    let id = caller.store.add_job(site, &kind, clock::now()).await?;
-    let job = caller.store.job(&id).await?.ok_or_else(|| not_found("job", &id))?;
+    let id = add_job(&caller.store, site, &kind, clock::now()).await?;
+    let job = jobs::job(&caller.store, &id).await?.ok_or_else(|| not_found("job", &id))?;
     Ok((StatusCode::ACCEPTED, [(header::LOCATION, format!("/api/v1/jobs/{id}"))], Json(job)).into_response())
 }
 
@@ -241,7 +243,7 @@ async fn get_job(
     Query(params): Query<WaitParams>,
 ) -> Result<Json<JobLine>, AdminApiError> {
     let timeout = Duration::from_secs(params.wait.unwrap_or(0).min(MAX_WAIT_SECONDS));
-    caller.store.wait_for_job(&id, timeout).await?.map(Json).ok_or_else(|| not_found("job", &id))
+    wait_for_job(&caller.store, &id, timeout).await?.map(Json).ok_or_else(|| not_found("job", &id))
 }
 
 /// Cancel a waiting job
@@ -255,7 +257,7 @@ async fn get_job(
     )
 )]
 async fn cancel_job(caller: AdminCaller, Path(id): Path<String>) -> Result<Json<JobLine>, AdminApiError> {
-    Ok(Json(caller.store.cancel_job(&id, clock::now()).await?))
+    Ok(Json(jobs::cancel_job(&caller.store, &id, clock::now()).await?))
 }
 
 /// Get a site's state
@@ -272,7 +274,7 @@ async fn get_site_report(
     caller: AdminCaller,
     Path(site): Path<String>,
 ) -> Result<Json<SiteStatus>, AdminApiError> {
-    let status = caller.store.site_status(site_key(&caller, &site).await?).await?;
+    let status = site_status(&caller.store, site_key(&caller, &site).await?).await?;
     status.map(Json).ok_or_else(|| not_found("site named", &site))
 }
 
@@ -291,7 +293,7 @@ async fn list_device_parts(
     caller: AdminCaller,
     Path((site, device)): Path<(String, String)>,
 ) -> Result<Json<Vec<DevicePart>>, AdminApiError> {
-    Ok(Json(caller.store.device_parts(site_key(&caller, &site).await?, &device).await?))
+    Ok(Json(device_parts(&caller.store, site_key(&caller, &site).await?, &device).await?))
 }
 
 /// Download a support bundle
@@ -304,7 +306,7 @@ async fn list_device_parts(
     )
 )]
 async fn download_bundle(caller: AdminCaller, Path(id): Path<String>) -> Result<Response, AdminApiError> {
-    let (file, name, bytes) = caller.store.open_bundle(&id).await?;
+    let (file, name, bytes) = open_bundle(&caller.store, &id).await?;
     // The reader waits while the queue is full, and ends when the client leaves.
     let (chunks, body) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {

@@ -14,7 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::console::{AdminCaller, AdminConsoleState, PageError};
-use crate::store::{AdminStore, AdminStoreError};
+use crate::database::AdminStoreError;
+use crate::store::AdminStore;
 
 /// Limit on pages with an open event stream, one connection each. Further pages update only on reload.
 pub(super) const MAX_LIVE_PAGES: usize = 128;

@@ -6,6 +6,7 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
+use crate::alerts::count_open_alerts;
 use crate::clock;
 use crate::console::{AdminCaller, PageError};
 
@@ -53,7 +54,7 @@ pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
     let sites = store.sites(now).await?;
     let gauges = [
         ("quire_admin_conflicts", store.count_conflicts().await? as f64),
-        ("quire_admin_alerts_open", store.count_open_alerts().await? as f64),
+        ("quire_admin_alerts_open", count_open_alerts(store).await? as f64),
         ("quire_admin_sites_overdue", sites.iter().filter(|site| site.overdue).count() as f64),
         ("quire_admin_time_seconds", now.0 as f64 / 1000.0),
     ];

@@ -1,15 +1,43 @@
-//! The error page, and the addresses of pages. Pages are rendered on the server from `templates/`.
+//! What the handlers of pages share. Pages are rendered on the server from `templates/`.
 //!
 //! All text from a device or a site reaches a page through a template, which escapes it.
 
 use askama::Template;
 use axum::http::StatusCode;
-use axum::response::Html;
-use quire_web::JsonRow;
+use axum::response::{Html, IntoResponse as _, Response};
+use quire_web::{JsonRow, Notice};
 
 use crate::clock;
-use crate::console::listing::{DeviceLine, DeviceQuery, SiteLine};
-use crate::console::{AdminCaller, PageError};
+use crate::console::{AdminCaller, PageError, sentence};
+use crate::model::href::device_href;
+use crate::model::{ActionError, DeviceLine, SiteLine};
+use crate::store::device_query::DeviceQuery;
+
+pub(super) type FormResult = Result<Response, PageError>;
+
+pub(super) fn render(page: &impl Template) -> FormResult {
+    Ok(Html(page.render()?).into_response())
+}
+
+/// Shows a form again with what was typed, if the user can correct the error there. `page` gets the message.
+pub(super) fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T) -> FormResult {
+    let (status, why) = match error {
+        ActionError::Invalid(why) => (StatusCode::BAD_REQUEST, why),
+        ActionError::Conflict(why) => (StatusCode::CONFLICT, why),
+        error => return Err(error.into()),
+    };
+    Ok((status, render(&page(sentence(&why)))?).into_response())
+}
+
+/// Returns to the page of a button, with the reason why it was refused.
+pub(super) fn refuse_at(href: &str, error: ActionError) -> FormResult {
+    match error {
+        ActionError::Invalid(why) | ActionError::Conflict(why) => {
+            Ok(Notice::error(sentence(&why)).redirect(href))
+        }
+        error => Err(error.into()),
+    }
+}
 
 pub(crate) type PageResult = Result<Html<String>, PageError>;
 
@@ -25,24 +53,6 @@ impl DeviceOnPage {
     }
 }
 
-#[derive(Template)]
-#[template(path = "failure.html")]
-struct ErrorPage<'a> {
-    title: &'static str,
-    text: &'a str,
-}
-
-/// Renders the page that reports an error.
-pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
-    let title = match status {
-        StatusCode::NOT_FOUND => "Page not found",
-        StatusCode::FORBIDDEN => "Not allowed",
-        _ if status.is_server_error() => "The Web Admin has a problem",
-        _ => "That did not work",
-    };
-    Html(ErrorPage { title, text }.render().unwrap_or_default())
-}
-
 /// The latest registration of a site in the caller's scope.
 pub(crate) async fn find_site(caller: &AdminCaller, name: &str) -> Result<SiteLine, PageError> {
     Ok(caller.store.site(name, clock::now()).await?)
@@ -56,39 +66,4 @@ pub(super) async fn find_device(
 ) -> Result<Option<DeviceLine>, PageError> {
     let (site, id) = (Some(site.to_owned()), Some(id.to_owned()));
     Ok(caller.store.devices(&DeviceQuery { site, id, limit: 1, ..DeviceQuery::default() }).await?.pop())
-}
-
-pub(crate) fn customer_href(customer: &str) -> String {
-    format!("/customers/{}", percent_encode(customer))
-}
-
-pub(crate) fn site_href(site: &str) -> String {
-    format!("/sites/{}", percent_encode(site))
-}
-
-pub(crate) fn device_href(site: &str, device: &str) -> String {
-    format!("{}/devices/{}", site_href(site), percent_encode(device))
-}
-
-/// Percent-encodes one path segment or one query value (RFC 3986).
-pub(crate) fn percent_encode(text: &str) -> String {
-    let mut out = String::new();
-    for octet in text.bytes() {
-        if octet.is_ascii_alphanumeric() || b"-._~".contains(&octet) {
-            out.push(char::from(octet));
-        } else {
-            out.push_str(&format!("%{octet:02X}"));
-        }
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_are_encoded() {
-        assert_eq!(percent_encode("a b/ü"), "a%20b%2F%C3%BC");
-    }
 }

@@ -10,14 +10,12 @@ use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::console::PageError;
-use crate::console::pages::percent_encode;
-use crate::store::database::fold_case;
+use crate::database::fold_case;
+use crate::list::writer::{ListingFormat, ListingWriter, UTF8_BOM};
+use crate::model::href::percent_encode;
 
 const ROWS_PER_PAGE: usize = 100;
-/// By which spreadsheets know that a file is in UTF-8.
-pub(crate) const UTF8_BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// A column: its JSON key, its heading, and its CSS class. Without a key it cannot be sorted.
 pub(crate) type TableColumn = (&'static str, &'static str, &'static str);

@@ -4,7 +4,9 @@ use futures::TryStreamExt as _;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 
-use super::*;
+use super::server::router;
+use crate::model::period;
+use crate::sites::{add_site, revoke_site};
 use crate::store::accounts::tokens::NewApiToken;
 use crate::store::accounts::{AccountRights, AdminRole};
 
@@ -50,7 +52,7 @@ async fn put_devices(store: &AdminStore) {
 #[tokio::test]
 async fn a_loopback_console_is_open_but_not_to_foreign_names() {
     let (_dir, store, router) = console(true).await;
-    store.add_site("<b>acme</b>", Millis(1_700_000_000_000)).await.unwrap();
+    add_site(&store, "<b>acme</b>", Millis(1_700_000_000_000)).await.unwrap();
     let here = [("host", "127.0.0.1:8480")];
     let (status, headers, page) = ask(&router, "/", &here).await;
     assert_eq!(status, StatusCode::OK);
@@ -129,7 +131,7 @@ async fn errors_of_the_api_are_json_and_no_listing_leaves_out_a_condition() {
 async fn short_listings_have_pages_too() {
     let (_dir, store, router) = console(true).await;
     for name in ["a", "b", "c"] {
-        store.add_site(name, Millis(1)).await.unwrap();
+        add_site(&store, name, Millis(1)).await.unwrap();
     }
     let page = async |query: &str| {
         let (_, headers, body) =
@@ -148,10 +150,10 @@ async fn short_listings_have_pages_too() {
 #[tokio::test]
 async fn a_site_that_is_added_anew_goes_on_with_its_readings() {
     let (_dir, store, router) = console(true).await;
-    store.add_site("acme", Millis(1)).await.unwrap();
+    add_site(&store, "acme", Millis(1)).await.unwrap();
     store.execute(sqlx::query("UPDATE sites SET reading_count = 7654, device_count = 4321")).await.unwrap();
-    assert!(store.revoke_site("acme", Millis(2)).await.unwrap());
-    store.add_site("acme", Millis(3)).await.unwrap();
+    assert!(revoke_site(&store, "acme", Millis(2)).await.unwrap());
+    add_site(&store, "acme", Millis(3)).await.unwrap();
     let (_, _, page) = ask(&router, "/sites", &[("host", "localhost")]).await;
     for number in ["7\u{202f}654", "4\u{202f}321"] {
         assert_eq!(page.matches(number).count(), 2, "the site's, and the sum: {page}");
@@ -162,7 +164,7 @@ async fn a_site_that_is_added_anew_goes_on_with_its_readings() {
 #[tokio::test]
 async fn the_devices_of_a_site_are_counted_for_a_search_alone() {
     let (_dir, store, router) = console(true).await;
-    store.add_site("acme", Millis(1)).await.unwrap();
+    add_site(&store, "acme", Millis(1)).await.unwrap();
     put_devices(&store).await;
     for statement in ["UPDATE devices SET search = 'c650'", "UPDATE sites SET device_count = 1000000"] {
         store.execute(sqlx::query(statement)).await.unwrap();
@@ -244,7 +246,7 @@ async fn the_login_form_gives_a_cookie_to_a_token_alone() {
 #[tokio::test]
 async fn a_site_that_did_not_come_when_it_should_is_overdue() {
     let (_dir, store, router) = console(true).await;
-    store.add_site("acme", Millis(1)).await.unwrap();
+    add_site(&store, "acme", Millis(1)).await.unwrap();
     put_devices(&store).await;
     let here = [("host", "localhost")];
     for (mode, check_in_ms, minutes, overdue, word) in [
@@ -277,7 +279,7 @@ async fn a_site_that_did_not_come_when_it_should_is_overdue() {
 #[tokio::test]
 async fn a_site_whose_clock_is_off_is_named() {
     let (_dir, store, router) = console(true).await;
-    store.add_site("acme", Millis(1)).await.unwrap();
+    add_site(&store, "acme", Millis(1)).await.unwrap();
     let here = [("host", "localhost")];
     for (off_ms, said) in [(-7_200_000_i64, Some("2 h behind")), (59_000, None)] {
         let heard = "UPDATE sites SET enrolled_at_ms = 1, clock_off_ms = $1";
@@ -311,7 +313,7 @@ async fn whose_token_is_taken_back_watches_no_longer() {
 async fn a_month_is_listed_by_site_once_it_has_begun() {
     let (_dir, store, router) = console(true).await;
     for name in ["beta", "Charlie", "alpha"] {
-        store.add_site(name, Millis(1)).await.unwrap();
+        add_site(&store, name, Millis(1)).await.unwrap();
     }
     put_devices(&store).await;
     let usage =
@@ -320,8 +322,7 @@ async fn a_month_is_listed_by_site_once_it_has_begun() {
     assert!(past.contains("1 to 31 January 1970, not final"), "{past}");
     let places = ["alpha", "beta", "Charlie"].map(|name| past.find(&format!(">{name}<")));
     assert!(places[0].is_some() && places.is_sorted(), "{places:?}: {past}");
-    let current =
-        crate::billing::period::Month::last_complete(&TimeZone::UTC, clock::now()).add_months(1).short();
+    let current = period::Month::last_complete(&TimeZone::UTC, clock::now()).add_months(1).short();
     let current = usage(&current).await;
     assert!(current.contains(", not final") && current.contains("not read"), "{current}");
     let future = usage("2999-12").await;
@@ -335,7 +336,7 @@ async fn a_month_is_listed_by_site_once_it_has_begun() {
 #[tokio::test]
 async fn a_csv_file_holds_no_formula() {
     let (_dir, store, router) = console(true).await;
-    store.add_site("acme", Millis(1)).await.unwrap();
+    add_site(&store, "acme", Millis(1)).await.unwrap();
     put_devices(&store).await;
     store.execute(sqlx::query("UPDATE devices SET name = '=1+1'")).await.unwrap();
     let here = ("host", "localhost");

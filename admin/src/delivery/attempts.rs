@@ -8,10 +8,10 @@ use jiff::tz::TimeZone;
 use quire_web::outgoing::SendFailure;
 use sqlx::AssertSqlSafe;
 
-use super::destinations::{DestinationKind, DestinationLine};
-use super::message::{QueuedRow, due_sql};
-use crate::store::database::strip_nul;
-use crate::store::{AdminStore, AdminStoreError};
+use crate::database::{AdminStoreError, strip_nul};
+use crate::delivery::destinations::{DestinationKind, DestinationLine};
+use crate::delivery::message::{QueuedRow, due_sql};
+use crate::store::AdminStore;
 
 /// How long a server may work on one message before another server takes the destination over.
 pub(super) const LEASE_MS: i64 = 300_000;
@@ -46,178 +46,176 @@ fn key_list(rows: &[QueuedRow]) -> String {
     rows.iter().map(|row| row.key.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-impl AdminStore {
-    /// Gives the alerts that wait for a digest its time.
-    pub(super) async fn schedule_digests(&self, now_ms: i64) -> Result<(), AdminStoreError> {
-        let waiting: Vec<(String, Option<i64>)> = sqlx::query_as(
-            "SELECT id, digest_hour FROM destinations d WHERE EXISTS
-                 (SELECT 1 FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending' AND q.due_ms IS NULL)",
-        )
-        .fetch_all(&self.read)
-        .await?;
-        for (id, hour) in waiting {
-            let due_ms = hour.and_then(|hour| next_digest_ms(now_ms, hour, &self.zone)).unwrap_or(now_ms);
-            let update = "UPDATE deliveries SET due_ms = $1 WHERE destination = $2 AND state = 'pending' AND due_ms IS NULL";
-            self.execute(sqlx::query(update).bind(due_ms).bind(id)).await?;
-        }
-        Ok(())
+/// Gives the alerts that wait for a digest its time.
+pub(super) async fn schedule_digests(store: &AdminStore, now_ms: i64) -> Result<(), AdminStoreError> {
+    let waiting: Vec<(String, Option<i64>)> = sqlx::query_as(
+        "SELECT id, digest_hour FROM destinations d WHERE EXISTS
+             (SELECT 1 FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending' AND q.due_ms IS NULL)",
+    )
+    .fetch_all(&store.read)
+    .await?;
+    for (id, hour) in waiting {
+        let due_ms = hour.and_then(|hour| next_digest_ms(now_ms, hour, &store.zone)).unwrap_or(now_ms);
+        let update = "UPDATE deliveries SET due_ms = $1 WHERE destination = $2 AND state = 'pending' AND due_ms IS NULL";
+        store.execute(sqlx::query(update).bind(due_ms).bind(id)).await?;
     }
+    Ok(())
+}
 
-    /// Takes the leases of up to `limit` destinations that have a message due, those served longest ago first.
-    pub(super) async fn lease_destinations(
-        &self,
-        holder: &str,
-        limit: usize,
-        now_ms: i64,
-    ) -> Result<Vec<String>, AdminStoreError> {
-        let due: Vec<String> = sqlx::query_scalar(concat!(
-            "SELECT id FROM destinations d WHERE lease_until_ms <= $1 AND not_before_ms <= $1
-                 AND EXISTS (SELECT 1 FROM deliveries q WHERE q.destination = d.id AND ",
-            due_sql!(),
-            ") ORDER BY lease_until_ms LIMIT $2"
-        ))
+/// Takes the leases of up to `limit` destinations that have a message due, those served longest ago first.
+pub(super) async fn lease_destinations(
+    store: &AdminStore,
+    holder: &str,
+    limit: usize,
+    now_ms: i64,
+) -> Result<Vec<String>, AdminStoreError> {
+    let due: Vec<String> = sqlx::query_scalar(concat!(
+        "SELECT id FROM destinations d WHERE lease_until_ms <= $1 AND not_before_ms <= $1
+             AND EXISTS (SELECT 1 FROM deliveries q WHERE q.destination = d.id AND ",
+        due_sql!(),
+        ") ORDER BY lease_until_ms LIMIT $2"
+    ))
+    .bind(now_ms)
+    .bind(i64::try_from(limit).unwrap_or_default())
+    .fetch_all(&store.read)
+    .await?;
+    let mut leased = Vec::new();
+    for id in due {
+        let take = sqlx::query(
+            "UPDATE destinations SET lease = $1, lease_until_ms = $2
+             WHERE id = $3 AND lease_until_ms <= $4 AND not_before_ms <= $4",
+        );
+        let take = take.bind(holder.to_owned()).bind(now_ms + LEASE_MS).bind(id.clone()).bind(now_ms);
+        if store.execute(take).await?.rows_affected() == 1 {
+            leased.push(id);
+        }
+    }
+    Ok(leased)
+}
+
+/// Ends the holder's lease of one destination, or of all.
+pub(super) async fn release_leases(
+    store: &AdminStore,
+    holder: &str,
+    id: Option<&str>,
+    now_ms: i64,
+) -> Result<(), AdminStoreError> {
+    let release = sqlx::query(
+        "UPDATE destinations SET lease = NULL, lease_until_ms = $1 WHERE lease = $2 AND ($3 IS NULL OR id = $3)",
+    );
+    store.execute(release.bind(now_ms).bind(holder.to_owned()).bind(id.map(str::to_owned))).await?;
+    Ok(())
+}
+
+/// Fails deliveries whose subject is gone or belongs to another customer.
+pub(super) async fn fail_undeliverable(
+    store: &AdminStore,
+    rows: &[QueuedRow],
+    now_ms: i64,
+) -> Result<(), AdminStoreError> {
+    let update = format!(
+        "UPDATE deliveries SET state = 'failed', last_error = $1, closed_at_ms = $2 WHERE key IN ({})",
+        key_list(rows)
+    );
+    let why = "its site or customer does not belong to this destination";
+    store.execute(sqlx::query(AssertSqlSafe(update)).bind(why).bind(now_ms)).await?;
+    Ok(())
+}
+
+/// Records the result of sending `rows` as one message, and extends the lease. True if the holder may send the
+/// next message at once.
+pub(super) async fn record_attempt(
+    store: &AdminStore,
+    holder: &str,
+    destination: &DestinationLine,
+    rows: &[QueuedRow],
+    result: &Result<(), SendFailure>,
+    now_ms: i64,
+) -> Result<bool, AdminStoreError> {
+    let failures = if result.is_ok() { 0 } else { destination.failures + 1 };
+    let is_alert_mail = destination.kind == DestinationKind::Mail && rows.iter().any(QueuedRow::is_alert);
+    let attempts = rows.iter().map(|row| row.attempts + 1).max().unwrap_or(1);
+    let (pause_ms, retry_ms) = match result {
+        Ok(()) => (if is_alert_mail { SHORT_PAUSE_MS } else { 0 }, None),
+        Err(SendFailure::Refused(_)) => {
+            (backoff_ms(failures).min(SHORT_PAUSE_MS), Some(now_ms + backoff_ms(attempts)))
+        }
+        Err(SendFailure::Unreachable(_)) => (backoff_ms(failures), None),
+    };
+    let why = result.as_ref().err().map(SendFailure::reason);
+    let why = why.map(|why| strip_nul(&why[..why.floor_char_boundary(MAX_ERROR_BYTES)]));
+    let state = match result {
+        Ok(()) => "sent",
+        Err(_) if rows.iter().any(|row| row.kind == "test") => "failed",
+        Err(_) => "pending",
+    };
+    let mut tx = store.begin().await?;
+    let held = sqlx::query(
+        "UPDATE destinations SET failures = $1, last_error = $2, last_sent_ms = coalesce($3, last_sent_ms),
+             not_before_ms = $4, lease_until_ms = $5
+         WHERE id = $6 AND lease = $7",
+    )
+    .bind(failures)
+    .bind(why.clone())
+    .bind(result.is_ok().then_some(now_ms))
+    .bind(now_ms + pause_ms)
+    .bind(now_ms + LEASE_MS)
+    .bind(&destination.id)
+    .bind(holder.to_owned())
+    .execute(&mut *tx)
+    .await?;
+    sqlx::query(AssertSqlSafe(format!(
+        "UPDATE deliveries SET state = $1, attempts = attempts + 1, last_error = $2, closed_at_ms = $3,
+             due_ms = coalesce($4, due_ms), failing_ms = coalesce(failing_ms, $5)
+         WHERE key IN ({}) AND state <> 'sent'",
+        key_list(rows)
+    )))
+    .bind(state)
+    .bind(why.clone())
+    .bind((state != "pending").then_some(now_ms))
+    .bind(retry_ms)
+    .bind(result.is_err().then_some(now_ms))
+    .execute(&mut *tx)
+    .await?;
+    if let Some(why) = why {
+        sqlx::query(
+            "UPDATE deliveries SET state = 'failed', last_error = coalesce(last_error, $1), closed_at_ms = $2
+             WHERE destination = $3 AND state = 'pending' AND (failing_ms < $4 OR ($5 = 1 AND due_ms BETWEEN 1 AND $4))",
+        )
+        .bind(why)
         .bind(now_ms)
-        .bind(i64::try_from(limit).unwrap_or_default())
-        .fetch_all(&self.read)
-        .await?;
-        let mut leased = Vec::new();
-        for id in due {
-            let take = sqlx::query(
-                "UPDATE destinations SET lease = $1, lease_until_ms = $2
-                 WHERE id = $3 AND lease_until_ms <= $4 AND not_before_ms <= $4",
-            );
-            let take = take.bind(holder.to_owned()).bind(now_ms + LEASE_MS).bind(id.clone()).bind(now_ms);
-            if self.execute(take).await?.rows_affected() == 1 {
-                leased.push(id);
-            }
-        }
-        Ok(leased)
-    }
-
-    /// Ends the holder's lease of one destination, or of all.
-    pub(super) async fn release_leases(
-        &self,
-        holder: &str,
-        id: Option<&str>,
-        now_ms: i64,
-    ) -> Result<(), AdminStoreError> {
-        let release = sqlx::query(
-            "UPDATE destinations SET lease = NULL, lease_until_ms = $1 WHERE lease = $2 AND ($3 IS NULL OR id = $3)",
-        );
-        self.execute(release.bind(now_ms).bind(holder.to_owned()).bind(id.map(str::to_owned))).await?;
-        Ok(())
-    }
-
-    /// Fails deliveries whose subject is gone or belongs to another customer.
-    pub(super) async fn fail_undeliverable(
-        &self,
-        rows: &[QueuedRow],
-        now_ms: i64,
-    ) -> Result<(), AdminStoreError> {
-        let update = format!(
-            "UPDATE deliveries SET state = 'failed', last_error = $1, closed_at_ms = $2 WHERE key IN ({})",
-            key_list(rows)
-        );
-        let why = "its site or customer does not belong to this destination";
-        self.execute(sqlx::query(AssertSqlSafe(update)).bind(why).bind(now_ms)).await?;
-        Ok(())
-    }
-
-    /// Records the result of sending `rows` as one message, and extends the lease. True if the holder may send the
-    /// next message at once.
-    pub(super) async fn record_attempt(
-        &self,
-        holder: &str,
-        destination: &DestinationLine,
-        rows: &[QueuedRow],
-        result: &Result<(), SendFailure>,
-        now_ms: i64,
-    ) -> Result<bool, AdminStoreError> {
-        let failures = if result.is_ok() { 0 } else { destination.failures + 1 };
-        let is_alert_mail = destination.kind == DestinationKind::Mail && rows.iter().any(QueuedRow::is_alert);
-        let attempts = rows.iter().map(|row| row.attempts + 1).max().unwrap_or(1);
-        let (pause_ms, retry_ms) = match result {
-            Ok(()) => (if is_alert_mail { SHORT_PAUSE_MS } else { 0 }, None),
-            Err(SendFailure::Refused(_)) => {
-                (backoff_ms(failures).min(SHORT_PAUSE_MS), Some(now_ms + backoff_ms(attempts)))
-            }
-            Err(SendFailure::Unreachable(_)) => (backoff_ms(failures), None),
-        };
-        let why = result.as_ref().err().map(SendFailure::reason);
-        let why = why.map(|why| strip_nul(&why[..why.floor_char_boundary(MAX_ERROR_BYTES)]));
-        let state = match result {
-            Ok(()) => "sent",
-            Err(_) if rows.iter().any(|row| row.kind == "test") => "failed",
-            Err(_) => "pending",
-        };
-        let mut tx = self.begin().await?;
-        let held = sqlx::query(
-            "UPDATE destinations SET failures = $1, last_error = $2, last_sent_ms = coalesce($3, last_sent_ms),
-                 not_before_ms = $4, lease_until_ms = $5
-             WHERE id = $6 AND lease = $7",
-        )
-        .bind(failures)
-        .bind(why.clone())
-        .bind(result.is_ok().then_some(now_ms))
-        .bind(now_ms + pause_ms)
-        .bind(now_ms + LEASE_MS)
         .bind(&destination.id)
-        .bind(holder.to_owned())
+        .bind(now_ms - GIVE_UP_MS)
+        .bind(i64::from(failures >= GIVE_UP_FAILURES))
         .execute(&mut *tx)
         .await?;
-        sqlx::query(AssertSqlSafe(format!(
-            "UPDATE deliveries SET state = $1, attempts = attempts + 1, last_error = $2, closed_at_ms = $3,
-                 due_ms = coalesce($4, due_ms), failing_ms = coalesce(failing_ms, $5)
-             WHERE key IN ({}) AND state <> 'sent'",
-            key_list(rows)
-        )))
-        .bind(state)
-        .bind(why.clone())
-        .bind((state != "pending").then_some(now_ms))
-        .bind(retry_ms)
-        .bind(result.is_err().then_some(now_ms))
-        .execute(&mut *tx)
-        .await?;
-        if let Some(why) = why {
-            sqlx::query(
-                "UPDATE deliveries SET state = 'failed', last_error = coalesce(last_error, $1), closed_at_ms = $2
-                 WHERE destination = $3 AND state = 'pending' AND (failing_ms < $4 OR ($5 = 1 AND due_ms BETWEEN 1 AND $4))",
-            )
-            .bind(why)
-            .bind(now_ms)
-            .bind(&destination.id)
-            .bind(now_ms - GIVE_UP_MS)
-            .bind(i64::from(failures >= GIVE_UP_FAILURES))
-            .execute(&mut *tx)
-            .await?;
-        }
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(pause_ms == 0 && held.rows_affected() == 1)
     }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(pause_ms == 0 && held.rows_affected() == 1)
+}
 
-    /// Cuts each destination's queue and log back to their bound.
-    pub(super) async fn trim_deliveries(&self, now_ms: i64) -> Result<(), AdminStoreError> {
-        let full = "SELECT destination FROM deliveries GROUP BY destination HAVING count(*) > $1";
-        let full: Vec<String> =
-            sqlx::query_scalar(full).bind(MAX_ROWS_PER_DESTINATION).fetch_all(&self.read).await?;
-        for id in full {
-            let mut tx = self.begin().await?;
-            let drop_oldest = sqlx::query(
-                "UPDATE deliveries SET state = 'failed', last_error = 'the queue was full', closed_at_ms = $3
-                 WHERE destination = $1 AND state = 'pending' AND key <= (SELECT key FROM deliveries
-                     WHERE destination = $1 AND state = 'pending' ORDER BY key DESC LIMIT 1 OFFSET $2)",
-            );
-            drop_oldest.bind(&id).bind(MAX_ROWS_PER_DESTINATION).bind(now_ms).execute(&mut *tx).await?;
-            let forget_oldest = sqlx::query(
-                "DELETE FROM deliveries WHERE destination = $1 AND state <> 'pending' AND key <= (SELECT key FROM deliveries
-                     WHERE destination = $1 AND state <> 'pending' ORDER BY key DESC LIMIT 1 OFFSET $2)",
-            );
-            forget_oldest.bind(&id).bind(MAX_ROWS_PER_DESTINATION).execute(&mut *tx).await?;
-            tx.commit().await?;
-        }
-        Ok(())
+/// Cuts each destination's queue and log back to their bound.
+pub(super) async fn trim_deliveries(store: &AdminStore, now_ms: i64) -> Result<(), AdminStoreError> {
+    let full = "SELECT destination FROM deliveries GROUP BY destination HAVING count(*) > $1";
+    let full: Vec<String> =
+        sqlx::query_scalar(full).bind(MAX_ROWS_PER_DESTINATION).fetch_all(&store.read).await?;
+    for id in full {
+        let mut tx = store.begin().await?;
+        let drop_oldest = sqlx::query(
+            "UPDATE deliveries SET state = 'failed', last_error = 'the queue was full', closed_at_ms = $3
+             WHERE destination = $1 AND state = 'pending' AND key <= (SELECT key FROM deliveries
+                 WHERE destination = $1 AND state = 'pending' ORDER BY key DESC LIMIT 1 OFFSET $2)",
+        );
+        drop_oldest.bind(&id).bind(MAX_ROWS_PER_DESTINATION).bind(now_ms).execute(&mut *tx).await?;
+        let forget_oldest = sqlx::query(
+            "DELETE FROM deliveries WHERE destination = $1 AND state <> 'pending' AND key <= (SELECT key FROM deliveries
+                 WHERE destination = $1 AND state <> 'pending' ORDER BY key DESC LIMIT 1 OFFSET $2)",
+        );
+        forget_oldest.bind(&id).bind(MAX_ROWS_PER_DESTINATION).execute(&mut *tx).await?;
+        tx.commit().await?;
     }
+    Ok(())
 }
 
 #[cfg(test)]

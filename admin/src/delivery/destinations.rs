@@ -8,17 +8,20 @@ use serde::{Deserialize, Serialize};
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
-use super::relay::checked_mailbox;
-use super::webhook_url;
-use crate::console::listing::format_time;
-use crate::export::layouts::pick_by_id_or_name;
-use crate::export::{CsvDelimiter, ExportFormat, parse_choice, word_of};
+use crate::database::{AdminStoreError, fold_case, uint};
+use crate::delivery::relay::checked_mailbox;
+use crate::delivery::webhook_url;
+use crate::export::layouts::{self, pick_by_id_or_name};
+use crate::export::{CsvDelimiter, ExportFormat};
+use crate::jobs::encrypt_to_server;
+use crate::model::choice::{parse_choice, word_of};
+use crate::model::{ActionError, format_time};
+use crate::secret;
+use crate::store::AdminStore;
 use crate::store::accounts::{GrantedCustomers, take_grant};
 use crate::store::audit::AuditEvent;
 use crate::store::customers::checked_name;
-use crate::store::database::fold_case;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError, secret, uint};
 
 /// A handle that sees this many destinations adds no more.
 const MAX_DESTINATIONS: usize = 1000;
@@ -199,220 +202,214 @@ fn checked_recipients(texts: &[String]) -> Result<String, ActionError> {
     Ok(addresses.join(", "))
 }
 
-impl AdminStore {
-    /// The destinations in scope, by name; only the one with `id`, if that is given.
-    pub(crate) async fn destinations(
-        &self,
-        id: Option<&str>,
-    ) -> Result<Vec<DestinationLine>, AdminStoreError> {
-        let rows: Vec<DestinationRow> = sqlx::query_as(self.scoped(
-            "SELECT d.id, d.name, d.kind, d.address, d.url, d.secret, d.allow_internal, d.all_customers, d.sends,
-                    d.send_cleared, d.digest_hour, d.format, d.layout, d.delimiter, d.failures, d.last_error,
-                    d.last_sent_ms,
-                    (SELECT count(*) FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending') AS pending
-             FROM destinations d WHERE $1 IS NULL OR d.id = $1",
-        ))
-        .bind(id)
-        .fetch_all(&self.read)
-        .await?;
-        let mut grants = self.grants("destination_customers", id).await?;
-        let line = |row: DestinationRow| DestinationLine {
-            granted: take_grant(&mut grants, &row.id, row.all_customers),
-            id: row.id,
-            name: row.name,
-            kind: stored_choice(&row.kind).unwrap_or_default(),
-            address: row.address,
-            sends: stored_choice(&row.sends).unwrap_or_default(),
-            cleared: row.send_cleared != 0,
-            digest_hour: row.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
-            format: stored_choice(&row.format).unwrap_or_default(),
-            layout: row.layout,
-            delimiter: row.delimiter.as_deref().and_then(stored_choice),
-            pending: uint(row.pending),
-            last_sent_at: row.last_sent_ms.map(format_time),
-            last_error: row.last_error,
-            webhook: EncryptedWebhook {
-                url: row.url,
-                secret: row.secret,
-                allow_internal: row.allow_internal != 0,
-            },
-            failures: row.failures,
-        };
-        let mut lines: Vec<DestinationLine> = rows.into_iter().map(line).collect();
-        lines.sort_by_cached_key(|line| (fold_case(&line.name), line.id.clone()));
-        Ok(lines)
-    }
+/// The destinations in scope, by name; only the one with `id`, if that is given.
+pub(crate) async fn destinations(
+    store: &AdminStore,
+    id: Option<&str>,
+) -> Result<Vec<DestinationLine>, AdminStoreError> {
+    let rows: Vec<DestinationRow> = sqlx::query_as(store.scoped(
+        "SELECT d.id, d.name, d.kind, d.address, d.url, d.secret, d.allow_internal, d.all_customers, d.sends,
+                d.send_cleared, d.digest_hour, d.format, d.layout, d.delimiter, d.failures, d.last_error,
+                d.last_sent_ms,
+                (SELECT count(*) FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending') AS pending
+         FROM destinations d WHERE $1 IS NULL OR d.id = $1",
+    ))
+    .bind(id)
+    .fetch_all(&store.read)
+    .await?;
+    let mut grants = store.grants("destination_customers", id).await?;
+    let line = |row: DestinationRow| DestinationLine {
+        granted: take_grant(&mut grants, &row.id, row.all_customers),
+        id: row.id,
+        name: row.name,
+        kind: stored_choice(&row.kind).unwrap_or_default(),
+        address: row.address,
+        sends: stored_choice(&row.sends).unwrap_or_default(),
+        cleared: row.send_cleared != 0,
+        digest_hour: row.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
+        format: stored_choice(&row.format).unwrap_or_default(),
+        layout: row.layout,
+        delimiter: row.delimiter.as_deref().and_then(stored_choice),
+        pending: uint(row.pending),
+        last_sent_at: row.last_sent_ms.map(format_time),
+        last_error: row.last_error,
+        webhook: EncryptedWebhook {
+            url: row.url,
+            secret: row.secret,
+            allow_internal: row.allow_internal != 0,
+        },
+        failures: row.failures,
+    };
+    let mut lines: Vec<DestinationLine> = rows.into_iter().map(line).collect();
+    lines.sort_by_cached_key(|line| (fold_case(&line.name), line.id.clone()));
+    Ok(lines)
+}
 
-    /// A destination in scope, by its id or name.
-    pub(crate) async fn destination(&self, wanted: &str) -> Result<DestinationLine, ActionError> {
-        pick_by_id_or_name(self.destinations(None).await?, "destination", wanted, |line| {
-            (&line.id, &line.name)
-        })
-    }
+/// A destination in scope, by its id or name.
+pub(crate) async fn destination(store: &AdminStore, wanted: &str) -> Result<DestinationLine, ActionError> {
+    pick_by_id_or_name(destinations(store, None).await?, "destination", wanted, |line| (&line.id, &line.name))
+}
 
-    /// Adds a destination, or changes the one with the id or name `existing`. Its waiting messages are tried at once.
-    pub(crate) async fn save_destination(
-        &self,
-        existing: Option<&str>,
-        change: &DestinationChange,
-    ) -> Result<DestinationLine, ActionError> {
-        let mut line = match existing {
-            Some(wanted) => self.destination(wanted).await?,
-            None => DestinationLine {
-                id: secret::random_word(12).map_err(AdminStoreError::Random)?,
-                kind: if change.url.is_some() { DestinationKind::Webhook } else { DestinationKind::Mail },
-                ..DestinationLine::empty(change.sends.unwrap_or_default())
-            },
-        };
-        let (scope_before, hour_before) = (line.granted.scope(), line.digest_hour);
-        self.apply_customers(&mut line, change).await?;
-        line.name = checked_name("destination", change.name.as_ref().unwrap_or(&line.name))?;
-        self.apply_address(&mut line, change).await?;
-        self.apply_content(&mut line, change).await?;
-        let mut others = self.destinations(None).await?;
-        others.retain(|other| other.id != line.id);
-        if existing.is_none() && others.len() >= MAX_DESTINATIONS {
-            return Err(ActionError::Conflict(format!(
-                "there are {MAX_DESTINATIONS} destinations: remove one first"
-            )));
-        }
-        let is_twin = |other: &DestinationLine| {
-            other.granted.scope() == line.granted.scope() && fold_case(&other.name) == fold_case(&line.name)
-        };
-        if others.iter().any(is_twin) {
-            let why = format!("a destination named `{}` exists already: choose another name", line.name);
-            return Err(ActionError::Conflict(why));
-        }
-        let mut tx = self.begin().await?;
-        write_destination(&mut tx, &line).await?;
-        if line.digest_hour != hour_before {
-            let reschedule = sqlx::query(
-                "UPDATE deliveries SET due_ms = NULL WHERE destination = $1 AND state = 'pending' AND kind <> 'test'",
-            );
-            reschedule.bind(&line.id).execute(&mut *tx).await?;
-        }
-        let mut detail = format!("{} to {}, for {}", line.summary(), line.address, line.granted);
-        for (given, words) in [(&change.url, "; new URL"), (&change.secret, "; new secret")] {
-            detail.push_str(if given.is_some() && existing.is_some() { words } else { "" });
-        }
-        let action = if existing.is_some() { "destination.change" } else { "destination.add" };
-        let concerns = &scope_before.union(&line.granted.scope());
-        self.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: &detail, concerns }).await?;
-        tx.commit().await?;
-        Ok(line)
+/// Adds a destination, or changes the one with the id or name `existing`. Its waiting messages are tried at once.
+pub(crate) async fn save_destination(
+    store: &AdminStore,
+    existing: Option<&str>,
+    change: &DestinationChange,
+) -> Result<DestinationLine, ActionError> {
+    let mut line = match existing {
+        Some(wanted) => destination(store, wanted).await?,
+        None => DestinationLine {
+            id: secret::random_word(12).map_err(AdminStoreError::Random)?,
+            kind: if change.url.is_some() { DestinationKind::Webhook } else { DestinationKind::Mail },
+            ..DestinationLine::empty(change.sends.unwrap_or_default())
+        },
+    };
+    let (scope_before, hour_before) = (line.granted.scope(), line.digest_hour);
+    apply_customers(store, &mut line, change).await?;
+    line.name = checked_name("destination", change.name.as_ref().unwrap_or(&line.name))?;
+    apply_address(store, &mut line, change).await?;
+    apply_content(store, &mut line, change).await?;
+    let mut others = destinations(store, None).await?;
+    others.retain(|other| other.id != line.id);
+    if existing.is_none() && others.len() >= MAX_DESTINATIONS {
+        return Err(ActionError::Conflict(format!(
+            "there are {MAX_DESTINATIONS} destinations: remove one first"
+        )));
     }
+    let is_twin = |other: &DestinationLine| {
+        other.granted.scope() == line.granted.scope() && fold_case(&other.name) == fold_case(&line.name)
+    };
+    if others.iter().any(is_twin) {
+        let why = format!("a destination named `{}` exists already: choose another name", line.name);
+        return Err(ActionError::Conflict(why));
+    }
+    let mut tx = store.begin().await?;
+    write_destination(&mut tx, &line).await?;
+    if line.digest_hour != hour_before {
+        let reschedule = sqlx::query(
+            "UPDATE deliveries SET due_ms = NULL WHERE destination = $1 AND state = 'pending' AND kind <> 'test'",
+        );
+        reschedule.bind(&line.id).execute(&mut *tx).await?;
+    }
+    let mut detail = format!("{} to {}, for {}", line.summary(), line.address, line.granted);
+    for (given, words) in [(&change.url, "; new URL"), (&change.secret, "; new secret")] {
+        detail.push_str(if given.is_some() && existing.is_some() { words } else { "" });
+    }
+    let action = if existing.is_some() { "destination.change" } else { "destination.add" };
+    let concerns = &scope_before.union(&line.granted.scope());
+    store.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: &detail, concerns }).await?;
+    tx.commit().await?;
+    Ok(line)
+}
 
-    async fn apply_customers(
-        &self,
-        line: &mut DestinationLine,
-        change: &DestinationChange,
-    ) -> Result<(), ActionError> {
-        let named = change.customers.as_deref().filter(|names| !names.is_empty());
-        let names = match (change.all_customers, named) {
-            (Some(true), Some(_)) => return invalid("choose either all customers or single ones"),
-            (Some(true), None) => None,
-            (_, Some(names)) => Some(names),
-            (None, None) if line.granted.all_customers => return Ok(()),
-            (None, None) if change.customers.is_none() => Some(line.granted.customers.as_slice()),
-            (_, None) => Some([].as_slice()),
-        };
-        line.granted = self.resolve_customers(names, "add a destination for all customers").await?;
-        Ok(())
-    }
+async fn apply_customers(
+    store: &AdminStore,
+    line: &mut DestinationLine,
+    change: &DestinationChange,
+) -> Result<(), ActionError> {
+    let named = change.customers.as_deref().filter(|names| !names.is_empty());
+    let names = match (change.all_customers, named) {
+        (Some(true), Some(_)) => return invalid("choose either all customers or single ones"),
+        (Some(true), None) => None,
+        (_, Some(names)) => Some(names),
+        (None, None) if line.granted.all_customers => return Ok(()),
+        (None, None) if change.customers.is_none() => Some(line.granted.customers.as_slice()),
+        (_, None) => Some([].as_slice()),
+    };
+    line.granted = store.resolve_customers(names, "add a destination for all customers").await?;
+    Ok(())
+}
 
-    async fn apply_address(
-        &self,
-        line: &mut DestinationLine,
-        change: &DestinationChange,
-    ) -> Result<(), ActionError> {
-        let has_webhook_fields = change.url.is_some() || change.secret.is_some();
-        if if line.kind == DestinationKind::Mail { has_webhook_fields } else { change.mail.is_some() } {
-            return invalid("a destination has either mail addresses, or a URL and a secret");
-        }
-        if line.kind == DestinationKind::Mail {
-            line.address =
-                checked_recipients(change.mail.as_deref().unwrap_or(std::slice::from_ref(&line.address)))?;
-            return Ok(());
-        }
-        if let Some(url) = &change.url {
-            let url = webhook_url::checked(url, self.is_unrestricted())?;
-            line.address = url.host_str().unwrap_or_default().to_owned();
-            line.webhook.url = Some(self.encrypt_to_server(&line.context("url"), url.as_str()).await?);
-            line.webhook.allow_internal = self.is_unrestricted();
-        }
-        if change.secret.is_some() || line.webhook.secret.is_none() {
-            let secret = change.secret.as_deref().unwrap_or_default().trim();
-            webhook_url::signing_key(secret)?;
-            line.webhook.secret = Some(self.encrypt_to_server(&line.context("secret"), secret).await?);
-        }
-        Ok(())
+async fn apply_address(
+    store: &AdminStore,
+    line: &mut DestinationLine,
+    change: &DestinationChange,
+) -> Result<(), ActionError> {
+    let has_webhook_fields = change.url.is_some() || change.secret.is_some();
+    if if line.kind == DestinationKind::Mail { has_webhook_fields } else { change.mail.is_some() } {
+        return invalid("a destination has either mail addresses, or a URL and a secret");
     }
+    if line.kind == DestinationKind::Mail {
+        line.address =
+            checked_recipients(change.mail.as_deref().unwrap_or(std::slice::from_ref(&line.address)))?;
+        return Ok(());
+    }
+    if let Some(url) = &change.url {
+        let url = webhook_url::checked(url, store.is_unrestricted())?;
+        line.address = url.host_str().unwrap_or_default().to_owned();
+        line.webhook.url = Some(encrypt_to_server(store, &line.context("url"), url.as_str()).await?);
+        line.webhook.allow_internal = store.is_unrestricted();
+    }
+    if change.secret.is_some() || line.webhook.secret.is_none() {
+        let secret = change.secret.as_deref().unwrap_or_default().trim();
+        webhook_url::signing_key(secret)?;
+        line.webhook.secret = Some(encrypt_to_server(store, &line.context("secret"), secret).await?);
+    }
+    Ok(())
+}
 
-    async fn apply_content(
-        &self,
-        line: &mut DestinationLine,
-        change: &DestinationChange,
-    ) -> Result<(), ActionError> {
-        if change.sends.is_some_and(|sends| sends != line.sends) {
-            return invalid("a destination receives either alerts or bills: add another destination");
-        }
-        line.cleared = change.cleared.unwrap_or(line.cleared);
-        line.digest_hour = match (change.digest, change.digest_hour) {
-            (_, Some(24..)) => return invalid("the hour of the digest is a number from 0 to 23"),
-            (Some(false), Some(_)) => {
-                return invalid("choose either messages at once or an hour for the digest");
-            }
-            (_, Some(hour)) => Some(hour),
-            (Some(true), None) => line.digest_hour.or(Some(DEFAULT_DIGEST_HOUR)),
-            (Some(false), None) => None,
-            (None, None) => line.digest_hour,
-        };
-        let has_file_options =
-            change.format.is_some() || change.layout.is_some() || change.delimiter.is_some();
-        match line.sends {
-            DeliveryTopic::Alerts if has_file_options => {
-                return invalid("format, layout and delimiter are for bills");
-            }
-            DeliveryTopic::Bills if line.digest_hour.is_some() => return invalid("a digest is for alerts"),
-            DeliveryTopic::Alerts | DeliveryTopic::Bills => {}
-        }
-        line.format = change.format.unwrap_or(line.format);
-        line.delimiter = change.delimiter.or(line.delimiter.filter(|_| change.layout.is_none()));
-        let wanted = change.layout.clone().or(line.layout.take()).filter(|layout| !layout.is_empty());
-        if let Some(wanted) = wanted {
-            let layout = self.layout(&wanted).await?;
-            // Otherwise one customer's operator could change the files of other customers.
-            if layout.scope() != CustomerScope::All && layout.scope() != line.granted.scope() {
-                let name = layout.label();
-                return invalid(&format!(
-                    "the layout `{name}` is only for a destination of that one customer"
-                ));
-            }
-            line.layout = Some(layout.id);
-        }
-        Ok(())
+async fn apply_content(
+    store: &AdminStore,
+    line: &mut DestinationLine,
+    change: &DestinationChange,
+) -> Result<(), ActionError> {
+    if change.sends.is_some_and(|sends| sends != line.sends) {
+        return invalid("a destination receives either alerts or bills: add another destination");
     }
+    line.cleared = change.cleared.unwrap_or(line.cleared);
+    line.digest_hour = match (change.digest, change.digest_hour) {
+        (_, Some(24..)) => return invalid("the hour of the digest is a number from 0 to 23"),
+        (Some(false), Some(_)) => {
+            return invalid("choose either messages at once or an hour for the digest");
+        }
+        (_, Some(hour)) => Some(hour),
+        (Some(true), None) => line.digest_hour.or(Some(DEFAULT_DIGEST_HOUR)),
+        (Some(false), None) => None,
+        (None, None) => line.digest_hour,
+    };
+    let has_file_options = change.format.is_some() || change.layout.is_some() || change.delimiter.is_some();
+    match line.sends {
+        DeliveryTopic::Alerts if has_file_options => {
+            return invalid("format, layout and delimiter are for bills");
+        }
+        DeliveryTopic::Bills if line.digest_hour.is_some() => return invalid("a digest is for alerts"),
+        DeliveryTopic::Alerts | DeliveryTopic::Bills => {}
+    }
+    line.format = change.format.unwrap_or(line.format);
+    line.delimiter = change.delimiter.or(line.delimiter.filter(|_| change.layout.is_none()));
+    let wanted = change.layout.clone().or(line.layout.take()).filter(|layout| !layout.is_empty());
+    if let Some(wanted) = wanted {
+        let layout = layouts::layout(store, &wanted).await?;
+        // Otherwise one customer's operator could change the files of other customers.
+        if layout.scope() != CustomerScope::All && layout.scope() != line.granted.scope() {
+            let name = layout.label();
+            return invalid(&format!("the layout `{name}` is only for a destination of that one customer"));
+        }
+        line.layout = Some(layout.id);
+    }
+    Ok(())
+}
 
-    /// Removes a destination with its queue and its log, and returns its name.
-    pub(crate) async fn remove_destination(&self, wanted: &str) -> Result<String, ActionError> {
-        let line = self.destination(wanted).await?;
-        let mut tx = self.begin().await?;
-        sqlx::query("DELETE FROM destinations WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
-        self.audit_destination_in(&mut tx, &line, "destination.remove", "").await?;
-        tx.commit().await?;
-        Ok(line.name)
-    }
+/// Removes a destination with its queue and its log, and returns its name.
+pub(crate) async fn remove_destination(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
+    let line = destination(store, wanted).await?;
+    let mut tx = store.begin().await?;
+    sqlx::query("DELETE FROM destinations WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
+    audit_destination_in(store, &mut tx, &line, "destination.remove", "").await?;
+    tx.commit().await?;
+    Ok(line.name)
+}
 
-    pub(super) async fn audit_destination_in(
-        &self,
-        tx: &mut Transaction<'_, Any>,
-        line: &DestinationLine,
-        action: &str,
-        detail: &str,
-    ) -> Result<(), AdminStoreError> {
-        self.audit_in(tx, AuditEvent { action, target: &line.name, detail, concerns: &line.granted.scope() })
-            .await
-    }
+pub(super) async fn audit_destination_in(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    line: &DestinationLine,
+    action: &str,
+    detail: &str,
+) -> Result<(), AdminStoreError> {
+    store
+        .audit_in(tx, AuditEvent { action, target: &line.name, detail, concerns: &line.granted.scope() })
+        .await
 }
 
 async fn write_destination(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {

@@ -7,13 +7,16 @@ use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::destinations::{DestinationKind, DestinationLine};
-use super::message::period_words;
-use super::queue::now_ms;
-use super::transport::NO_RELAY;
-use crate::console::listing::format_time;
-use crate::export::{parse_choice, word_of};
-use crate::store::{ActionError, AdminStore, AdminStoreError, secret, uint};
+use crate::database::{AdminStoreError, uint};
+use crate::delivery::destinations::{self, DestinationKind, DestinationLine, audit_destination_in};
+use crate::delivery::message::period_words;
+use crate::delivery::relay::stored_relay;
+use crate::delivery::transport::NO_RELAY;
+use crate::model::choice::{parse_choice, word_of};
+use crate::model::{ActionError, format_time};
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::delivery_queue::now_ms;
 
 /// How long a test waits for its result, and how often it looks.
 const TEST_WAIT: Duration = Duration::from_secs(15);
@@ -105,130 +108,122 @@ struct LogRow {
     customer: Option<String>,
 }
 
-impl AdminStore {
-    /// Up to `limit` lines of the destinations in scope, newest first.
-    pub(crate) async fn deliveries(
-        &self,
-        filter: &DeliveryFilter,
-        limit: u32,
-    ) -> Result<Vec<DeliveryLine>, AdminStoreError> {
-        let rows: Vec<LogRow> = sqlx::query_as(self.scoped(
-            "SELECT q.key, q.destination, d.name, q.kind, q.state, q.attempts, q.queued_at_ms, q.due_ms, d.not_before_ms,
-                    q.closed_at_ms, coalesce(q.last_error, CASE WHEN q.state = 'pending' THEN d.last_error END) AS error,
-                    q.from_ms, q.at_ms, s.name AS site, a.name AS rule, v.serial, c.name AS customer
-             FROM deliveries q JOIN destinations d ON d.id = q.destination
-             LEFT JOIN sites s ON s.key = q.site
-             LEFT JOIN alerts a ON a.site = s.key AND a.id = q.alert
-             LEFT JOIN devices v ON v.site = a.site AND v.id = a.device
-             LEFT JOIN customers c ON c.key = q.customer
-             WHERE q.key < $1 AND ($2 IS NULL OR q.destination = $2) AND ($3 IS NULL OR q.state = $3)
-             ORDER BY q.key DESC LIMIT $4",
-        ))
-        .bind(filter.before.unwrap_or(i64::MAX))
-        .bind(filter.destination.clone())
-        .bind(filter.state.as_ref().map(word_of))
-        .bind(i64::from(limit))
-        .fetch_all(&self.read)
-        .await?;
-        Ok(rows.into_iter().map(|row| self.delivery_line(row)).collect())
-    }
+/// Up to `limit` lines of the destinations in scope, newest first.
+pub(crate) async fn deliveries(
+    store: &AdminStore,
+    filter: &DeliveryFilter,
+    limit: u32,
+) -> Result<Vec<DeliveryLine>, AdminStoreError> {
+    let rows: Vec<LogRow> = sqlx::query_as(store.scoped(
+        "SELECT q.key, q.destination, d.name, q.kind, q.state, q.attempts, q.queued_at_ms, q.due_ms, d.not_before_ms,
+                q.closed_at_ms, coalesce(q.last_error, CASE WHEN q.state = 'pending' THEN d.last_error END) AS error,
+                q.from_ms, q.at_ms, s.name AS site, a.name AS rule, v.serial, c.name AS customer
+         FROM deliveries q JOIN destinations d ON d.id = q.destination
+         LEFT JOIN sites s ON s.key = q.site
+         LEFT JOIN alerts a ON a.site = s.key AND a.id = q.alert
+         LEFT JOIN devices v ON v.site = a.site AND v.id = a.device
+         LEFT JOIN customers c ON c.key = q.customer
+         WHERE q.key < $1 AND ($2 IS NULL OR q.destination = $2) AND ($3 IS NULL OR q.state = $3)
+         ORDER BY q.key DESC LIMIT $4",
+    ))
+    .bind(filter.before.unwrap_or(i64::MAX))
+    .bind(filter.destination.clone())
+    .bind(filter.state.as_ref().map(word_of))
+    .bind(i64::from(limit))
+    .fetch_all(&store.read)
+    .await?;
+    Ok(rows.into_iter().map(|row| delivery_line(store, row)).collect())
+}
 
-    fn delivery_line(&self, row: LogRow) -> DeliveryLine {
-        let (title, parts) = match row.kind.as_str() {
-            "test" => ("Test message", [None, None, None]),
-            "bill" => (
-                "Bill",
-                [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &self.zone)), None],
-            ),
-            "open" => ("Alert opened", [row.rule, row.site, row.serial]),
-            _ => ("Alert cleared", [row.rule, row.site, row.serial]),
-        };
-        let parts = parts.into_iter().flatten().collect::<Vec<_>>().join(", ");
-        let state = parse_choice("state", &row.state).ok().flatten().unwrap_or_default();
-        let next_ms = row.due_ms.filter(|_| state == DeliveryState::Pending);
-        DeliveryLine {
-            id: row.key,
-            destination: row.name,
-            destination_id: row.destination,
-            about: if parts.is_empty() { title.to_owned() } else { format!("{title}: {parts}") },
-            kind: row.kind,
-            state,
-            attempts: uint(row.attempts),
-            queued_at: format_time(row.queued_at_ms),
-            next_attempt_at: next_ms
-                .map(|due_ms| format_time(due_ms.max(row.not_before_ms).max(row.queued_at_ms))),
-            closed_at: row.closed_at_ms.map(format_time),
-            error: row.error,
+fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
+    let (title, parts) = match row.kind.as_str() {
+        "test" => ("Test message", [None, None, None]),
+        "bill" => {
+            ("Bill", [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &store.zone)), None])
         }
+        "open" => ("Alert opened", [row.rule, row.site, row.serial]),
+        _ => ("Alert cleared", [row.rule, row.site, row.serial]),
+    };
+    let parts = parts.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    let state = parse_choice("state", &row.state).ok().flatten().unwrap_or_default();
+    let next_ms = row.due_ms.filter(|_| state == DeliveryState::Pending);
+    DeliveryLine {
+        id: row.key,
+        destination: row.name,
+        destination_id: row.destination,
+        about: if parts.is_empty() { title.to_owned() } else { format!("{title}: {parts}") },
+        kind: row.kind,
+        state,
+        attempts: uint(row.attempts),
+        queued_at: format_time(row.queued_at_ms),
+        next_attempt_at: next_ms
+            .map(|due_ms| format_time(due_ms.max(row.not_before_ms).max(row.queued_at_ms))),
+        closed_at: row.closed_at_ms.map(format_time),
+        error: row.error,
     }
+}
 
-    /// Queues a test message ahead of all others, and waits for a server to send it. The line is still pending if none
-    /// has done so in time. A test that fails is not repeated.
-    pub(crate) async fn test_destination(&self, wanted: &str) -> Result<DeliveryLine, ActionError> {
-        let destination = self.destination(wanted).await?;
-        if destination.kind == DestinationKind::Mail && self.stored_relay().await?.is_none() {
-            return Err(ActionError::Conflict(NO_RELAY.to_owned()));
-        }
-        let key = self.queue_test(&destination).await?;
-        let filter = DeliveryFilter { destination: Some(destination.id), state: None, before: Some(key + 1) };
-        let deadline = tokio::time::Instant::now() + TEST_WAIT;
-        loop {
-            let removed = || ActionError::NotFound(format!("no destination named `{wanted}`"));
-            let line = self.deliveries(&filter, 1).await?.pop().ok_or_else(removed)?;
-            if line.state != DeliveryState::Pending || deadline <= tokio::time::Instant::now() {
-                return Ok(line);
-            }
-            tokio::time::sleep(TEST_POLL_INTERVAL).await;
-        }
+/// Queues a test message ahead of all others, and waits for a server to send it. The line is still pending if none
+/// has done so in time. A test that fails is not repeated.
+pub(crate) async fn test_destination(store: &AdminStore, wanted: &str) -> Result<DeliveryLine, ActionError> {
+    let destination = destinations::destination(store, wanted).await?;
+    if destination.kind == DestinationKind::Mail && stored_relay(store).await?.is_none() {
+        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
     }
-
-    /// A test that still waits is not queued twice.
-    async fn queue_test(&self, destination: &DestinationLine) -> Result<i64, AdminStoreError> {
-        let event = format!("test {}", secret::random_word(16).map_err(AdminStoreError::Random)?);
-        let mut tx = self.begin().await?;
-        sqlx::query(RESUME_SQL).bind(&destination.id).execute(&mut *tx).await?;
-        let waiting = "SELECT key FROM deliveries WHERE destination = $1 AND state = 'pending' AND due_ms = 0 AND kind = 'test'";
-        if let Some(key) = sqlx::query_scalar(waiting).bind(&destination.id).fetch_optional(&mut *tx).await? {
-            tx.commit().await?;
-            return Ok(key);
+    let key = queue_test(store, &destination).await?;
+    let filter = DeliveryFilter { destination: Some(destination.id), state: None, before: Some(key + 1) };
+    let deadline = tokio::time::Instant::now() + TEST_WAIT;
+    loop {
+        let removed = || ActionError::NotFound(format!("no destination named `{wanted}`"));
+        let line = deliveries(store, &filter, 1).await?.pop().ok_or_else(removed)?;
+        if line.state != DeliveryState::Pending || deadline <= tokio::time::Instant::now() {
+            return Ok(line);
         }
-        let insert = sqlx::query_scalar(
-            "INSERT INTO deliveries (destination, event, kind, at_ms, queued_at_ms, due_ms)
-             VALUES ($1, $2, 'test', $3, $3, 0) RETURNING key",
-        );
-        let key = insert.bind(&destination.id).bind(event).bind(now_ms()).fetch_one(&mut *tx).await?;
-        self.audit_destination_in(&mut tx, destination, "destination.test", "").await?;
+        tokio::time::sleep(TEST_POLL_INTERVAL).await;
+    }
+}
+
+/// A test that still waits is not queued twice.
+async fn queue_test(store: &AdminStore, destination: &DestinationLine) -> Result<i64, AdminStoreError> {
+    let event = format!("test {}", secret::random_word(16).map_err(AdminStoreError::Random)?);
+    let mut tx = store.begin().await?;
+    sqlx::query(RESUME_SQL).bind(&destination.id).execute(&mut *tx).await?;
+    let waiting = "SELECT key FROM deliveries WHERE destination = $1 AND state = 'pending' AND due_ms = 0 AND kind = 'test'";
+    if let Some(key) = sqlx::query_scalar(waiting).bind(&destination.id).fetch_optional(&mut *tx).await? {
         tx.commit().await?;
-        Ok(key)
+        return Ok(key);
     }
+    let insert = sqlx::query_scalar(
+        "INSERT INTO deliveries (destination, event, kind, at_ms, queued_at_ms, due_ms)
+         VALUES ($1, $2, 'test', $3, $3, 0) RETURNING key",
+    );
+    let key = insert.bind(&destination.id).bind(event).bind(now_ms()).fetch_one(&mut *tx).await?;
+    audit_destination_in(store, &mut tx, destination, "destination.test", "").await?;
+    tx.commit().await?;
+    Ok(key)
+}
 
-    /// Makes a destination's failed and failing messages due at once, or only the one with the id `delivery`. Returns
-    /// their number.
-    pub(crate) async fn retry_deliveries(
-        &self,
-        wanted: &str,
-        delivery: Option<i64>,
-    ) -> Result<u64, ActionError> {
-        let destination = self.destination(wanted).await?;
-        let mut tx = self.begin().await?;
-        sqlx::query(RESUME_SQL).bind(&destination.id).execute(&mut *tx).await?;
-        let update = sqlx::query(
-            "UPDATE deliveries SET state = 'pending', due_ms = $1, failing_ms = NULL, closed_at_ms = NULL
-             WHERE destination = $2 AND kind <> 'test' AND state <> 'sent'
-                 AND (key = $3 OR ($3 IS NULL AND (state = 'failed' OR attempts > 0 OR due_ms <= $1)))",
-        );
-        let count = update
-            .bind(now_ms())
-            .bind(&destination.id)
-            .bind(delivery)
-            .execute(&mut *tx)
-            .await?
-            .rows_affected();
-        let detail = quire_web::counted(&count, "message");
-        self.audit_destination_in(&mut tx, &destination, "destination.retry", &detail).await?;
-        tx.commit().await?;
-        Ok(count)
-    }
+/// Makes a destination's failed and failing messages due at once, or only the one with the id `delivery`. Returns
+/// their number.
+pub(crate) async fn retry_deliveries(
+    store: &AdminStore,
+    wanted: &str,
+    delivery: Option<i64>,
+) -> Result<u64, ActionError> {
+    let destination = destinations::destination(store, wanted).await?;
+    let mut tx = store.begin().await?;
+    sqlx::query(RESUME_SQL).bind(&destination.id).execute(&mut *tx).await?;
+    let update = sqlx::query(
+        "UPDATE deliveries SET state = 'pending', due_ms = $1, failing_ms = NULL, closed_at_ms = NULL
+         WHERE destination = $2 AND kind <> 'test' AND state <> 'sent'
+             AND (key = $3 OR ($3 IS NULL AND (state = 'failed' OR attempts > 0 OR due_ms <= $1)))",
+    );
+    let count =
+        update.bind(now_ms()).bind(&destination.id).bind(delivery).execute(&mut *tx).await?.rows_affected();
+    let detail = quire_web::counted(&count, "message");
+    audit_destination_in(store, &mut tx, &destination, "destination.retry", &detail).await?;
+    tx.commit().await?;
+    Ok(count)
 }
 
 /// Ends a destination's pause, and locks its row.

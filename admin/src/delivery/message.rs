@@ -6,14 +6,17 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use serde_json::{Value, json};
 
-use super::destinations::{DestinationKind, DestinationLine};
-use super::queue::covers_sql;
-use crate::billing::period::{Month, nearest_midnight};
-use crate::billing::report::{UsagePeriod, UsageQuery};
-use crate::console::listing::format_time;
-use crate::console::pages::{device_href, percent_encode, site_href};
-use crate::export::spool::{ExportFile, file_name};
-use crate::store::{AdminStore, AdminStoreError, secret, uint};
+use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use crate::database::{AdminStoreError, uint};
+use crate::delivery::destinations::{DestinationKind, DestinationLine};
+use crate::export::layouts::export_style;
+use crate::export::spool::{ExportFile, export_usage, file_name};
+use crate::model::format_time;
+use crate::model::href::{device_href, percent_encode, site_href};
+use crate::model::period::{Month, nearest_midnight};
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::delivery_queue::covers_sql;
 
 /// Alerts in one mail or one digest; more go into the next.
 const MAX_ALERTS_PER_MESSAGE: i64 = 500;
@@ -199,108 +202,105 @@ fn message_id(destination: &DestinationLine, rows: &[QueuedRow]) -> String {
     data_encoding::HEXLOWER.encode(&secret::sha256(named.as_bytes())[..16])
 }
 
-impl AdminStore {
-    /// The deliveries that make a destination's next message; none if nothing is due.
-    pub(super) async fn next_message_rows(
-        &self,
-        destination: &DestinationLine,
-        now_ms: i64,
-    ) -> Result<Vec<QueuedRow>, AdminStoreError> {
-        let query = |limit: i64, with_tests: i64| {
-            sqlx::query_as::<_, QueuedRow>(QUEUED_SQL)
-                .bind(now_ms)
-                .bind(destination.id.clone())
-                .bind(limit)
-                .bind(with_tests)
-        };
-        let first = query(1, 1).fetch_all(&self.read).await?;
-        let combines = destination.kind == DestinationKind::Mail || destination.digest_hour.is_some();
-        if combines && first.iter().any(QueuedRow::is_alert) {
-            return Ok(query(MAX_ALERTS_PER_MESSAGE, 0).fetch_all(&self.read).await?);
-        }
-        Ok(first)
+/// The deliveries that make a destination's next message; none if nothing is due.
+pub(super) async fn next_message_rows(
+    store: &AdminStore,
+    destination: &DestinationLine,
+    now_ms: i64,
+) -> Result<Vec<QueuedRow>, AdminStoreError> {
+    let query = |limit: i64, with_tests: i64| {
+        sqlx::query_as::<_, QueuedRow>(QUEUED_SQL)
+            .bind(now_ms)
+            .bind(destination.id.clone())
+            .bind(limit)
+            .bind(with_tests)
+    };
+    let first = query(1, 1).fetch_all(&store.read).await?;
+    let combines = destination.kind == DestinationKind::Mail || destination.digest_hour.is_some();
+    if combines && first.iter().any(QueuedRow::is_alert) {
+        return Ok(query(MAX_ALERTS_PER_MESSAGE, 0).fetch_all(&store.read).await?);
     }
+    Ok(first)
+}
 
-    /// Writes the message for the result of [`Self::next_message_rows`].
-    pub(super) async fn write_message(
-        &self,
-        destination: &DestinationLine,
-        rows: &[QueuedRow],
-        now_ms: i64,
-    ) -> anyhow::Result<OutgoingMessage> {
-        let (id, console) = (message_id(destination, rows), self.console_url().await?);
-        let mut message = match rows {
-            [row] if row.kind == "bill" => self.bill_message(destination, row, &console, now_ms).await?,
-            [row] if row.kind == "test" => OutgoingMessage {
-                id: String::new(),
-                event: "test",
-                subject: "Test message".to_owned(),
-                text: format!(
-                    "This is a test. The Web Admin can reach this address.\n{}.\n",
-                    destination.summary()
-                ),
-                json: json!({"id": id, "event": "test", "destination": destination.name}),
-                file: None,
-            },
-            _ => alerts_message(destination, rows, &console, &self.zone),
-        };
-        message.id = id;
-        message.subject.insert_str(0, "[Quire] ");
-        let _ = write!(message.text, "\n-- \nSent to “{}” by {console}/notifications\n", destination.name);
-        Ok(message)
-    }
-
-    async fn bill_message(
-        &self,
-        destination: &DestinationLine,
-        row: &QueuedRow,
-        console: &str,
-        now_ms: i64,
-    ) -> anyhow::Result<OutgoingMessage> {
-        let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
-        let end = nearest_midnight(Millis(uint(row.at_ms)), &self.zone);
-        let month = Month::of_period_end(end, &self.zone);
-        let query = UsageQuery {
-            customer: Some(customer.clone()),
-            managed: Some(true),
-            ..UsageQuery::new(UsagePeriod::Month(month))
-        };
-        let mut report = self.usage_report(&query, Millis(uint(now_ms))).await?;
-        // After a change of the billing day, a customer's sites may end on different days of one month. Each day has its own bill.
-        report.sites.retain(|of| of.period.to == end);
-        let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
-        let mut style =
-            self.export_style(format, destination.layout.as_deref(), destination.delimiter).await?;
-        style.byte_order_mark = is_mail;
-        let export = self.export_usage(&report, style).await?;
-        let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
-        let days = period_words(from_ms, row.at_ms, &self.zone);
-        let text = format!(
-            "The usage of {customer} from {days} is final: {}.\n{}\n{console}/exports?month={}&customer={}&managed=yes\n",
-            quire_web::counted(&export.lines, "managed device"),
-            if fits {
-                "The file is attached, and can be downloaded here:"
-            } else {
-                "The file is too large for a mail. Download it here:"
-            },
-            month.short(),
-            percent_encode(&customer),
-        );
-        let headers = vec![
-            ("quire-customer", percent_encode(&customer)),
-            ("quire-period-from", format_time(from_ms)),
-            ("quire-period-to", format_time(row.at_ms)),
-        ];
-        let name = file_name(Some(&customer), &month.short(), format);
-        Ok(OutgoingMessage {
+/// Writes the message for the result of [`next_message_rows`].
+pub(super) async fn write_message(
+    store: &AdminStore,
+    destination: &DestinationLine,
+    rows: &[QueuedRow],
+    now_ms: i64,
+) -> anyhow::Result<OutgoingMessage> {
+    let (id, console) = (message_id(destination, rows), store.console_url().await?);
+    let mut message = match rows {
+        [row] if row.kind == "bill" => bill_message(store, destination, row, &console, now_ms).await?,
+        [row] if row.kind == "test" => OutgoingMessage {
             id: String::new(),
-            event: "bill",
-            subject: format!("Final usage of {customer}, {days}"),
-            text,
-            json: Value::Null,
-            file: fits.then(|| BillFile { name, content_type: format.content_type(), export, headers }),
-        })
-    }
+            event: "test",
+            subject: "Test message".to_owned(),
+            text: format!(
+                "This is a test. The Web Admin can reach this address.\n{}.\n",
+                destination.summary()
+            ),
+            json: json!({"id": id, "event": "test", "destination": destination.name}),
+            file: None,
+        },
+        _ => alerts_message(destination, rows, &console, &store.zone),
+    };
+    message.id = id;
+    message.subject.insert_str(0, "[Quire] ");
+    let _ = write!(message.text, "\n-- \nSent to “{}” by {console}/notifications\n", destination.name);
+    Ok(message)
+}
+
+async fn bill_message(
+    store: &AdminStore,
+    destination: &DestinationLine,
+    row: &QueuedRow,
+    console: &str,
+    now_ms: i64,
+) -> anyhow::Result<OutgoingMessage> {
+    let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
+    let end = nearest_midnight(Millis(uint(row.at_ms)), &store.zone);
+    let month = Month::of_period_end(end, &store.zone);
+    let query = UsageQuery {
+        customer: Some(customer.clone()),
+        managed: Some(true),
+        ..UsageQuery::new(UsagePeriod::Month(month))
+    };
+    let mut report = usage_report(store, &query, Millis(uint(now_ms))).await?;
+    // After a change of the billing day, a customer's sites may end on different days of one month. Each day has its own bill.
+    report.sites.retain(|of| of.period.to == end);
+    let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
+    let mut style = export_style(store, format, destination.layout.as_deref(), destination.delimiter).await?;
+    style.byte_order_mark = is_mail;
+    let export = export_usage(store, &report, style).await?;
+    let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
+    let days = period_words(from_ms, row.at_ms, &store.zone);
+    let text = format!(
+        "The usage of {customer} from {days} is final: {}.\n{}\n{console}/exports?month={}&customer={}&managed=yes\n",
+        quire_web::counted(&export.lines, "managed device"),
+        if fits {
+            "The file is attached, and can be downloaded here:"
+        } else {
+            "The file is too large for a mail. Download it here:"
+        },
+        month.short(),
+        percent_encode(&customer),
+    );
+    let headers = vec![
+        ("quire-customer", percent_encode(&customer)),
+        ("quire-period-from", format_time(from_ms)),
+        ("quire-period-to", format_time(row.at_ms)),
+    ];
+    let name = file_name(Some(&customer), &month.short(), format);
+    Ok(OutgoingMessage {
+        id: String::new(),
+        event: "bill",
+        subject: format!("Final usage of {customer}, {days}"),
+        text,
+        json: Value::Null,
+        file: fits.then(|| BillFile { name, content_type: format.content_type(), export, headers }),
+    })
 }
 
 fn alerts_message(

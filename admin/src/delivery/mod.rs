@@ -1,7 +1,7 @@
 //! Mail and webhooks that the Web Admin sends: alerts, at once or as a daily digest, and the bills of final periods.
 //!
-//! `relay` and `destinations` keep what admins configure. `queue` adds messages in the transaction of their
-//! cause, `sender` is the task that works off the queue, `attempts` records the results, and `log` lists them.
+//! `relay` and `destinations` keep what admins configure. `store::delivery_queue` adds messages in the transaction
+//! of their cause, `sender` is the task that works off the queue, `attempts` records the results, and `log` lists them.
 //! `message` writes a message, `transport` sends it, and `webhook_url` decides where a webhook may lead.
 //!
 //! Invariant: the queue holds references and no text. A message is written when it is sent, and not while its
@@ -16,10 +16,7 @@ mod attempts;
 pub(crate) mod destinations;
 pub(crate) mod log;
 mod message;
-mod queue;
 pub(crate) mod relay;
 pub(crate) mod sender;
 mod transport;
 mod webhook_url;
-
-pub(crate) use queue::{queue_alert, queue_bill};

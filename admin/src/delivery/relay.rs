@@ -7,10 +7,13 @@ use quire_web::outgoing::mail::RelaySecurity;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::export::{parse_choice, word_of};
+use crate::database::AdminStoreError;
+use crate::jobs::encrypt_to_server;
+use crate::model::ActionError;
+use crate::model::choice::{parse_choice, word_of};
+use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
 
 /// What the encrypted password is bound to.
 pub(super) const PASSWORD_CONTEXT: &str = "mail relay password";
@@ -100,72 +103,67 @@ impl RelayChange {
     }
 }
 
-impl AdminStore {
-    pub(super) async fn stored_relay(&self) -> Result<Option<RelayLine>, AdminStoreError> {
-        type Row = (String, i64, String, String, Option<String>, Option<Vec<u8>>);
-        let row = sqlx::query_as("SELECT host, port, security, sender, login, password FROM mail_relay");
-        Ok(row.fetch_optional(&self.read).await?.map(|(host, port, security, from, user, password): Row| {
-            let security = parse_choice("security", &security).ok().flatten().unwrap_or_default();
-            RelayLine { host, port: u16::try_from(port).unwrap_or_default(), security, from, user, password }
-        }))
-    }
+pub(super) async fn stored_relay(store: &AdminStore) -> Result<Option<RelayLine>, AdminStoreError> {
+    type Row = (String, i64, String, String, Option<String>, Option<Vec<u8>>);
+    let row = sqlx::query_as("SELECT host, port, security, sender, login, password FROM mail_relay");
+    Ok(row.fetch_optional(&store.read).await?.map(|(host, port, security, from, user, password): Row| {
+        let security = parse_choice("security", &security).ok().flatten().unwrap_or_default();
+        RelayLine { host, port: u16::try_from(port).unwrap_or_default(), security, from, user, password }
+    }))
+}
 
-    pub(crate) async fn mail_relay(&self) -> Result<RelayStatus, AdminStoreError> {
-        let relay = self.stored_relay().await?;
-        Ok(RelayStatus { configured: relay.is_some(), relay: relay.filter(|_| self.is_unrestricted()) })
-    }
+pub(crate) async fn mail_relay(store: &AdminStore) -> Result<RelayStatus, AdminStoreError> {
+    let relay = stored_relay(store).await?;
+    Ok(RelayStatus { configured: relay.is_some(), relay: relay.filter(|_| store.is_unrestricted()) })
+}
 
-    /// Replaces the relay. Mail that waits after a failure is tried at once.
-    pub(crate) async fn set_mail_relay(&self, change: &RelayChange) -> Result<(), ActionError> {
-        self.require_all_customers("set the mail relay")?;
-        let line = change.checked()?;
-        let password = match (&line.user, change.password.as_deref().filter(|password| !password.is_empty()))
-        {
-            (None, None) => None,
-            (None, Some(_)) => return Err(ActionError::Invalid("a password needs a user name".to_owned())),
-            (Some(_), Some(password)) => Some(self.encrypt_to_server(PASSWORD_CONTEXT, password).await?),
-            // Otherwise an admin could learn the stored password by sending it to another server.
-            (Some(_), None) => {
-                let login =
-                    |relay: &RelayLine| (relay.host.clone(), relay.port, relay.security, relay.user.clone());
-                let kept = self.stored_relay().await?.filter(|old| login(old) == login(&line));
-                let why = "enter the password: a stored one is kept only for the same server, port, encryption and user";
-                Some(kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(why.to_owned()))?)
-            }
-        };
-        let mut tx = self.begin().await?;
-        sqlx::query(
-            "INSERT INTO mail_relay (one, host, port, security, sender, login, password) VALUES (1, $1, $2, $3, $4, $5, $6)
-             ON CONFLICT (one) DO UPDATE SET host = excluded.host, port = excluded.port, security = excluded.security,
-                 sender = excluded.sender, login = excluded.login, password = excluded.password",
-        )
-        .bind(&line.host)
-        .bind(i64::from(line.port))
-        .bind(word_of(&line.security))
-        .bind(&line.from)
-        .bind(line.user.clone())
-        .bind(password)
-        .execute(&mut *tx)
-        .await?;
-        let resume =
-            sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE kind = 'mail' AND failures > 0");
-        resume.execute(&mut *tx).await?;
-        let detail = &format!("port {}, {}, from {}", line.port, word_of(&line.security), line.from);
-        let event =
-            AuditEvent { action: "relay.set", target: &line.host, detail, concerns: &CustomerScope::All };
-        self.audit_in(&mut tx, event).await?;
-        Ok(tx.commit().await?)
-    }
-
-    pub(crate) async fn remove_mail_relay(&self) -> Result<(), ActionError> {
-        self.require_all_customers("remove the mail relay")?;
-        let mut tx = self.begin().await?;
-        let delete = sqlx::query_scalar::<_, String>("DELETE FROM mail_relay RETURNING host");
-        if let Some(target) = &delete.fetch_optional(&mut *tx).await? {
-            let event =
-                AuditEvent { action: "relay.remove", target, detail: "", concerns: &CustomerScope::All };
-            self.audit_in(&mut tx, event).await?;
+/// Replaces the relay. Mail that waits after a failure is tried at once.
+pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> Result<(), ActionError> {
+    store.require_all_customers("set the mail relay")?;
+    let line = change.checked()?;
+    let password = match (&line.user, change.password.as_deref().filter(|password| !password.is_empty())) {
+        (None, None) => None,
+        (None, Some(_)) => return Err(ActionError::Invalid("a password needs a user name".to_owned())),
+        (Some(_), Some(password)) => Some(encrypt_to_server(store, PASSWORD_CONTEXT, password).await?),
+        // Otherwise an admin could learn the stored password by sending it to another server.
+        (Some(_), None) => {
+            let login =
+                |relay: &RelayLine| (relay.host.clone(), relay.port, relay.security, relay.user.clone());
+            let kept = stored_relay(store).await?.filter(|old| login(old) == login(&line));
+            let why = "enter the password: a stored one is kept only for the same server, port, encryption and user";
+            Some(kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(why.to_owned()))?)
         }
-        Ok(tx.commit().await?)
+    };
+    let mut tx = store.begin().await?;
+    sqlx::query(
+        "INSERT INTO mail_relay (one, host, port, security, sender, login, password) VALUES (1, $1, $2, $3, $4, $5, $6)
+         ON CONFLICT (one) DO UPDATE SET host = excluded.host, port = excluded.port, security = excluded.security,
+             sender = excluded.sender, login = excluded.login, password = excluded.password",
+    )
+    .bind(&line.host)
+    .bind(i64::from(line.port))
+    .bind(word_of(&line.security))
+    .bind(&line.from)
+    .bind(line.user.clone())
+    .bind(password)
+    .execute(&mut *tx)
+    .await?;
+    let resume =
+        sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE kind = 'mail' AND failures > 0");
+    resume.execute(&mut *tx).await?;
+    let detail = &format!("port {}, {}, from {}", line.port, word_of(&line.security), line.from);
+    let event = AuditEvent { action: "relay.set", target: &line.host, detail, concerns: &CustomerScope::All };
+    store.audit_in(&mut tx, event).await?;
+    Ok(tx.commit().await?)
+}
+
+pub(crate) async fn remove_mail_relay(store: &AdminStore) -> Result<(), ActionError> {
+    store.require_all_customers("remove the mail relay")?;
+    let mut tx = store.begin().await?;
+    let delete = sqlx::query_scalar::<_, String>("DELETE FROM mail_relay RETURNING host");
+    if let Some(target) = &delete.fetch_optional(&mut *tx).await? {
+        let event = AuditEvent { action: "relay.remove", target, detail: "", concerns: &CustomerScope::All };
+        store.audit_in(&mut tx, event).await?;
     }
+    Ok(tx.commit().await?)
 }

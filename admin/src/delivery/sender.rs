@@ -10,13 +10,19 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::attempts::LEASE_MS;
-use super::destinations::{DestinationKind, DestinationLine};
-use super::message::QueuedRow;
-use super::queue::now_ms;
-use super::transport::{WebhookTarget, send_mail};
+use crate::database::AdminStoreError;
+use crate::delivery::attempts::{
+    LEASE_MS, fail_undeliverable, lease_destinations, record_attempt, release_leases, schedule_digests,
+    trim_deliveries,
+};
+use crate::delivery::destinations::{DestinationKind, DestinationLine, destinations};
+use crate::delivery::message::{QueuedRow, next_message_rows, write_message};
+use crate::delivery::relay::stored_relay;
+use crate::delivery::transport::{WebhookTarget, send_mail};
 use crate::jobs::ServerJobKey;
-use crate::store::{AdminStore, AdminStoreError, secret};
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::delivery_queue::now_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a failure of the database.
@@ -66,7 +72,7 @@ pub(crate) async fn run(
     stop.run_until_cancelled(polling).await;
     drop(tokio::time::timeout(STOP_TIMEOUT, async { while turns.join_next().await.is_some() {} }).await);
     turns.shutdown().await;
-    let release = sender.store.release_leases(&sender.holder, None, now_ms());
+    let release = release_leases(&sender.store, &sender.holder, None, now_ms());
     // A lease that stays runs out by itself.
     drop(tokio::time::timeout(POLL_INTERVAL, release).await);
     ("delivery", Ok(()))
@@ -80,16 +86,16 @@ impl DeliverySender {
     ) -> Result<(), AdminStoreError> {
         while turns.try_join_next().is_some() {}
         if *next_trim <= Instant::now() {
-            self.store.trim_deliveries(now_ms()).await?;
+            trim_deliveries(&self.store, now_ms()).await?;
             *next_trim = Instant::now() + TRIM_INTERVAL;
         }
-        self.store.schedule_digests(now_ms()).await?;
+        schedule_digests(&self.store, now_ms()).await?;
         let free = MAX_CONCURRENT_DESTINATIONS.saturating_sub(turns.len());
-        for id in self.store.lease_destinations(&self.holder, free, now_ms()).await? {
+        for id in lease_destinations(&self.store, &self.holder, free, now_ms()).await? {
             let sender = Arc::clone(self);
             turns.spawn(async move {
                 let served = sender.serve(&id).await;
-                let released = sender.store.release_leases(&sender.holder, Some(&id), now_ms()).await;
+                let released = release_leases(&sender.store, &sender.holder, Some(&id), now_ms()).await;
                 if let Err(error) = served.and(released) {
                     tracing::warn!(destination = id, %error, "cannot work off the queue of a destination");
                 }
@@ -100,17 +106,17 @@ impl DeliverySender {
 
     /// Sends a destination's due messages until one fails.
     async fn serve(&self, id: &str) -> Result<(), AdminStoreError> {
-        let Some(mut destination) = self.store.destinations(Some(id)).await?.pop() else { return Ok(()) };
+        let Some(mut destination) = destinations(&self.store, Some(id)).await?.pop() else { return Ok(()) };
         let mut webhook = None;
         for _ in 0..MESSAGES_PER_TURN {
-            let rows = self.store.next_message_rows(&destination, now_ms()).await?;
+            let rows = next_message_rows(&self.store, &destination, now_ms()).await?;
             if rows.is_empty() || self.stop.is_cancelled() {
                 break;
             }
             let (rows, undeliverable): (Vec<_>, Vec<_>) =
                 rows.into_iter().partition(QueuedRow::is_deliverable);
             if !undeliverable.is_empty() {
-                self.store.fail_undeliverable(&undeliverable, now_ms()).await?;
+                fail_undeliverable(&self.store, &undeliverable, now_ms()).await?;
                 continue;
             }
             let sent =
@@ -147,9 +153,9 @@ impl DeliverySender {
                 "the message could not be written: the server's log has the cause".to_owned(),
             )
         };
-        let message = self.store.write_message(destination, rows, now_ms()).await.map_err(unwritten)?;
+        let message = write_message(&self.store, destination, rows, now_ms()).await.map_err(unwritten)?;
         if destination.kind == DestinationKind::Mail {
-            let relay = self.store.stored_relay().await.map_err(|error| unwritten(error.into()))?;
+            let relay = stored_relay(&self.store).await.map_err(|error| unwritten(error.into()))?;
             return send_mail(&self.key, relay, &destination.address, message).await;
         }
         let target = match webhook.take() {
@@ -167,12 +173,12 @@ impl DeliverySender {
     ) -> Result<bool, AdminStoreError> {
         for _ in 1..RECORD_ATTEMPTS {
             if let Ok(more) =
-                self.store.record_attempt(&self.holder, destination, rows, result, now_ms()).await
+                record_attempt(&self.store, &self.holder, destination, rows, result, now_ms()).await
             {
                 return Ok(more);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        self.store.record_attempt(&self.holder, destination, rows, result, now_ms()).await
+        record_attempt(&self.store, &self.holder, destination, rows, result, now_ms()).await
     }
 }

@@ -12,13 +12,13 @@ use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Client, Url};
 use ring::hmac;
 
-use super::destinations::DestinationLine;
-use super::message::OutgoingMessage;
-use super::queue::now_ms;
-use super::relay::{PASSWORD_CONTEXT, RelayLine};
-use super::webhook_url;
+use crate::delivery::destinations::DestinationLine;
+use crate::delivery::message::OutgoingMessage;
+use crate::delivery::relay::{PASSWORD_CONTEXT, RelayLine};
+use crate::delivery::webhook_url;
 use crate::export::spool::stream_file;
 use crate::jobs::ServerJobKey;
+use crate::store::delivery_queue::now_ms;
 
 /// Timeout for a whole mail, and for a request with a file.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);

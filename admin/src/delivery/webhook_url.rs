@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use reqwest::Url;
 
-use crate::store::ActionError;
+use crate::model::ActionError;
 
 const MAX_URL_BYTES: usize = 2000;
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 16..=256;

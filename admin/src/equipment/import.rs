@@ -10,10 +10,13 @@ use quire_proto::input::{fold_word, same_name};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::headings::{is_blank, parse_managed};
-use super::sheet::{SheetRow, place};
-use super::{EquipmentEdit, EquipmentLine, EquipmentQuery, checked_id};
-use crate::store::{AdminStore, AdminStoreError};
+use crate::database::AdminStoreError;
+use crate::equipment::headings::{is_blank, parse_managed};
+use crate::equipment::sheet::{SheetRow, place};
+use crate::equipment::{
+    EquipmentEdit, EquipmentLine, EquipmentQuery, checked_id, equipment, write_equipment,
+};
+use crate::store::AdminStore;
 
 const AS_TEXT: &str = "format the column as text and enter it again";
 
@@ -244,29 +247,23 @@ fn plan(rows: &[SheetRow], lines: &[EquipmentLine]) -> Vec<ImportedRow> {
     outcomes.into_values().collect()
 }
 
-impl AdminStore {
-    /// Matches rows to the devices in scope. With `apply`, it makes all changes in one transaction.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn import_equipment(
-        &self,
-        rows: &[SheetRow],
-        apply: bool,
-    ) -> Result<EquipmentImport, AdminStoreError> {
-        let outcomes = plan(rows, &self.equipment(&EquipmentQuery::default()).await?);
-        let edit = |row: &ImportedRow| EquipmentEdit {
-            managed: row.managed,
-            equipment_id: row.equipment_id.clone(),
-        };
-        let edits: Vec<_> =
-            outcomes.iter().filter_map(|row| Some((row.before.as_ref()?, edit(row)))).collect();
-        if apply {
-            self.write_equipment(&edits, "equipment.import").await?;
-        }
-        let [changed, not_used, unchanged] =
-            [edits.len(), outcomes.len() - edits.len(), rows.len() - outcomes.len()]
-                .map(|count| count as u64);
-        Ok(EquipmentImport { applied: apply, changed, unchanged, not_used, rows: outcomes })
+/// Matches rows to the devices in scope. With `apply`, it makes all changes in one transaction.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn import_equipment(
+    store: &AdminStore,
+    rows: &[SheetRow],
+    apply: bool,
+) -> Result<EquipmentImport, AdminStoreError> {
+    let outcomes = plan(rows, &equipment(store, &EquipmentQuery::default()).await?);
+    let edit =
+        |row: &ImportedRow| EquipmentEdit { managed: row.managed, equipment_id: row.equipment_id.clone() };
+    let edits: Vec<_> = outcomes.iter().filter_map(|row| Some((row.before.as_ref()?, edit(row)))).collect();
+    if apply {
+        write_equipment(store, &edits, "equipment.import").await?;
     }
+    let [changed, not_used, unchanged] =
+        [edits.len(), outcomes.len() - edits.len(), rows.len() - outcomes.len()].map(|count| count as u64);
+    Ok(EquipmentImport { applied: apply, changed, unchanged, not_used, rows: outcomes })
 }

@@ -17,9 +17,10 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 use utoipa::ToSchema;
 
 pub(crate) use self::headings::parse_managed;
-use crate::store::database::{fold_case, strip_nul, value_rows};
-use crate::store::selection::CURRENT_SITES_SQL;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
+use crate::database::{AdminStoreError, fold_case, strip_nul, value_rows};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::sites::CURRENT_SITES_SQL;
 
 /// Length limit of an equipment ID.
 const MAX_ID_CHARS: usize = 64;
@@ -113,113 +114,118 @@ fn checked_id(typed: &str) -> Result<String, String> {
     Ok(id)
 }
 
-impl AdminStore {
-    /// Devices in scope by site and id, also those that left the reports or were added for typed meters.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn equipment(&self, query: &EquipmentQuery) -> Result<Vec<EquipmentLine>, AdminStoreError> {
-        type Row = (i64, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
-        // Each filter that is set is a plain condition, so that it uses its index.
-        let site = if query.site.is_some() { "s.folded = $1" } else { "$1 IS NULL" };
-        let device = if query.device.is_some() { "d.id = $2" } else { "$2 IS NULL" };
-        let (after_site, after_id) = query.after.clone().unwrap_or_default();
-        let rows: Vec<Row> = sqlx::query_as(self.scoped(format!(
-            "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms, coalesce(e.managed, 1), e.equipment_id
-             FROM (SELECT site, id, serial, model, expired_at_ms FROM devices
-                   UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
-             JOIN sites s ON s.key = d.site
-             LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
-             WHERE {site} AND {device} AND coalesce(e.managed, 1) <> $3 AND (d.site, d.id) > ($4, $5)
-                 AND {CURRENT_SITES_SQL}
-             ORDER BY d.site, d.id LIMIT $6"
-        )))
-        .bind(query.site.as_deref().map(fold_case))
-        .bind(query.device.as_deref().map(strip_nul))
-        .bind(query.managed.map_or(-1, |managed| i64::from(!managed)))
-        .bind(after_site)
-        .bind(strip_nul(&after_id))
-        .bind(query.limit.map_or(i64::MAX, i64::from))
-        .fetch_all(&self.read)
-        .await?;
-        let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id): Row| {
-            let (managed, is_expired) = (managed != 0, expired_ms != 0);
-            EquipmentLine { site, device, serial, model, managed, equipment_id, site_key, is_expired }
-        };
-        Ok(rows.into_iter().map(line).collect())
-    }
+/// Devices in scope by site and id, also those that left the reports or were added for typed meters.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn equipment(
+    store: &AdminStore,
+    query: &EquipmentQuery,
+) -> Result<Vec<EquipmentLine>, AdminStoreError> {
+    type Row = (i64, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
+    // Each filter that is set is a plain condition, so that it uses its index.
+    let site = if query.site.is_some() { "s.folded = $1" } else { "$1 IS NULL" };
+    let device = if query.device.is_some() { "d.id = $2" } else { "$2 IS NULL" };
+    let (after_site, after_id) = query.after.clone().unwrap_or_default();
+    let rows: Vec<Row> = sqlx::query_as(store.scoped(format!(
+        "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms, coalesce(e.managed, 1), e.equipment_id
+         FROM (SELECT site, id, serial, model, expired_at_ms FROM devices
+               UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
+         JOIN sites s ON s.key = d.site
+         LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
+         WHERE {site} AND {device} AND coalesce(e.managed, 1) <> $3 AND (d.site, d.id) > ($4, $5)
+             AND {CURRENT_SITES_SQL}
+         ORDER BY d.site, d.id LIMIT $6"
+    )))
+    .bind(query.site.as_deref().map(fold_case))
+    .bind(query.device.as_deref().map(strip_nul))
+    .bind(query.managed.map_or(-1, |managed| i64::from(!managed)))
+    .bind(after_site)
+    .bind(strip_nul(&after_id))
+    .bind(query.limit.map_or(i64::MAX, i64::from))
+    .fetch_all(&store.read)
+    .await?;
+    let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id): Row| {
+        let (managed, is_expired) = (managed != 0, expired_ms != 0);
+        EquipmentLine { site, device, serial, model, managed, equipment_id, site_key, is_expired }
+    };
+    Ok(rows.into_iter().map(line).collect())
+}
 
-    /// One device in scope, by its site's name and its id.
-    ///
-    /// # Errors
-    /// [`ActionError::NotFound`] if there is none.
-    pub async fn equipment_of(&self, site: &str, device: &str) -> Result<EquipmentLine, ActionError> {
-        let (named, id) = (Some(site.to_owned()), Some(device.to_owned()));
-        let found = self.equipment(&EquipmentQuery { site: named, device: id, ..Default::default() }).await?;
-        let missing = || format!("the site `{site}` has no device with the id `{device}`");
-        found.into_iter().next().ok_or_else(|| ActionError::NotFound(missing()))
-    }
+/// One device in scope, by its site's name and its id.
+///
+/// # Errors
+/// [`ActionError::NotFound`] if there is none.
+pub async fn equipment_of(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+) -> Result<EquipmentLine, ActionError> {
+    let (named, id) = (Some(site.to_owned()), Some(device.to_owned()));
+    let found = equipment(store, &EquipmentQuery { site: named, device: id, ..Default::default() }).await?;
+    let missing = || format!("the site `{site}` has no device with the id `{device}`");
+    found.into_iter().next().ok_or_else(|| ActionError::NotFound(missing()))
+}
 
-    /// Applies one edit to devices, each given as its site's name and its id. Changes all of them or none, and
-    /// returns them with their new values.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown device or an invalid edit.
-    pub async fn set_equipment(
-        &self,
-        devices: &[(String, String)],
-        edit: &EquipmentEdit,
-    ) -> Result<Vec<EquipmentLine>, ActionError> {
-        let mut found = BTreeMap::new();
-        for (site, device) in devices {
-            let line = self.equipment_of(site, device).await?;
-            found.insert((line.site_key, line.device.clone()), line);
-        }
-        let mut lines: Vec<EquipmentLine> = found.into_values().collect();
-        let id = edit.equipment_id.as_deref().map(checked_id).transpose().map_err(ActionError::Invalid)?;
-        if lines.len() > 1 && id.as_ref().is_some_and(|id| !id.is_empty()) {
-            return Err(ActionError::Invalid("an equipment ID is for one device: name only one".to_owned()));
-        }
-        let edit = EquipmentEdit { managed: edit.managed, equipment_id: id };
-        let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
-        self.write_equipment(&edits, "equipment.set").await?;
-        for line in &mut lines {
-            line.managed = edit.managed.unwrap_or(line.managed);
-            let id = edit.equipment_id.clone().or(line.equipment_id.take());
-            line.equipment_id = id.filter(|id| !id.is_empty());
-        }
-        Ok(lines)
+/// Applies one edit to devices, each given as its site's name and its id. Changes all of them or none, and
+/// returns them with their new values.
+///
+/// # Errors
+/// [`ActionError`] for an unknown device or an invalid edit.
+pub async fn set_equipment(
+    store: &AdminStore,
+    devices: &[(String, String)],
+    edit: &EquipmentEdit,
+) -> Result<Vec<EquipmentLine>, ActionError> {
+    let mut found = BTreeMap::new();
+    for (site, device) in devices {
+        let line = equipment_of(store, site, device).await?;
+        found.insert((line.site_key, line.device.clone()), line);
     }
+    let mut lines: Vec<EquipmentLine> = found.into_values().collect();
+    let id = edit.equipment_id.as_deref().map(checked_id).transpose().map_err(ActionError::Invalid)?;
+    if lines.len() > 1 && id.as_ref().is_some_and(|id| !id.is_empty()) {
+        return Err(ActionError::Invalid("an equipment ID is for one device: name only one".to_owned()));
+    }
+    let edit = EquipmentEdit { managed: edit.managed, equipment_id: id };
+    let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
+    write_equipment(store, &edits, "equipment.set").await?;
+    for line in &mut lines {
+        line.managed = edit.managed.unwrap_or(line.managed);
+        let id = edit.equipment_id.clone().or(line.equipment_id.take());
+        line.equipment_id = id.filter(|id| !id.is_empty());
+    }
+    Ok(lines)
+}
 
-    /// Writes the edits of different devices in one transaction, with one audit entry for each site.
-    async fn write_equipment(
-        &self,
-        edits: &[(&EquipmentLine, EquipmentEdit)],
-        action: &str,
-    ) -> Result<(), AdminStoreError> {
-        let mut sites: BTreeMap<i64, Vec<&(&EquipmentLine, EquipmentEdit)>> = BTreeMap::new();
-        for edit in edits.iter().filter(|(_, edit)| !edit.is_empty()) {
-            sites.entry(edit.0.site_key).or_default().push(edit);
-        }
-        if sites.is_empty() {
-            return Ok(());
-        }
-        let mut tx = self.begin().await?;
-        for (site, edits) in sites {
-            let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
-            lock.bind(site).execute(&mut *tx).await?;
-            upsert(&mut tx, site, &edits).await?;
-            let mut detail: Vec<String> =
-                edits.iter().take(AUDITED_DEVICES).map(|(line, edit)| edit.describe(line)).collect();
-            if edits.len() > AUDITED_DEVICES {
-                detail.insert(0, format!("{} devices, of which the first {AUDITED_DEVICES}", edits.len()));
-            }
-            self.audit_site_in(&mut tx, site, action, &detail.join("; ")).await?;
-        }
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(())
+/// Writes the edits of different devices in one transaction, with one audit entry for each site.
+async fn write_equipment(
+    store: &AdminStore,
+    edits: &[(&EquipmentLine, EquipmentEdit)],
+    action: &str,
+) -> Result<(), AdminStoreError> {
+    let mut sites: BTreeMap<i64, Vec<&(&EquipmentLine, EquipmentEdit)>> = BTreeMap::new();
+    for edit in edits.iter().filter(|(_, edit)| !edit.is_empty()) {
+        sites.entry(edit.0.site_key).or_default().push(edit);
     }
+    if sites.is_empty() {
+        return Ok(());
+    }
+    let mut tx = store.begin().await?;
+    for (site, edits) in sites {
+        let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
+        lock.bind(site).execute(&mut *tx).await?;
+        upsert(&mut tx, site, &edits).await?;
+        let mut detail: Vec<String> =
+            edits.iter().take(AUDITED_DEVICES).map(|(line, edit)| edit.describe(line)).collect();
+        if edits.len() > AUDITED_DEVICES {
+            detail.insert(0, format!("{} devices, of which the first {AUDITED_DEVICES}", edits.len()));
+        }
+        store.audit_site_in(&mut tx, site, action, &detail.join("; ")).await?;
+    }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
 }
 
 /// Writes each value on its own, so that an edit never overwrites a value that it does not name.

@@ -10,7 +10,7 @@ use calamine::{DataRef, Reader as _, SheetType, SheetVisible, Xlsx};
 use quire_proto::input::{BadText, csv_text, decode_text, normalize_name};
 use serde::{Deserialize, Serialize};
 
-use super::headings::{SheetColumn, column_of};
+use crate::equipment::headings::{SheetColumn, column_of};
 
 /// Size limit of a file. Quire's own export of 100,000 devices fits.
 pub const MAX_SHEET_BYTES: usize = 32 << 20;

@@ -4,8 +4,8 @@ use quire_proto::input::fold_word;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::cli::columns::USAGE;
-use crate::store::ActionError;
+use crate::list::columns::USAGE;
+use crate::model::ActionError;
 
 const MAX_COLUMNS: usize = 100;
 const MAX_HEADER_CHARS: usize = 100;

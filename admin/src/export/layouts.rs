@@ -7,13 +7,16 @@ use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::columns::{self, LayoutColumn};
-use super::{CsvDelimiter, ExportFormat, ExportStyle, parse_choice, word_of};
+use crate::database::{AdminStoreError, fold_case};
+use crate::export::columns::{self, LayoutColumn};
+use crate::export::{CsvDelimiter, ExportFormat, ExportStyle};
+use crate::model::ActionError;
+use crate::model::choice::{parse_choice, word_of};
+use crate::secret;
+use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::checked_name;
-use crate::store::database::fold_case;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError, secret};
 
 /// A handle that sees this many layouts adds no more.
 const MAX_LAYOUTS: usize = 1000;
@@ -87,132 +90,126 @@ pub(crate) fn pick_by_id_or_name<T>(
     }
 }
 
-impl AdminStore {
-    /// The layouts in scope, by name.
-    pub(crate) async fn layouts(&self) -> Result<Vec<LayoutLine>, AdminStoreError> {
-        type Row = (String, String, Option<i64>, Option<String>, String, String);
-        let rows: Vec<Row> = sqlx::query_as(self.scoped(
-            "SELECT l.id, l.name, c.key, c.name, l.columns, l.delimiter FROM export_layouts l
-             LEFT JOIN customers c ON c.key = l.customer WHERE l.customer IS NULL OR c.key IS NOT NULL",
-        ))
-        .fetch_all(&self.read)
+/// The layouts in scope, by name.
+pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, AdminStoreError> {
+    type Row = (String, String, Option<i64>, Option<String>, String, String);
+    let rows: Vec<Row> = sqlx::query_as(store.scoped(
+        "SELECT l.id, l.name, c.key, c.name, l.columns, l.delimiter FROM export_layouts l
+         LEFT JOIN customers c ON c.key = l.customer WHERE l.customer IS NULL OR c.key IS NOT NULL",
+    ))
+    .fetch_all(&store.read)
+    .await?;
+    let line = |(id, name, customer_key, customer, columns, delimiter): Row| LayoutLine {
+        id,
+        name,
+        customer,
+        columns: serde_json::from_str(&columns).unwrap_or_default(),
+        delimiter: parse_choice("delimiter", &delimiter).ok().flatten().unwrap_or_default(),
+        customer_key,
+    };
+    let mut lines: Vec<LayoutLine> = rows.into_iter().map(line).collect();
+    lines.sort_by_cached_key(|line| (fold_case(&line.name), line.customer_key));
+    Ok(lines)
+}
+
+/// A layout in scope, by its id or name.
+pub(crate) async fn layout(store: &AdminStore, wanted: &str) -> Result<LayoutLine, ActionError> {
+    pick_by_id_or_name(layouts(store).await?, "layout", wanted, |line| (&line.id, &line.name))
+}
+
+/// The style of a file with a layout, or with the standard columns. `delimiter` overrides the layout's.
+pub(crate) async fn export_style(
+    store: &AdminStore,
+    format: ExportFormat,
+    layout: Option<&str>,
+    delimiter: Option<CsvDelimiter>,
+) -> Result<ExportStyle, ActionError> {
+    let layout = match layout.filter(|layout| !layout.is_empty()) {
+        Some(wanted) => self::layout(store, wanted).await?,
+        None => LayoutLine { columns: columns::standard(), ..LayoutLine::default() },
+    };
+    let delimiter = delimiter.unwrap_or(layout.delimiter);
+    Ok(ExportStyle { format, columns: layout.columns, delimiter, byte_order_mark: false })
+}
+
+/// Adds a layout, or changes the one with the id or name `existing`.
+pub(crate) async fn save_layout(
+    store: &AdminStore,
+    existing: Option<&str>,
+    change: &LayoutChange,
+) -> Result<LayoutLine, ActionError> {
+    let mut line = match existing {
+        Some(wanted) => self::layout(store, wanted).await?,
+        None => {
+            LayoutLine { id: secret::random_word(12).map_err(AdminStoreError::Random)?, ..Default::default() }
+        }
+    };
+    if let Some(name) = change.customer.as_deref().filter(|name| !name.is_empty()) {
+        let customer = store.customer(name).await?;
+        if existing.is_some() && line.customer_key != Some(customer.key) {
+            return Err(ActionError::Invalid("a layout keeps its customer: add another layout".to_owned()));
+        }
+        (line.customer_key, line.customer) = (Some(customer.key), Some(customer.name));
+    }
+    check_layout_owner(store, &line)?;
+    line.name = checked_name("layout", change.name.as_ref().unwrap_or(&line.name))?;
+    line.columns = columns::checked(change.columns.as_ref().unwrap_or(&line.columns))?;
+    line.delimiter = change.delimiter.unwrap_or(line.delimiter);
+    let mut others = layouts(store).await?;
+    others.retain(|other| other.id != line.id);
+    if existing.is_none() && others.len() >= MAX_LAYOUTS {
+        return Err(ActionError::Conflict(format!("there are {MAX_LAYOUTS} layouts: remove one first")));
+    }
+    let folded = fold_case(&line.name);
+    if others.iter().any(|other| other.customer_key == line.customer_key && fold_case(&other.name) == folded)
+    {
+        let why = format!("a layout named `{}` exists already: choose another name", line.name);
+        return Err(ActionError::Conflict(why));
+    }
+    let mut tx = store.begin().await?;
+    sqlx::query(
+        "INSERT INTO export_layouts (id, name, customer, columns, delimiter) VALUES ($1, $2, $3, $4, $5)
+         ON CONFLICT (id) DO UPDATE SET name = excluded.name, columns = excluded.columns,
+             delimiter = excluded.delimiter",
+    )
+    .bind(&line.id)
+    .bind(&line.name)
+    .bind(line.customer_key)
+    .bind(serde_json::json!(line.columns).to_string())
+    .bind(word_of(&line.delimiter))
+    .execute(&mut *tx)
+    .await?;
+    let action = if existing.is_some() { "layout.change" } else { "layout.add" };
+    let detail = &format!("{}; {}", word_of(&line.delimiter), line.headers());
+    store
+        .audit_in(&mut tx, AuditEvent { action, target: &line.name, detail, concerns: &line.scope() })
         .await?;
-        let line = |(id, name, customer_key, customer, columns, delimiter): Row| LayoutLine {
-            id,
-            name,
-            customer,
-            columns: serde_json::from_str(&columns).unwrap_or_default(),
-            delimiter: parse_choice("delimiter", &delimiter).ok().flatten().unwrap_or_default(),
-            customer_key,
-        };
-        let mut lines: Vec<LayoutLine> = rows.into_iter().map(line).collect();
-        lines.sort_by_cached_key(|line| (fold_case(&line.name), line.customer_key));
-        Ok(lines)
-    }
+    tx.commit().await?;
+    Ok(line)
+}
 
-    /// A layout in scope, by its id or name.
-    pub(crate) async fn layout(&self, wanted: &str) -> Result<LayoutLine, ActionError> {
-        pick_by_id_or_name(self.layouts().await?, "layout", wanted, |line| (&line.id, &line.name))
+/// Removes a layout that no destination uses, and returns its name.
+pub(crate) async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
+    let line = layout(store, wanted).await?;
+    check_layout_owner(store, &line)?;
+    let mut tx = store.begin().await?;
+    let delete = sqlx::query(
+        "DELETE FROM export_layouts WHERE id = $1 AND NOT EXISTS (SELECT 1 FROM destinations WHERE layout = $1)",
+    );
+    if delete.bind(&line.id).execute(&mut *tx).await?.rows_affected() == 0 {
+        let why = format!("bills are sent in the layout `{}`: change their destination first", line.name);
+        return Err(ActionError::Conflict(why));
     }
+    let (action, concerns) = ("layout.remove", &line.scope());
+    store.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: "", concerns }).await?;
+    tx.commit().await?;
+    Ok(line.name)
+}
 
-    /// The style of a file with a layout, or with the standard columns. `delimiter` overrides the layout's.
-    pub(crate) async fn export_style(
-        &self,
-        format: ExportFormat,
-        layout: Option<&str>,
-        delimiter: Option<CsvDelimiter>,
-    ) -> Result<ExportStyle, ActionError> {
-        let layout = match layout.filter(|layout| !layout.is_empty()) {
-            Some(layout) => self.layout(layout).await?,
-            None => LayoutLine { columns: columns::standard(), ..LayoutLine::default() },
-        };
-        let delimiter = delimiter.unwrap_or(layout.delimiter);
-        Ok(ExportStyle { format, columns: layout.columns, delimiter, byte_order_mark: false })
+fn check_layout_owner(store: &AdminStore, line: &LayoutLine) -> Result<(), ActionError> {
+    if line.customer.is_none() && !store.is_unrestricted() {
+        let why = "a layout for all customers needs access to all customers: save one for your customer";
+        return Err(ActionError::Forbidden(why.to_owned()));
     }
-
-    /// Adds a layout, or changes the one with the id or name `existing`.
-    pub(crate) async fn save_layout(
-        &self,
-        existing: Option<&str>,
-        change: &LayoutChange,
-    ) -> Result<LayoutLine, ActionError> {
-        let mut line = match existing {
-            Some(wanted) => self.layout(wanted).await?,
-            None => LayoutLine {
-                id: secret::random_word(12).map_err(AdminStoreError::Random)?,
-                ..Default::default()
-            },
-        };
-        if let Some(name) = change.customer.as_deref().filter(|name| !name.is_empty()) {
-            let customer = self.customer(name).await?;
-            if existing.is_some() && line.customer_key != Some(customer.key) {
-                return Err(ActionError::Invalid(
-                    "a layout keeps its customer: add another layout".to_owned(),
-                ));
-            }
-            (line.customer_key, line.customer) = (Some(customer.key), Some(customer.name));
-        }
-        self.check_layout_owner(&line)?;
-        line.name = checked_name("layout", change.name.as_ref().unwrap_or(&line.name))?;
-        line.columns = columns::checked(change.columns.as_ref().unwrap_or(&line.columns))?;
-        line.delimiter = change.delimiter.unwrap_or(line.delimiter);
-        let mut others = self.layouts().await?;
-        others.retain(|other| other.id != line.id);
-        if existing.is_none() && others.len() >= MAX_LAYOUTS {
-            return Err(ActionError::Conflict(format!("there are {MAX_LAYOUTS} layouts: remove one first")));
-        }
-        let folded = fold_case(&line.name);
-        if others
-            .iter()
-            .any(|other| other.customer_key == line.customer_key && fold_case(&other.name) == folded)
-        {
-            let why = format!("a layout named `{}` exists already: choose another name", line.name);
-            return Err(ActionError::Conflict(why));
-        }
-        let mut tx = self.begin().await?;
-        sqlx::query(
-            "INSERT INTO export_layouts (id, name, customer, columns, delimiter) VALUES ($1, $2, $3, $4, $5)
-             ON CONFLICT (id) DO UPDATE SET name = excluded.name, columns = excluded.columns,
-                 delimiter = excluded.delimiter",
-        )
-        .bind(&line.id)
-        .bind(&line.name)
-        .bind(line.customer_key)
-        .bind(serde_json::json!(line.columns).to_string())
-        .bind(word_of(&line.delimiter))
-        .execute(&mut *tx)
-        .await?;
-        let action = if existing.is_some() { "layout.change" } else { "layout.add" };
-        let detail = &format!("{}; {}", word_of(&line.delimiter), line.headers());
-        self.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail, concerns: &line.scope() })
-            .await?;
-        tx.commit().await?;
-        Ok(line)
-    }
-
-    /// Removes a layout that no destination uses, and returns its name.
-    pub(crate) async fn remove_layout(&self, wanted: &str) -> Result<String, ActionError> {
-        let line = self.layout(wanted).await?;
-        self.check_layout_owner(&line)?;
-        let mut tx = self.begin().await?;
-        let delete = sqlx::query(
-            "DELETE FROM export_layouts WHERE id = $1 AND NOT EXISTS (SELECT 1 FROM destinations WHERE layout = $1)",
-        );
-        if delete.bind(&line.id).execute(&mut *tx).await?.rows_affected() == 0 {
-            let why = format!("bills are sent in the layout `{}`: change their destination first", line.name);
-            return Err(ActionError::Conflict(why));
-        }
-        let (action, concerns) = ("layout.remove", &line.scope());
-        self.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: "", concerns }).await?;
-        tx.commit().await?;
-        Ok(line.name)
-    }
-
-    fn check_layout_owner(&self, line: &LayoutLine) -> Result<(), ActionError> {
-        if line.customer.is_none() && !self.is_unrestricted() {
-            let why = "a layout for all customers needs access to all customers: save one for your customer";
-            return Err(ActionError::Forbidden(why.to_owned()));
-        }
-        Ok(())
-    }
+    Ok(())
 }

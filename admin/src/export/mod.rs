@@ -16,8 +16,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use self::columns::LayoutColumn;
-use crate::store::ActionError;
+use crate::export::columns::LayoutColumn;
 
 /// The type of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
@@ -84,18 +83,4 @@ pub(crate) struct ExportStyle {
     pub(crate) delimiter: CsvDelimiter,
     /// Begins a CSV file with a byte order mark, by which spreadsheets recognise UTF-8.
     pub(crate) byte_order_mark: bool,
-}
-
-/// The word for a choice in forms, commands and the database.
-pub(crate) fn word_of(choice: &impl ValueEnum) -> String {
-    choice.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
-}
-
-/// Parses such a word; `None` if it is empty.
-pub(crate) fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Option<T>, ActionError> {
-    let wrong = |_| {
-        let known: Vec<String> = T::value_variants().iter().map(word_of).collect();
-        ActionError::Invalid(format!("`{field}` is one of {}", known.join(", ")))
-    };
-    (!word.is_empty()).then(|| T::from_str(word, true).map_err(wrong)).transpose()
 }

@@ -13,9 +13,10 @@ use futures::Stream;
 use quire_proto::input::fold_word;
 use tokio::io::AsyncReadExt as _;
 
-use super::{ExportFormat, ExportStyle, word_of, writer};
 use crate::billing::report::UsageReport;
 use crate::billing::usage::UsageLine;
+use crate::export::{ExportFormat, ExportStyle, writer};
+use crate::model::choice::word_of;
 use crate::store::AdminStore;
 
 /// Lines that go to the writer together.
@@ -41,44 +42,41 @@ pub(crate) fn file_name(customer: Option<&str>, period: &str, format: ExportForm
     format!("{}.{}", words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-"), word_of(&format))
 }
 
-impl AdminStore {
-    /// Writes all lines of a report.
-    pub(crate) async fn export_usage(
-        &self,
-        report: &UsageReport,
-        style: ExportStyle,
-    ) -> anyhow::Result<ExportFile> {
-        // A command may run without the right to write there.
-        let (mut file, scratch) = match tempfile::tempfile_in(&self.dir) {
-            Ok(file) => (file, self.dir.clone()),
-            Err(_) => (tempfile::tempfile().context("make a temporary file")?, std::env::temp_dir()),
-        };
-        let (batches, queued) = sync_channel::<Vec<UsageLine>>(QUEUED_BATCHES);
-        let zone = self.zone.clone();
-        let writing = tokio::task::spawn_blocking(move || {
-            let lines =
-                queued.into_iter().flatten().map(|line| serde_json::to_value(line).unwrap_or_default());
-            writer::write(&file, &style, zone, &scratch, lines)?;
-            let bytes = file.stream_position()?;
-            file.rewind()?;
-            anyhow::Ok((file, bytes))
-        });
-        let (mut batch, mut lines) = (Vec::new(), 0);
-        let each = |line: UsageLine| {
-            batch.push(line);
-            lines += 1;
-            if batch.len() == BATCH_LINES {
-                batches.send(std::mem::take(&mut batch)).ok().context("the writer stopped")?;
-            }
-            anyhow::Ok(())
-        };
-        let read = report.each(each).await;
-        // A writer that has stopped reports its own error.
-        drop(batches.send(batch));
-        drop(batches);
-        let (file, bytes) = writing.await?.context("write the export")?;
-        read.map(|()| ExportFile { file, bytes, lines })
-    }
+/// Writes all lines of a report.
+pub(crate) async fn export_usage(
+    store: &AdminStore,
+    report: &UsageReport,
+    style: ExportStyle,
+) -> anyhow::Result<ExportFile> {
+    // A command may run without the right to write there.
+    let (mut file, scratch) = match tempfile::tempfile_in(&store.dir) {
+        Ok(file) => (file, store.dir.clone()),
+        Err(_) => (tempfile::tempfile().context("make a temporary file")?, std::env::temp_dir()),
+    };
+    let (batches, queued) = sync_channel::<Vec<UsageLine>>(QUEUED_BATCHES);
+    let zone = store.zone.clone();
+    let writing = tokio::task::spawn_blocking(move || {
+        let lines = queued.into_iter().flatten().map(|line| serde_json::to_value(line).unwrap_or_default());
+        writer::write(&file, &style, zone, &scratch, lines)?;
+        let bytes = file.stream_position()?;
+        file.rewind()?;
+        anyhow::Ok((file, bytes))
+    });
+    let (mut batch, mut lines) = (Vec::new(), 0);
+    let each = |line: UsageLine| {
+        batch.push(line);
+        lines += 1;
+        if batch.len() == BATCH_LINES {
+            batches.send(std::mem::take(&mut batch)).ok().context("the writer stopped")?;
+        }
+        anyhow::Ok(())
+    };
+    let read = report.each(each).await;
+    // A writer that has stopped reports its own error.
+    drop(batches.send(batch));
+    drop(batches);
+    let (file, bytes) = writing.await?.context("write the export")?;
+    read.map(|()| ExportFile { file, bytes, lines })
 }
 
 /// Streams the rest of a file, reading only as fast as the receiver takes it.

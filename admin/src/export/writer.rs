@@ -11,10 +11,9 @@ use quire_proto::input::csv_text;
 use rust_xlsxwriter::{Format, Workbook, Worksheet};
 use serde_json::Value;
 
-use super::columns::{self, CellSource};
-use super::{ExportFormat, ExportStyle};
-use crate::cli::print::cell;
-use crate::console::table::UTF8_BOM;
+use crate::export::columns::{self, CellSource};
+use crate::export::{ExportFormat, ExportStyle};
+use crate::list::writer::{UTF8_BOM, cell};
 
 /// Lines of a worksheet below its header. Further lines go into the next one.
 const LINES_PER_SHEET: u32 = 1_048_575;

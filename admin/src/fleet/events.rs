@@ -3,8 +3,8 @@
 use quire_proto::reading::{Condition, Status};
 use serde::Serialize;
 
-use super::history::DeviceSample;
-use crate::billing::tally;
+use crate::fleet::history::DeviceSample;
+use crate::model::{device, tally};
 
 /// One thing that happened to a device.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -23,7 +23,7 @@ pub(super) fn between(before: &DeviceSample, after: &DeviceSample) -> Vec<Device
     let (old, new, mut events) = (&before.reading, &after.reading, Vec::new());
     let mut add = |kind, what| events.push(DeviceEvent { at: after.at.rfc3339(), kind, what });
     let gap_ms = after.at.0.saturating_sub(before.at.0);
-    if gap_ms > crate::store::selection::SILENT_AFTER_MS {
+    if gap_ms > device::SILENT_AFTER_MS {
         add("gap", format!("Read again after {}", quire_web::format_duration(gap_ms / 1000)));
     }
     if tally::resets(&before.tally, &after.tally) > 0 {

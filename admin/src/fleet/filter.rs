@@ -1,27 +1,14 @@
 //! The parameters of the device list. The page, the API and the command take the same ones.
 
 use clap::builder::BoolishValueParser;
-use quire_proto::id::Millis;
 use quire_proto::reading::Status;
 use serde::{Deserialize, Deserializer};
 
-use crate::console::listing::{DeviceOrder, DeviceQuery, OVERDUE_GRACE_MS};
-use crate::console::pages::percent_encode;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int};
-
-/// Makes that the filter offers, at most.
-const MAX_MAKES: i64 = 200;
-
-/// The makes in scope. It goes from one make to the next in the index, and so does not read every device.
-const MAKES_SQL: &str = "SELECT m.make FROM (
-        WITH RECURSIVE makes (make) AS (
-            SELECT min(make) FROM device_list
-            UNION ALL
-            SELECT (SELECT min(x.make) FROM device_list x WHERE x.make > makes.make) FROM makes WHERE make IS NOT NULL)
-        SELECT make FROM makes WHERE make IS NOT NULL) m
-    WHERE (SELECT x.site FROM device_list x WHERE x.make = m.make
-           AND x.site IN (SELECT key FROM sites WHERE $1 IS NULL OR key = $1) ORDER BY x.site LIMIT 1) IS NOT NULL
-    ORDER BY lower(m.make) LIMIT $2";
+use crate::model::ActionError;
+use crate::model::choice::choose;
+use crate::model::href::percent_encode;
+use crate::store::AdminStore;
+use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
 #[derive(Clone, Debug, Default, clap::Args, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -143,49 +130,5 @@ impl DeviceFilter {
             descending: self.desc,
             ..DeviceQuery::default()
         })
-    }
-}
-
-/// The choice that a parameter names, in any case.
-pub(super) fn choose<T>(
-    name: &str,
-    word: Option<&str>,
-    choices: impl Iterator<Item = (&'static str, T)> + Clone,
-) -> Result<Option<T>, ActionError> {
-    let Some(word) = word else { return Ok(None) };
-    let words: Vec<&str> = choices.clone().map(|choice| choice.0).collect();
-    let chosen = choices.into_iter().find(|choice| choice.0.eq_ignore_ascii_case(word));
-    let wrong = || ActionError::Invalid(format!("`{name}` is one of {}", words.join(", ")));
-    chosen.map(|choice| Some(choice.1)).ok_or_else(wrong)
-}
-
-impl AdminStore {
-    /// The makes of the devices in scope, or of one site's.
-    pub(crate) async fn device_makes(&self, site: Option<i64>) -> Result<Vec<String>, AdminStoreError> {
-        let makes = sqlx::query_scalar(self.scoped(MAKES_SQL)).bind(site).bind(MAX_MAKES);
-        let mut makes: Vec<String> = makes.fetch_all(&self.read).await?;
-        makes.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
-        Ok(makes)
-    }
-
-    /// The key of each site in scope whose devices' statuses are out of date, with `overdue` or `revoked`.
-    pub(crate) async fn absent_sites(&self, now: Millis) -> Result<Vec<(i64, String)>, AdminStoreError> {
-        let sites = sqlx::query_as(self.scoped(
-            "SELECT s.key, CASE WHEN s.revoked_at_ms IS NULL THEN 'overdue' ELSE 'revoked' END
-             FROM sites s LEFT JOIN live_links l ON l.site = s.key
-             WHERE s.revoked_at_ms IS NOT NULL
-                OR (l.site IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) < $1 - coalesce(s.check_in_ms, 0))",
-        ));
-        Ok(sites.bind(int(now.0.saturating_sub(OVERDUE_GRACE_MS))?).fetch_all(&self.read).await?)
-    }
-
-    /// The name of each site in scope that has devices, and of its customer.
-    pub(crate) async fn sites_with_devices(&self) -> Result<Vec<(String, String)>, AdminStoreError> {
-        let names = sqlx::query_as(self.scoped(format!(
-            "SELECT s.name, c.name FROM sites s JOIN customers c ON c.key = s.customer
-             WHERE s.device_count > 0 AND {} ORDER BY s.folded",
-            crate::store::selection::CURRENT_SITES_SQL
-        )));
-        Ok(names.fetch_all(&self.read).await?)
     }
 }

@@ -12,13 +12,15 @@ use quire_proto::store::Tally;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::events::{self, DeviceEvent};
-use super::{filter, zoned};
-use crate::billing::tally;
-use crate::console::listing::{DeviceLine, DeviceQuery, decode_reading, format_time};
-use crate::store::device::host_and_sort_key;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
-use crate::supplies::CartridgeLine;
+use crate::database::{AdminStoreError, int, uint};
+use crate::fleet::events::{self, DeviceEvent};
+use crate::fleet::silence;
+use crate::model::device::{decode_reading, host_and_sort_key};
+use crate::model::period::local;
+use crate::model::{ActionError, DeviceLine, choice, format_time, tally};
+use crate::store::device_query::DeviceQuery;
+use crate::store::{AdminStore, faces};
+use crate::supplies::{CartridgeLine, device_supplies};
 
 /// The periods to choose from: the word, and the days. The first is the default.
 pub(crate) const HISTORY_PERIODS: [(&str, (i32, &str)); 5] = [
@@ -37,11 +39,11 @@ const MAX_READING_TIMES: i64 = 150_000;
 
 /// The readings of device `$1` in the cluster of site `$2`.
 const OF_DEVICE_SQL: &str =
-    concat!("FROM readings WHERE device = $1 AND site IN (", crate::store::identity::registrations!(), ")");
+    concat!("FROM readings WHERE device = $1 AND site IN (", faces::registrations!(), ")");
 
 /// The days of the period that a word names.
 pub(crate) fn period_days(word: Option<&str>) -> Result<i32, ActionError> {
-    Ok(filter::choose("period", word, HISTORY_PERIODS.into_iter())?.unwrap_or(HISTORY_PERIODS[0].1).0)
+    Ok(choice::choose("period", word, HISTORY_PERIODS.into_iter())?.unwrap_or(HISTORY_PERIODS[0].1).0)
 }
 
 /// What a device used in a day or a month. The numbers are absent if it was not read in that time.
@@ -155,118 +157,112 @@ fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String
     (!levels.is_empty()).then_some(LevelHistory { index: supply.index, name, color, levels, replaced })
 }
 
-impl AdminStore {
-    /// The history of a site's device, which is named by its id or its serial number.
-    pub(crate) async fn device_history_by_name(
-        &self,
-        (site, name): (&str, &str),
-        days: i32,
-        now: Millis,
-    ) -> Result<DeviceHistory, ActionError> {
-        let of_site =
-            DeviceQuery { site: Some(site.to_owned()), all: true, limit: 100, ..DeviceQuery::default() };
-        let mut found = self.devices(&DeviceQuery { id: Some(name.to_owned()), ..of_site.clone() }).await?;
-        if found.is_empty() {
-            found = self.devices(&DeviceQuery { text: Some(name.to_owned()), ..of_site }).await?;
-            found.retain(|device| {
-                device.serial.as_ref().is_some_and(|serial| serial.eq_ignore_ascii_case(name))
-            });
-        }
-        let [device] = found.as_slice() else {
-            let why = format!("the site `{site}` has no single device with the id or serial number `{name}`");
-            return Err(ActionError::NotFound(why));
-        };
-        let cartridges = self.supplies_panel(&device.site, &device.id, false, now).await?.cartridges;
-        let history = self.device_history(device, days, &cartridges, now).await?;
-        let why_silent = super::silence::why_silent(device, &self.site(site, now).await?, &self.zone);
-        Ok(DeviceHistory { why_silent, ..history })
+/// The history of a site's device, which is named by its id or its serial number.
+pub(crate) async fn device_history_by_name(
+    store: &AdminStore,
+    (site, name): (&str, &str),
+    days: i32,
+    now: Millis,
+) -> Result<DeviceHistory, ActionError> {
+    let of_site =
+        DeviceQuery { site: Some(site.to_owned()), all: true, limit: 100, ..DeviceQuery::default() };
+    let mut found = store.devices(&DeviceQuery { id: Some(name.to_owned()), ..of_site.clone() }).await?;
+    if found.is_empty() {
+        found = store.devices(&DeviceQuery { text: Some(name.to_owned()), ..of_site }).await?;
+        found.retain(|device| device.serial.as_ref().is_some_and(|serial| serial.eq_ignore_ascii_case(name)));
     }
+    let [device] = found.as_slice() else {
+        let why = format!("the site `{site}` has no single device with the id or serial number `{name}`");
+        return Err(ActionError::NotFound(why));
+    };
+    let cartridges = device_supplies(store, &device.site, &device.id, now).await?.1;
+    let history = device_history(store, device, days, &cartridges, now).await?;
+    let why_silent = silence::why_silent(device, &store.site(site, now).await?, &store.zone);
+    Ok(DeviceHistory { why_silent, ..history })
+}
 
-    /// The last so many days of a device that was found in scope, without `why_silent`.
-    pub(crate) async fn device_history(
-        &self,
-        device: &DeviceLine,
-        days: i32,
-        cartridges: &[CartridgeLine],
-        now: Millis,
-    ) -> Result<DeviceHistory, AdminStoreError> {
-        let today = zoned(now, &self.zone).date();
-        let first_day = today.saturating_sub((days - 1).days());
-        let first_month = first_day.min(today.saturating_sub((MIN_MONTHS - 1).months())).first_of_month();
-        let days = boundaries(first_day, 1.day(), today, &self.zone);
-        let months = boundaries(first_month, 1.month(), today, &self.zone);
-        let from = days.first().map_or(now, |day| day.1);
-        let samples = self.device_samples(device, [&days, &months]).await?;
-        let start = samples.partition_point(|sample| sample.at <= from);
-        let pairs = samples[start.saturating_sub(1)..].windows(2);
-        let mut events: Vec<DeviceEvent> =
-            pairs.flat_map(|pair| events::between(&pair[0], &pair[1])).collect();
-        if device.first_seen.parse().is_ok_and(|at: Millis| at > from) {
-            let (at, what) = (device.first_seen.clone(), "First seen".to_owned());
-            events.insert(0, DeviceEvent { at, kind: "first-seen", what });
-        }
-        let mut supplies = Vec::new();
-        for supply in &device.supplies {
-            let own = cartridges
-                .iter()
-                .filter(|old| old.place.index == supply.index && uint(old.replaced_at_ms) > from.0);
-            let replaced: Vec<String> = own.map(|old| format_time(old.replaced_at_ms)).collect();
-            events.extend(replaced.iter().map(|at| DeviceEvent {
-                at: at.clone(),
-                kind: "supply-replaced",
-                what: format!("{} was replaced", &*supply.name),
-            }));
-            supplies.extend(supply_levels(supply, &samples[start..], replaced));
-        }
-        events.sort_by(|one, other| one.at.cmp(&other.at));
-        events.reverse();
-        Ok(DeviceHistory {
-            from: from.rfc3339(),
-            to: now.rfc3339(),
-            why_silent: None,
-            unit: device.counters.unit.clone().filter(|unit| unit != "impressions"),
-            days: pages_used(&samples, &days, "%Y-%m-%d"),
-            months: pages_used(&samples, &months, "%Y-%m")
-                .into_iter()
-                .skip_while(|month| month.total.is_none())
-                .collect(),
-            supplies,
-            events,
-        })
+/// The last so many days of a device that was found in scope, without `why_silent`.
+pub(crate) async fn device_history(
+    store: &AdminStore,
+    device: &DeviceLine,
+    days: i32,
+    cartridges: &[CartridgeLine],
+    now: Millis,
+) -> Result<DeviceHistory, AdminStoreError> {
+    let today = local(now, &store.zone).date();
+    let first_day = today.saturating_sub((days - 1).days());
+    let first_month = first_day.min(today.saturating_sub((MIN_MONTHS - 1).months())).first_of_month();
+    let days = boundaries(first_day, 1.day(), today, &store.zone);
+    let months = boundaries(first_month, 1.month(), today, &store.zone);
+    let from = days.first().map_or(now, |day| day.1);
+    let samples = device_samples(store, device, [&days, &months]).await?;
+    let start = samples.partition_point(|sample| sample.at <= from);
+    let pairs = samples[start.saturating_sub(1)..].windows(2);
+    let mut events: Vec<DeviceEvent> = pairs.flat_map(|pair| events::between(&pair[0], &pair[1])).collect();
+    if device.first_seen.parse().is_ok_and(|at: Millis| at > from) {
+        let (at, what) = (device.first_seen.clone(), "First seen".to_owned());
+        events.insert(0, DeviceEvent { at, kind: "first-seen", what });
     }
+    let mut supplies = Vec::new();
+    for supply in &device.supplies {
+        let own = cartridges
+            .iter()
+            .filter(|old| old.place.index == supply.index && uint(old.replaced_at_ms) > from.0);
+        let replaced: Vec<String> = own.map(|old| format_time(old.replaced_at_ms)).collect();
+        events.extend(replaced.iter().map(|at| DeviceEvent {
+            at: at.clone(),
+            kind: "supply-replaced",
+            what: format!("{} was replaced", &*supply.name),
+        }));
+        supplies.extend(supply_levels(supply, &samples[start..], replaced));
+    }
+    events.sort_by(|one, other| one.at.cmp(&other.at));
+    events.reverse();
+    Ok(DeviceHistory {
+        from: from.rfc3339(),
+        to: now.rfc3339(),
+        why_silent: None,
+        unit: device.counters.unit.clone().filter(|unit| unit != "impressions"),
+        days: pages_used(&samples, &days, "%Y-%m-%d"),
+        months: pages_used(&samples, &months, "%Y-%m")
+            .into_iter()
+            .skip_while(|month| month.total.is_none())
+            .collect(),
+        supplies,
+        events,
+    })
+}
 
-    /// In time order: the first reading, the last one before each boundary, and the latest ones.
-    async fn device_samples(
-        &self,
-        device: &DeviceLine,
-        [days, months]: [&Boundaries; 2],
-    ) -> Result<Vec<DeviceSample>, AdminStoreError> {
-        let times = sqlx::query_as(self.scoped(format!(
-            "SELECT at_ms, key {OF_DEVICE_SQL}
-                 AND at_ms >= coalesce((SELECT max(at_ms) {OF_DEVICE_SQL} AND at_ms <= $3), 0)
-             ORDER BY at_ms DESC, key DESC LIMIT $4"
-        )));
-        let from = int(months.first().map_or(0, |month| month.1.0))?;
-        let times = times.bind(&device.id).bind(device.key).bind(from).bind(MAX_READING_TIMES);
-        let times: Vec<(i64, i64)> = times.fetch_all(&self.read).await?;
-        let last_before =
-            |(_, at): &(Date, Millis)| times.get(times.partition_point(|time| uint(time.0) > at.0));
-        let chosen = days.iter().chain(months).filter_map(last_before);
-        let chosen = chosen.chain(times.iter().take(RECENT_READINGS)).chain(times.last());
-        // No reading has key 0. It keeps the list from being empty.
-        let keys = chosen.fold("0".to_owned(), |list, time| list + &format!(",{}", time.1));
-        let sql = format!("SELECT at_ms, key, address, reading, tally FROM readings WHERE key IN ({keys})");
-        let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).persistent(false);
-        let mut rows: Vec<SampleRow> = rows.fetch_all(&self.read).await?;
-        rows.sort_by_key(|row| (row.at_ms, row.key));
-        let sample = |row: SampleRow| DeviceSample {
-            at: Millis(uint(row.at_ms)),
-            address: Some(host_and_sort_key(&row.address).0).filter(|host| !host.is_empty()),
-            reading: decode_reading(&row.reading),
-            tally: tally::decode(&row.tally),
-        };
-        Ok(rows.into_iter().map(sample).collect())
-    }
+/// In time order: the first reading, the last one before each boundary, and the latest ones.
+async fn device_samples(
+    store: &AdminStore,
+    device: &DeviceLine,
+    [days, months]: [&Boundaries; 2],
+) -> Result<Vec<DeviceSample>, AdminStoreError> {
+    let times = sqlx::query_as(store.scoped(format!(
+        "SELECT at_ms, key {OF_DEVICE_SQL}
+             AND at_ms >= coalesce((SELECT max(at_ms) {OF_DEVICE_SQL} AND at_ms <= $3), 0)
+         ORDER BY at_ms DESC, key DESC LIMIT $4"
+    )));
+    let from = int(months.first().map_or(0, |month| month.1.0))?;
+    let times = times.bind(&device.id).bind(device.key).bind(from).bind(MAX_READING_TIMES);
+    let times: Vec<(i64, i64)> = times.fetch_all(&store.read).await?;
+    let last_before = |(_, at): &(Date, Millis)| times.get(times.partition_point(|time| uint(time.0) > at.0));
+    let chosen = days.iter().chain(months).filter_map(last_before);
+    let chosen = chosen.chain(times.iter().take(RECENT_READINGS)).chain(times.last());
+    // No reading has key 0. It keeps the list from being empty.
+    let keys = chosen.fold("0".to_owned(), |list, time| list + &format!(",{}", time.1));
+    let sql = format!("SELECT at_ms, key, address, reading, tally FROM readings WHERE key IN ({keys})");
+    let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).persistent(false);
+    let mut rows: Vec<SampleRow> = rows.fetch_all(&store.read).await?;
+    rows.sort_by_key(|row| (row.at_ms, row.key));
+    let sample = |row: SampleRow| DeviceSample {
+        at: Millis(uint(row.at_ms)),
+        address: Some(host_and_sort_key(&row.address).0).filter(|host| !host.is_empty()),
+        reading: decode_reading(&row.reading),
+        tally: tally::decode(&row.tally),
+    };
+    Ok(rows.into_iter().map(sample).collect())
 }
 
 #[derive(sqlx::FromRow)]

@@ -6,11 +6,12 @@ use quire_proto::id::Millis;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::alerts::AlertsToDo;
-use crate::billing::checks::MissingMeters;
-use crate::console::listing::{DeviceLine, DeviceOrder, DeviceQuery, SiteLine};
-use crate::store::{ActionError, AdminStore};
-use crate::supplies::DueSupplies;
+use crate::alerts::{AlertsToDo, alerts_to_do};
+use crate::billing::checks::{MissingMeters, meters_missing};
+use crate::model::{ActionError, DeviceLine, SiteLine};
+use crate::store::AdminStore;
+use crate::store::device_query::{DeviceOrder, DeviceQuery};
+use crate::supplies::{DueSupplies, supplies_due};
 
 /// Rows of each kind.
 pub(crate) const HOME_ROWS: u32 = 5;
@@ -51,52 +52,33 @@ pub(crate) struct HomeSummary {
     pub(crate) all_sites: Vec<SiteLine>,
 }
 
-impl AdminStore {
-    /// The sites that are not revoked. One that was added anew has the numbers of its earlier registrations.
-    pub(crate) async fn current_sites(&self, now: Millis) -> Result<Vec<SiteLine>, ActionError> {
-        let (revoked, mut sites): (Vec<SiteLine>, Vec<SiteLine>) =
-            self.sites(now).await?.into_iter().partition(|site| site.state == "revoked");
-        for former in revoked {
-            if let Some(site) = sites.iter_mut().find(|site| site.folded == former.folded) {
-                site.readings += former.readings;
-                site.devices += former.devices;
-            }
-        }
-        Ok(sites)
-    }
+/// What needs attention in this handle's scope.
+pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary, ActionError> {
+    let managed =
+        DeviceQuery { managed: Some(true), descending: true, limit: HOME_ROWS, ..DeviceQuery::default() };
+    let silent = DeviceQuery { silent: true, order: DeviceOrder::Metered, ..managed.clone() };
+    let (mut all_sites, silent, new, supplies, alerts, meters) = tokio::try_join!(
+        store.current_sites(now),
+        async { Ok::<_, ActionError>(store.devices(&silent).await?) },
+        devices_to_check(store, DeviceQuery { new: true, order: DeviceOrder::FirstSeen, ..managed.clone() }),
+        supplies_due(store, now),
+        async { Ok::<_, ActionError>(alerts_to_do(store, now).await?) },
+        async { Ok::<_, ActionError>(meters_missing(store, now).await?) },
+    )?;
+    all_sites
+        .sort_by_key(|site| Reverse((site.overdue, site.nodes_down(), site.silent, site.problems.len())));
+    let silent = DevicesToCheck { count: all_sites.iter().map(|site| site.silent).sum(), first: silent };
+    let troubled = all_sites.iter().filter(|site| !site.problems.is_empty());
+    let sites = SitesToCheck {
+        count: troubled.clone().count() as u64,
+        first: troubled.take(HOME_ROWS as usize).cloned().collect(),
+    };
+    Ok(HomeSummary { sites, silent, supplies, alerts, meters, new, all_sites })
+}
 
-    /// What needs attention in this handle's scope.
-    pub(crate) async fn home(&self, now: Millis) -> Result<HomeSummary, ActionError> {
-        let managed =
-            DeviceQuery { managed: Some(true), descending: true, limit: HOME_ROWS, ..DeviceQuery::default() };
-        let silent = DeviceQuery { silent: true, order: DeviceOrder::Metered, ..managed.clone() };
-        let (mut all_sites, silent, new, supplies, alerts, meters) = tokio::try_join!(
-            self.current_sites(now),
-            async { Ok::<_, ActionError>(self.devices(&silent).await?) },
-            self.devices_to_check(DeviceQuery {
-                new: true,
-                order: DeviceOrder::FirstSeen,
-                ..managed.clone()
-            }),
-            self.supplies_due(now),
-            async { Ok::<_, ActionError>(self.alerts_to_do(now).await?) },
-            async { Ok::<_, ActionError>(self.meters_missing(now).await?) },
-        )?;
-        all_sites
-            .sort_by_key(|site| Reverse((site.overdue, site.nodes_down(), site.silent, site.problems.len())));
-        let silent = DevicesToCheck { count: all_sites.iter().map(|site| site.silent).sum(), first: silent };
-        let troubled = all_sites.iter().filter(|site| !site.problems.is_empty());
-        let sites = SitesToCheck {
-            count: troubled.clone().count() as u64,
-            first: troubled.take(HOME_ROWS as usize).cloned().collect(),
-        };
-        Ok(HomeSummary { sites, silent, supplies, alerts, meters, new, all_sites })
-    }
-
-    async fn devices_to_check(&self, query: DeviceQuery) -> Result<DevicesToCheck, ActionError> {
-        let first = self.devices(&query).await?;
-        let is_all = first.len() < query.limit as usize;
-        let count = if is_all { first.len() as u64 } else { self.count_devices(&query).await? };
-        Ok(DevicesToCheck { count, first })
-    }
+async fn devices_to_check(store: &AdminStore, query: DeviceQuery) -> Result<DevicesToCheck, ActionError> {
+    let first = store.devices(&query).await?;
+    let is_all = first.len() < query.limit as usize;
+    let count = if is_all { first.len() as u64 } else { store.count_devices(&query).await? };
+    Ok(DevicesToCheck { count, first })
 }

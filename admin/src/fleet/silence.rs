@@ -3,8 +3,8 @@
 use jiff::tz::TimeZone;
 use quire_proto::reading::Status;
 
-use super::local_time;
-use crate::console::listing::{DeviceLine, SiteLine};
+use crate::model::period::local_time;
+use crate::model::{DeviceLine, SiteLine};
 
 /// The cause and what to do about it; `None` for a device that reports.
 pub(crate) fn why_silent(device: &DeviceLine, site: &SiteLine, zone: &TimeZone) -> Option<String> {

@@ -3,12 +3,15 @@
 use quire_proto::id::Millis;
 use quire_proto::upstream::{Job, JobResult, SettingsJob, job, settings_job};
 
-use super::encryption::{ServerJobKey, TO_SERVER};
-use super::{JobAvailability, JobKind, JobMeters};
-use crate::link::intake::AdmittedLink;
-use crate::privacy;
-use crate::store::database::strip_nul;
-use crate::store::{AdminStore, AdminStoreError, LinkError, int};
+use crate::database::{AdminStoreError, int, strip_nul};
+use crate::jobs::encryption::{ServerJobKey, TO_SERVER};
+use crate::jobs::signal::commit_and_signal;
+use crate::jobs::status::job_availability;
+use crate::jobs::{JobAvailability, JobKind, JobMeters};
+use crate::model::LinkError;
+use crate::privacy::jobs;
+use crate::store::AdminStore;
+use crate::store::links::AdmittedLink;
 
 /// Jobs that one transaction takes.
 const MAX_JOBS_PER_SEND: i64 = 100;
@@ -79,103 +82,101 @@ impl PendingJob {
     }
 }
 
-impl AdminStore {
-    /// Makes every open job of a site pending again, because the previous stream may have lost it.
-    pub(crate) async fn reopen_jobs(&self, site: i64) -> Result<(), AdminStoreError> {
-        let any = sqlx::query("SELECT key FROM jobs WHERE site = $1 AND state = 'sent' LIMIT 1").bind(site);
-        if any.fetch_optional(&self.streams).await?.is_some() {
-            let sent = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
-            self.execute(sent.bind(site)).await?;
-        }
-        Ok(())
+/// Makes every open job of a site pending again, because the previous stream may have lost it.
+pub(crate) async fn reopen_jobs(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
+    let any = sqlx::query("SELECT key FROM jobs WHERE site = $1 AND state = 'sent' LIMIT 1").bind(site);
+    if any.fetch_optional(&store.streams).await?.is_some() {
+        let sent = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
+        store.execute(sent.bind(site)).await?;
     }
+    Ok(())
+}
 
-    /// Marks pending jobs of a site as sent and returns them. Those that the site does not know fail instead.
-    pub(crate) async fn take_jobs(
-        &self,
-        site: i64,
-        server_key: &ServerJobKey,
-        now: Millis,
-    ) -> Result<Vec<Job>, AdminStoreError> {
-        let rows: Vec<PendingJob> = sqlx::query_as(
-            "SELECT key, id, kind, argument, options, created_by, encrypted, encrypted_to FROM jobs
-             WHERE site = $1 AND state IN ('pending', 'sent') AND state = 'pending' ORDER BY key LIMIT $2",
-        )
-        .bind(site)
-        .bind(MAX_JOBS_PER_SEND)
-        .fetch_all(&self.streams)
-        .await?;
-        if rows.is_empty() {
-            return Ok(Vec::new());
-        }
-        let more = i64::try_from(rows.len()) == Ok(MAX_JOBS_PER_SEND);
-        let available = self.job_availability(&self.streams, site).await?;
-        let mut jobs = Vec::with_capacity(rows.len());
-        let mut tx = self.begin().await?;
-        for row in rows {
-            let (key, id) = (row.key, row.id.clone());
-            match row.into_wire(&available, server_key) {
-                Ok(job) => {
-                    let sent = sqlx::query(
-                        "UPDATE jobs SET state = 'sent', sent_at_ms = $1 WHERE key = $2 AND closed_at_ms IS NULL",
-                    );
-                    // No row: it was cancelled a moment ago.
-                    if sent.bind(int(now.0)?).bind(key).execute(&mut *tx).await?.rows_affected() > 0 {
-                        jobs.push(job);
-                    }
-                }
-                Err(why) => {
-                    let failed = sqlx::query(
-                        "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL
-                         WHERE key = $3 AND closed_at_ms IS NULL",
-                    );
-                    failed.bind(why).bind(int(now.0)?).bind(key).execute(&mut *tx).await?;
-                    privacy::jobs::forget_closed(&mut tx, &id).await?;
+/// Marks pending jobs of a site as sent and returns them. Those that the site does not know fail instead.
+pub(crate) async fn take_jobs(
+    store: &AdminStore,
+    site: i64,
+    server_key: &ServerJobKey,
+    now: Millis,
+) -> Result<Vec<Job>, AdminStoreError> {
+    let rows: Vec<PendingJob> = sqlx::query_as(
+        "SELECT key, id, kind, argument, options, created_by, encrypted, encrypted_to FROM jobs
+         WHERE site = $1 AND state IN ('pending', 'sent') AND state = 'pending' ORDER BY key LIMIT $2",
+    )
+    .bind(site)
+    .bind(MAX_JOBS_PER_SEND)
+    .fetch_all(&store.streams)
+    .await?;
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    let more = i64::try_from(rows.len()) == Ok(MAX_JOBS_PER_SEND);
+    let available = job_availability(&store.streams, site).await?;
+    let mut jobs = Vec::with_capacity(rows.len());
+    let mut tx = store.begin().await?;
+    for row in rows {
+        let (key, id) = (row.key, row.id.clone());
+        match row.into_wire(&available, server_key) {
+            Ok(job) => {
+                let sent = sqlx::query(
+                    "UPDATE jobs SET state = 'sent', sent_at_ms = $1 WHERE key = $2 AND closed_at_ms IS NULL",
+                );
+                // No row: it was cancelled a moment ago.
+                if sent.bind(int(now.0)?).bind(key).execute(&mut *tx).await?.rows_affected() > 0 {
+                    jobs.push(job);
                 }
             }
+            Err(why) => {
+                let failed = sqlx::query(
+                    "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL
+                     WHERE key = $3 AND closed_at_ms IS NULL",
+                );
+                failed.bind(why).bind(int(now.0)?).bind(key).execute(&mut *tx).await?;
+                jobs::forget_closed(&mut tx, &id).await?;
+            }
         }
-        self.commit_and_signal(tx, more.then_some(site)).await?;
-        Ok(jobs)
     }
+    commit_and_signal(store, tx, more.then_some(site)).await?;
+    Ok(jobs)
+}
 
-    /// Closes a job with the site's result. False when the site has no such open job.
-    pub(crate) async fn close_job(
-        &self,
-        holder: AdmittedLink,
-        result: &JobResult,
-        now: Millis,
-    ) -> Result<bool, LinkError> {
-        let meters = result.read.as_ref().filter(|_| result.ok).map(|read| JobMeters {
-            device: strip_nul(&read.device),
-            at: Millis(read.at_ms.min(now.0)).rfc3339(),
-            counters: read.counters.iter().map(|(name, count)| (name.clone(), *count)).collect(),
-        });
-        let stored = meters.as_ref().and_then(|meters| serde_json::to_string(meters).ok());
-        let stored = stored.filter(|json| json.len() <= MAX_DETAIL_BYTES);
-        let device = meters.filter(|_| stored.is_some()).map(|meters| meters.device);
-        let (mut tx, _) = self.begin_fenced(holder, now).await?;
-        // A bundle is done when its file is there, whatever the site says.
-        let closed = sqlx::query(
-            "UPDATE jobs SET state = CASE kind WHEN 'bundle' THEN 'failed' ELSE $1 END, detail = $2, closed_at_ms = $3,
-                    argument = CASE kind WHEN 'settings' THEN '' ELSE argument END, encrypted = NULL,
-                    result = nullif($4, ''), device = coalesce(nullif($5, ''), device)
-             WHERE id = $6 AND site = $7 AND state IN ('pending', 'sent')",
-        )
-        .bind(if result.ok { "done" } else { "failed" })
-        .bind(truncate_detail(&result.detail))
-        .bind(int(now.0)?)
-        .bind(stored.unwrap_or_default())
-        .bind(device.unwrap_or_default())
-        .bind(strip_nul(&result.id))
-        .bind(holder.site)
-        .execute(&mut *tx)
-        .await?;
-        if closed.rows_affected() > 0 {
-            privacy::jobs::forget_closed(&mut tx, &strip_nul(&result.id)).await?;
-        }
-        self.commit_and_signal(tx, None).await?;
-        Ok(closed.rows_affected() > 0)
+/// Closes a job with the site's result. False when the site has no such open job.
+pub(crate) async fn close_job(
+    store: &AdminStore,
+    holder: AdmittedLink,
+    result: &JobResult,
+    now: Millis,
+) -> Result<bool, LinkError> {
+    let meters = result.read.as_ref().filter(|_| result.ok).map(|read| JobMeters {
+        device: strip_nul(&read.device),
+        at: Millis(read.at_ms.min(now.0)).rfc3339(),
+        counters: read.counters.iter().map(|(name, count)| (name.clone(), *count)).collect(),
+    });
+    let stored = meters.as_ref().and_then(|meters| serde_json::to_string(meters).ok());
+    let stored = stored.filter(|json| json.len() <= MAX_DETAIL_BYTES);
+    let device = meters.filter(|_| stored.is_some()).map(|meters| meters.device);
+    let (mut tx, _) = store.begin_fenced(holder, now).await?;
+    // A bundle is done when its file is there, whatever the site says.
+    let closed = sqlx::query(
+        "UPDATE jobs SET state = CASE kind WHEN 'bundle' THEN 'failed' ELSE $1 END, detail = $2, closed_at_ms = $3,
+                argument = CASE kind WHEN 'settings' THEN '' ELSE argument END, encrypted = NULL,
+                result = nullif($4, ''), device = coalesce(nullif($5, ''), device)
+         WHERE id = $6 AND site = $7 AND state IN ('pending', 'sent')",
+    )
+    .bind(if result.ok { "done" } else { "failed" })
+    .bind(truncate_detail(&result.detail))
+    .bind(int(now.0)?)
+    .bind(stored.unwrap_or_default())
+    .bind(device.unwrap_or_default())
+    .bind(strip_nul(&result.id))
+    .bind(holder.site)
+    .execute(&mut *tx)
+    .await?;
+    if closed.rows_affected() > 0 {
+        jobs::forget_closed(&mut tx, &strip_nul(&result.id)).await?;
     }
+    commit_and_signal(store, tx, None).await?;
+    Ok(closed.rows_affected() > 0)
 }
 
 #[cfg(test)]

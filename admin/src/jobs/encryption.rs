@@ -7,12 +7,13 @@
 use quire_proto::job_cipher;
 use sqlx::Executor as _;
 
-use super::kind::ENCRYPTED_ARGUMENT;
-use super::{JobAvailability, JobKind, SettingsUpdate};
+use crate::authority::AdminCa;
 use crate::clock;
-use crate::link::tls::AdminCa;
-use crate::store::database::DatabaseKind;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
+use crate::database::{AdminStoreError, DatabaseKind};
+use crate::jobs::kind::ENCRYPTED_ARGUMENT;
+use crate::jobs::{JobAvailability, JobKind, SettingsUpdate};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 
 /// The values of the `encrypted_to` column.
 const TO_SITE: &str = "site";
@@ -41,85 +42,90 @@ impl ServerJobKey {
     }
 }
 
-impl AdminStore {
-    /// Encrypts the settings of a job, and returns them with the value for `encrypted_to`.
-    pub(super) async fn encrypt_settings(
-        &self,
-        site: &JobAvailability,
-        job: &str,
-        text: &str,
-    ) -> Result<(Vec<u8>, &'static str), ActionError> {
-        if let Some(encrypted) = job_cipher::encrypt(site.public_key(), job, text) {
-            return Ok((encrypted, TO_SITE));
-        }
-        Ok((self.encrypt_to_server(job, text).await?, TO_SERVER))
+/// Encrypts the settings of a job, and returns them with the value for `encrypted_to`.
+pub(super) async fn encrypt_settings(
+    store: &AdminStore,
+    site: &JobAvailability,
+    job: &str,
+    text: &str,
+) -> Result<(Vec<u8>, &'static str), ActionError> {
+    if let Some(encrypted) = job_cipher::encrypt(site.public_key(), job, text) {
+        return Ok((encrypted, TO_SITE));
     }
+    Ok((encrypt_to_server(store, job, text).await?, TO_SERVER))
+}
 
-    /// Encrypts a text to the Web Admin's own key. It can be decrypted only with the same `context`.
-    pub(crate) async fn encrypt_to_server(&self, context: &str, text: &str) -> Result<Vec<u8>, ActionError> {
-        let stored = sqlx::query_scalar("SELECT public_key FROM server_job_key");
-        let key: Vec<u8> = match stored.fetch_optional(&self.read).await? {
-            Some(key) => key,
-            None => self.public_key_from_data_dir().await?,
-        };
-        job_cipher::encrypt(&key, context, text).ok_or_else(|| {
-            ActionError::Conflict("the key for jobs is damaged: restart `quire-admin serve`".to_owned())
-        })
-    }
+/// Encrypts a text to the Web Admin's own key. It can be decrypted only with the same `context`.
+pub(crate) async fn encrypt_to_server(
+    store: &AdminStore,
+    context: &str,
+    text: &str,
+) -> Result<Vec<u8>, ActionError> {
+    let stored = sqlx::query_scalar("SELECT public_key FROM server_job_key");
+    let key: Vec<u8> = match stored.fetch_optional(&store.read).await? {
+        Some(key) => key,
+        None => public_key_from_data_dir(store).await?,
+    };
+    job_cipher::encrypt(&key, context, text).ok_or_else(|| {
+        ActionError::Conflict("the key for jobs is damaged: restart `quire-admin serve`".to_owned())
+    })
+}
 
-    /// The server's public key while no server of this release has stored it yet.
-    async fn public_key_from_data_dir(&self) -> Result<Vec<u8>, ActionError> {
-        let exists = self.dir.join("ca.pem").exists();
-        let Some(authority) = exists.then(|| AdminCa::open(&self.dir, clock::now()).ok()).flatten() else {
-            let why = "there is no key to encrypt the settings with: start `quire-admin serve` once";
-            return Err(ActionError::Conflict(why.to_owned()));
-        };
-        self.check_authority(&authority.pin()).await?;
-        Ok(ServerJobKey::of(&authority).public_key())
-    }
+/// The server's public key while no server of this release has stored it yet.
+async fn public_key_from_data_dir(store: &AdminStore) -> Result<Vec<u8>, ActionError> {
+    let exists = store.dir.join("ca.pem").exists();
+    let Some(authority) = exists.then(|| AdminCa::open(&store.dir, clock::now()).ok()).flatten() else {
+        let why = "there is no key to encrypt the settings with: start `quire-admin serve` once";
+        return Err(ActionError::Conflict(why.to_owned()));
+    };
+    store.check_authority(&authority.pin()).await?;
+    Ok(ServerJobKey::of(&authority).public_key())
+}
 
-    /// Stores the server's public key, and encrypts the open settings jobs that the first release stored in
-    /// clear.
-    pub(crate) async fn prepare_job_encryption(&self, key: &ServerJobKey) -> Result<(), AdminStoreError> {
-        let public_key = key.public_key();
-        let mut tx = self.begin().await?;
+/// Stores the server's public key, and encrypts the open settings jobs that the first release stored in
+/// clear.
+pub(crate) async fn prepare_job_encryption(
+    store: &AdminStore,
+    key: &ServerJobKey,
+) -> Result<(), AdminStoreError> {
+    let public_key = key.public_key();
+    let mut tx = store.begin().await?;
+    sqlx::query(
+        "INSERT INTO server_job_key (one, public_key) VALUES (1, $1)
+         ON CONFLICT (one) DO UPDATE SET public_key = excluded.public_key",
+    )
+    .bind(&public_key)
+    .execute(&mut *tx)
+    .await?;
+    let clear: Vec<(String, String)> = sqlx::query_as(
+        "SELECT id, argument FROM jobs
+         WHERE state IN ('pending', 'sent') AND kind = 'settings' AND options IS NULL",
+    )
+    .fetch_all(&mut *tx)
+    .await?;
+    for (id, text) in &clear {
         sqlx::query(
-            "INSERT INTO server_job_key (one, public_key) VALUES (1, $1)
-             ON CONFLICT (one) DO UPDATE SET public_key = excluded.public_key",
+            "UPDATE jobs SET argument = $1, options = $2, encrypted = $3, encrypted_to = $4
+             WHERE id = $5 AND closed_at_ms IS NULL",
         )
-        .bind(&public_key)
+        .bind(ENCRYPTED_ARGUMENT)
+        .bind(JobKind::Settings(SettingsUpdate::default()).options())
+        .bind(job_cipher::encrypt(&public_key, id, text))
+        .bind(TO_SERVER)
+        .bind(id)
         .execute(&mut *tx)
         .await?;
-        let clear: Vec<(String, String)> = sqlx::query_as(
-            "SELECT id, argument FROM jobs
-             WHERE state IN ('pending', 'sent') AND kind = 'settings' AND options IS NULL",
-        )
-        .fetch_all(&mut *tx)
-        .await?;
-        for (id, text) in &clear {
-            sqlx::query(
-                "UPDATE jobs SET argument = $1, options = $2, encrypted = $3, encrypted_to = $4
-                 WHERE id = $5 AND closed_at_ms IS NULL",
-            )
-            .bind(ENCRYPTED_ARGUMENT)
-            .bind(JobKind::Settings(SettingsUpdate::default()).options())
-            .bind(job_cipher::encrypt(&public_key, id, text))
-            .bind(TO_SERVER)
-            .bind(id)
-            .execute(&mut *tx)
-            .await?;
-        }
-        tx.commit().await?;
-        if !clear.is_empty() {
-            tracing::info!(jobs = clear.len(), "encrypted the settings of waiting jobs");
-            let erase = match self.kind {
-                DatabaseKind::Sqlite => "PRAGMA wal_checkpoint(TRUNCATE)",
-                DatabaseKind::Postgres => "VACUUM FULL jobs",
-            };
-            if let Err(error) = self.write.execute(erase).await {
-                tracing::warn!(%error, "the unencrypted copies could not be erased from the database's files");
-            }
-        }
-        Ok(())
     }
+    tx.commit().await?;
+    if !clear.is_empty() {
+        tracing::info!(jobs = clear.len(), "encrypted the settings of waiting jobs");
+        let erase = match store.kind {
+            DatabaseKind::Sqlite => "PRAGMA wal_checkpoint(TRUNCATE)",
+            DatabaseKind::Postgres => "VACUUM FULL jobs",
+        };
+        if let Err(error) = store.write.execute(erase).await {
+            tracing::warn!(%error, "the unencrypted copies could not be erased from the database's files");
+        }
+    }
+    Ok(())
 }

@@ -25,17 +25,22 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::console::listing::format_time;
-use crate::privacy;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
-
-pub(crate) use encryption::ServerJobKey;
-pub use kind::{
+pub(crate) use self::delivery::{close_job, reopen_jobs, take_jobs};
+pub(crate) use self::encryption::{ServerJobKey, encrypt_to_server, prepare_job_encryption};
+pub use self::kind::{
     DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice, SegmentVerb,
     SettingsUpdate, check_settings,
 };
-pub use status::{DevicePart, JobAvailability, SiteStatus};
+pub(crate) use self::signal::commit_and_signal;
+pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, site_status};
+pub(crate) use self::status::{put_job_support, put_status};
+use crate::database::{AdminStoreError, fold_case, int, strip_nul};
+use crate::jobs::encryption::encrypt_settings;
+use crate::jobs::status::job_availability;
+use crate::model::{ActionError, format_time};
+use crate::privacy::jobs;
+use crate::secret;
+use crate::store::AdminStore;
 
 /// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
@@ -201,153 +206,158 @@ impl From<ListedJob> for JobLine {
     }
 }
 
-impl AdminStore {
-    /// Adds a job for a site (by key) and returns its id. A job of a kind that the site denies is added too:
-    /// the site decides, and records the refusal.
-    ///
-    /// # Errors
-    /// When the job is invalid, the site is revoked or does not know the job, or the store fails.
-    pub async fn add_job(&self, site: i64, kind: &JobKind, now: Millis) -> Result<String, ActionError> {
-        kind.validate().map_err(ActionError::Invalid)?;
-        let available = self.job_availability(&self.read, site).await?;
-        if let Some(why) = available.why_unknown(kind) {
-            return Err(ActionError::Conflict(why));
+/// Adds a job for a site (by key) and returns its id. A job of a kind that the site denies is added too:
+/// the site decides, and records the refusal.
+///
+/// # Errors
+/// When the job is invalid, the site is revoked or does not know the job, or the store fails.
+pub async fn add_job(
+    store: &AdminStore,
+    site: i64,
+    kind: &JobKind,
+    now: Millis,
+) -> Result<String, ActionError> {
+    kind.validate().map_err(ActionError::Invalid)?;
+    let available = job_availability(&store.read, site).await?;
+    if let Some(why) = available.why_unknown(kind) {
+        return Err(ActionError::Conflict(why));
+    }
+    let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
+    let (encrypted, encrypted_to) = match kind {
+        JobKind::Settings(update) => {
+            // A site of an earlier release reads only the canonical spellings.
+            let text = quire_coordinator::settings::normalize(&update.text);
+            Some(encrypt_settings(store, &available, &id, &text).await?)
         }
-        let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
-        let (encrypted, encrypted_to) = match kind {
-            JobKind::Settings(update) => {
-                // A site of an earlier release reads only the canonical spellings.
-                let text = quire_coordinator::settings::normalize(&update.text);
-                Some(self.encrypt_settings(&available, &id, &text).await?)
-            }
-            _ => None,
+        _ => None,
+    }
+    .unzip();
+    let mut tx = store.begin().await?;
+    // Locks the site's row, so that a revocation either sees this job or prevents it.
+    let active = sqlx::query("UPDATE sites SET name = name WHERE key = $1 AND revoked_at_ms IS NULL");
+    if active.bind(site).execute(&mut *tx).await?.rows_affected() == 0 {
+        return Err(ActionError::Conflict("the site is revoked, and takes no jobs".to_owned()));
+    }
+    sqlx::query(
+        "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by, options, device,
+                           encrypted, encrypted_to)
+         VALUES ($1, $2, $3, $4, 'pending', $5, $6, $7, nullif($8, ''), $9, nullif($10, ''))",
+    )
+    .bind(&id)
+    .bind(site)
+    .bind(kind.word())
+    .bind(kind.argument())
+    .bind(int(now.0)?)
+    .bind(store.actor())
+    .bind(kind.options())
+    .bind(kind.device().unwrap_or_default())
+    .bind(encrypted)
+    .bind(encrypted_to.unwrap_or_default())
+    .execute(&mut *tx)
+    .await?;
+    store.audit_site_in(&mut tx, site, "job.create", &format!("{} ({id})", kind.word())).await?;
+    commit_and_signal(store, tx, Some(site)).await?;
+    Ok(id)
+}
+
+/// Ends a job that no site has seen as `failed`, and returns it.
+///
+/// # Errors
+/// When there is no such job, it was already sent or has ended, or the store fails.
+pub async fn cancel_job(store: &AdminStore, id: &str, now: Millis) -> Result<JobLine, ActionError> {
+    let not_found = || ActionError::NotFound(format!("no job `{id}`"));
+    let job = job(store, id).await?.ok_or_else(not_found)?;
+    let mut tx = store.begin().await?;
+    let site: Option<i64> = sqlx::query_scalar(
+        "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL,
+                argument = CASE kind WHEN 'settings' THEN '' ELSE argument END
+         WHERE id = $3 AND closed_at_ms IS NULL AND sent_at_ms IS NULL RETURNING site",
+    )
+    .bind(format!("cancelled by {}", store.actor()))
+    .bind(int(now.0)?)
+    .bind(&job.id)
+    .fetch_optional(&mut *tx)
+    .await?;
+    let Some(site) = site else {
+        let why = if job.is_open() { "the site already has it" } else { "it has already ended" };
+        return Err(ActionError::Conflict(format!("job {id} cannot be cancelled: {why}")));
+    };
+    jobs::forget_closed(&mut tx, &job.id).await?;
+    store.audit_site_in(&mut tx, site, "job.cancel", &format!("{} ({id})", job.kind)).await?;
+    commit_and_signal(store, tx, None).await?;
+    self::job(store, id).await?.ok_or_else(not_found)
+}
+
+/// One job.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn job(store: &AdminStore, id: &str) -> Result<Option<JobLine>, AdminStoreError> {
+    let query = sqlx::query_as(store.scoped(format!("{SELECT_JOBS} WHERE j.id = $1")));
+    let row: Option<ListedJob> = query.bind(strip_nul(id)).fetch_optional(&store.read).await?;
+    Ok(row.map(JobLine::from))
+}
+
+/// Waits until a job has ended and returns it. After `timeout` it returns the open job.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn wait_for_job(
+    store: &AdminStore,
+    id: &str,
+    timeout: Duration,
+) -> Result<Option<JobLine>, AdminStoreError> {
+    let (started, mut changes) = (Instant::now(), store.subscribe_changes());
+    loop {
+        changes.mark_unchanged();
+        let job = job(store, id).await?;
+        let left = timeout.saturating_sub(started.elapsed());
+        if left.is_zero() || !job.as_ref().is_some_and(JobLine::is_open) {
+            return Ok(job);
         }
-        .unzip();
-        let mut tx = self.begin().await?;
-        // Locks the site's row, so that a revocation either sees this job or prevents it.
-        let active = sqlx::query("UPDATE sites SET name = name WHERE key = $1 AND revoked_at_ms IS NULL");
-        if active.bind(site).execute(&mut *tx).await?.rows_affected() == 0 {
-            return Err(ActionError::Conflict("the site is revoked, and takes no jobs".to_owned()));
-        }
-        sqlx::query(
-            "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by, options, device,
-                               encrypted, encrypted_to)
-             VALUES ($1, $2, $3, $4, 'pending', $5, $6, $7, nullif($8, ''), $9, nullif($10, ''))",
-        )
-        .bind(&id)
-        .bind(site)
-        .bind(kind.word())
-        .bind(kind.argument())
-        .bind(int(now.0)?)
-        .bind(self.actor())
-        .bind(kind.options())
-        .bind(kind.device().unwrap_or_default())
-        .bind(encrypted)
-        .bind(encrypted_to.unwrap_or_default())
-        .execute(&mut *tx)
+        // A command hears of no changes, so it polls; a busy server hears of too many.
+        let poll = (started.elapsed() / 10).clamp(MIN_WAIT_PAUSE, MAX_WAIT_PAUSE).min(left);
+        let changed = tokio::time::timeout(poll, changes.changed());
+        let _ = tokio::join!(changed, tokio::time::sleep(poll / 5));
+    }
+}
+
+/// Every job, oldest first.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn jobs(store: &AdminStore, site: Option<&str>) -> Result<Vec<JobLine>, AdminStoreError> {
+    let sql = store.scoped(format!("{SELECT_JOBS} WHERE $1 IS NULL OR s.folded = $1 ORDER BY j.key"));
+    let rows: Vec<ListedJob> = sqlx::query_as(sql).bind(site.map(fold_case)).fetch_all(&store.read).await?;
+    Ok(rows.into_iter().map(JobLine::from).collect())
+}
+
+/// A page of jobs, newest first.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn recent_jobs(
+    store: &AdminStore,
+    filter: &JobFilter<'_>,
+) -> Result<Vec<JobLine>, AdminStoreError> {
+    let escape = |text: &str| fold_case(text).replace('!', "!!").replace('%', "!%").replace('_', "!_");
+    let sql = store.scoped(format!(
+        "{SELECT_JOBS}
+         WHERE ($1 = '' OR s.folded = $1) AND ($2 = '' OR j.device = $2)
+             AND ($3 = '' OR $3 = CASE WHEN j.state = 'pending' AND j.sent_at_ms IS NOT NULL THEN 'sent' ELSE j.state END)
+             AND ($4 = '%%' OR s.folded || ' ' || lower(j.id || ' ' || j.kind || ' '
+                 || CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END || ' '
+                 || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, '')) LIKE $4 ESCAPE '!')
+         ORDER BY j.key DESC LIMIT $5 OFFSET $6"
+    ));
+    let rows: Vec<ListedJob> = sqlx::query_as(sql)
+        .bind(fold_case(filter.site.unwrap_or_default()))
+        .bind(strip_nul(filter.device.unwrap_or_default()))
+        .bind(strip_nul(filter.state.unwrap_or_default()))
+        .bind(format!("%{}%", escape(filter.search.unwrap_or_default().trim())))
+        .bind(filter.limit.max(0))
+        .bind(filter.offset.max(0))
+        .fetch_all(&store.read)
         .await?;
-        self.audit_site_in(&mut tx, site, "job.create", &format!("{} ({id})", kind.word())).await?;
-        self.commit_and_signal(tx, Some(site)).await?;
-        Ok(id)
-    }
-
-    /// Ends a job that no site has seen as `failed`, and returns it.
-    ///
-    /// # Errors
-    /// When there is no such job, it was already sent or has ended, or the store fails.
-    pub async fn cancel_job(&self, id: &str, now: Millis) -> Result<JobLine, ActionError> {
-        let not_found = || ActionError::NotFound(format!("no job `{id}`"));
-        let job = self.job(id).await?.ok_or_else(not_found)?;
-        let mut tx = self.begin().await?;
-        let site: Option<i64> = sqlx::query_scalar(
-            "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL,
-                    argument = CASE kind WHEN 'settings' THEN '' ELSE argument END
-             WHERE id = $3 AND closed_at_ms IS NULL AND sent_at_ms IS NULL RETURNING site",
-        )
-        .bind(format!("cancelled by {}", self.actor()))
-        .bind(int(now.0)?)
-        .bind(&job.id)
-        .fetch_optional(&mut *tx)
-        .await?;
-        let Some(site) = site else {
-            let why = if job.is_open() { "the site already has it" } else { "it has already ended" };
-            return Err(ActionError::Conflict(format!("job {id} cannot be cancelled: {why}")));
-        };
-        privacy::jobs::forget_closed(&mut tx, &job.id).await?;
-        self.audit_site_in(&mut tx, site, "job.cancel", &format!("{} ({id})", job.kind)).await?;
-        self.commit_and_signal(tx, None).await?;
-        self.job(id).await?.ok_or_else(not_found)
-    }
-
-    /// One job.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn job(&self, id: &str) -> Result<Option<JobLine>, AdminStoreError> {
-        let query = sqlx::query_as(self.scoped(format!("{SELECT_JOBS} WHERE j.id = $1")));
-        let row: Option<ListedJob> = query.bind(strip_nul(id)).fetch_optional(&self.read).await?;
-        Ok(row.map(JobLine::from))
-    }
-
-    /// Waits until a job has ended and returns it. After `timeout` it returns the open job.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn wait_for_job(
-        &self,
-        id: &str,
-        timeout: Duration,
-    ) -> Result<Option<JobLine>, AdminStoreError> {
-        let (started, mut changes) = (Instant::now(), self.subscribe_changes());
-        loop {
-            changes.mark_unchanged();
-            let job = self.job(id).await?;
-            let left = timeout.saturating_sub(started.elapsed());
-            if left.is_zero() || !job.as_ref().is_some_and(JobLine::is_open) {
-                return Ok(job);
-            }
-            // A command hears of no changes, so it polls; a busy server hears of too many.
-            let poll = (started.elapsed() / 10).clamp(MIN_WAIT_PAUSE, MAX_WAIT_PAUSE).min(left);
-            let changed = tokio::time::timeout(poll, changes.changed());
-            let _ = tokio::join!(changed, tokio::time::sleep(poll / 5));
-        }
-    }
-
-    /// Every job, oldest first.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn jobs(&self, site: Option<&str>) -> Result<Vec<JobLine>, AdminStoreError> {
-        let sql = self.scoped(format!("{SELECT_JOBS} WHERE $1 IS NULL OR s.folded = $1 ORDER BY j.key"));
-        let rows: Vec<ListedJob> =
-            sqlx::query_as(sql).bind(site.map(fold_case)).fetch_all(&self.read).await?;
-        Ok(rows.into_iter().map(JobLine::from).collect())
-    }
-
-    /// A page of jobs, newest first.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn recent_jobs(&self, filter: &JobFilter<'_>) -> Result<Vec<JobLine>, AdminStoreError> {
-        let escape = |text: &str| fold_case(text).replace('!', "!!").replace('%', "!%").replace('_', "!_");
-        let sql = self.scoped(format!(
-            "{SELECT_JOBS}
-             WHERE ($1 = '' OR s.folded = $1) AND ($2 = '' OR j.device = $2)
-                 AND ($3 = '' OR $3 = CASE WHEN j.state = 'pending' AND j.sent_at_ms IS NOT NULL THEN 'sent' ELSE j.state END)
-                 AND ($4 = '%%' OR s.folded || ' ' || lower(j.id || ' ' || j.kind || ' '
-                     || CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END || ' '
-                     || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, '')) LIKE $4 ESCAPE '!')
-             ORDER BY j.key DESC LIMIT $5 OFFSET $6"
-        ));
-        let rows: Vec<ListedJob> = sqlx::query_as(sql)
-            .bind(fold_case(filter.site.unwrap_or_default()))
-            .bind(strip_nul(filter.device.unwrap_or_default()))
-            .bind(strip_nul(filter.state.unwrap_or_default()))
-            .bind(format!("%{}%", escape(filter.search.unwrap_or_default().trim())))
-            .bind(filter.limit.max(0))
-            .bind(filter.offset.max(0))
-            .fetch_all(&self.read)
-            .await?;
-        Ok(rows.into_iter().map(JobLine::from).collect())
-    }
+    Ok(rows.into_iter().map(JobLine::from).collect())
 }

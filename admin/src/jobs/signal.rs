@@ -8,63 +8,60 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::Arc;
 use std::time::Duration;
 
 use sqlx::postgres::{PgConnectOptions, PgListener, PgPoolOptions};
 use sqlx::{Any, ConnectOptions as _, Transaction};
 use tokio_util::sync::CancellationToken;
 
-use crate::link::LinkRegistry;
+use crate::database::DatabaseKind;
+
 use crate::store::AdminStore;
-use crate::store::database::DatabaseKind;
 
 const CHANNEL: &str = "quire_jobs";
 /// Pause before the server listens again after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-impl AdminStore {
-    /// Commits a change of jobs and tells all servers. `waiting` is a site that has jobs to be sent.
-    pub(crate) async fn commit_and_signal(
-        &self,
-        mut tx: Transaction<'_, Any>,
-        waiting: Option<i64>,
-    ) -> Result<(), sqlx::Error> {
-        let payload = waiting.map(|site| site.to_string()).unwrap_or_default();
-        if self.kind == DatabaseKind::Postgres {
-            let notify = sqlx::query("SELECT 1 FROM pg_notify($1, $2)").bind(CHANNEL).bind(&payload);
-            notify.execute(&mut *tx).await?;
-        }
-        tx.commit().await?;
-        self.notify_changed();
-        if self.kind == DatabaseKind::Sqlite && waiting.is_some() {
-            // Fails when no server runs, or its queue is full.
-            let _ = self.send_datagram(&payload);
-        }
-        Ok(())
+/// Commits a change of jobs and tells all servers. `waiting` is a site that has jobs to be sent.
+pub(crate) async fn commit_and_signal(
+    store: &AdminStore,
+    mut tx: Transaction<'_, Any>,
+    waiting: Option<i64>,
+) -> Result<(), sqlx::Error> {
+    let payload = waiting.map(|site| site.to_string()).unwrap_or_default();
+    if store.kind == DatabaseKind::Postgres {
+        let notify = sqlx::query("SELECT 1 FROM pg_notify($1, $2)").bind(CHANNEL).bind(&payload);
+        notify.execute(&mut *tx).await?;
     }
+    tx.commit().await?;
+    store.notify_changed();
+    if store.kind == DatabaseKind::Sqlite && waiting.is_some() {
+        // Fails when no server runs, or its queue is full.
+        let _ = send_datagram(store, &payload);
+    }
+    Ok(())
+}
 
-    fn signal_address(&self) -> io::Result<SocketAddr> {
-        let dir = self.dir.metadata()?;
-        SocketAddr::from_abstract_name(format!("quire-admin-jobs-{}-{}", dir.dev(), dir.ino()))
-    }
+fn signal_address(store: &AdminStore) -> io::Result<SocketAddr> {
+    let dir = store.dir.metadata()?;
+    SocketAddr::from_abstract_name(format!("quire-admin-jobs-{}-{}", dir.dev(), dir.ino()))
+}
 
-    fn send_datagram(&self, payload: &str) -> io::Result<usize> {
-        let socket = UnixDatagram::unbound()?;
-        socket.set_nonblocking(true)?;
-        socket.send_to_addr(payload.as_bytes(), &self.signal_address()?)
-    }
+fn send_datagram(store: &AdminStore, payload: &str) -> io::Result<usize> {
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    socket.send_to_addr(payload.as_bytes(), &signal_address(store)?)
 }
 
 /// Wakes streams and live pages at each signal, until `stop`.
 pub(crate) async fn listen(
     store: AdminStore,
-    links: Arc<LinkRegistry>,
+    wake_site: impl Fn(i64) + Sync,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
     let handle = |payload: &str| {
         if let Ok(site) = payload.parse() {
-            links.wake_site(site);
+            wake_site(site);
         }
         store.notify_changed();
     };
@@ -85,7 +82,7 @@ pub(crate) async fn listen(
 }
 
 async fn listen_for_datagrams(store: &AdminStore, handle: &(impl Fn(&str) + Sync)) -> anyhow::Result<()> {
-    let socket = UnixDatagram::bind_addr(&store.signal_address()?)?;
+    let socket = UnixDatagram::bind_addr(&signal_address(store)?)?;
     socket.set_nonblocking(true)?;
     let socket = tokio::net::UnixDatagram::from_std(socket)?;
     let mut payload = [0; 20];

@@ -8,11 +8,13 @@ use serde::Serialize;
 use sqlx::{Any, AnyPool, Transaction};
 use utoipa::ToSchema;
 
-use super::JobKind;
-use crate::console::listing::format_time;
-use crate::link::intake::{AdmittedLink, malformed};
-use crate::store::database::strip_nul;
-use crate::store::{AdminStore, AdminStoreError, LinkError, int, secret};
+use crate::database::{AdminStoreError, int, strip_nul};
+use crate::jobs::JobKind;
+use crate::model::error::malformed;
+use crate::model::{LinkError, format_time};
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::links::AdmittedLink;
 
 /// The kinds of job that a site of the first release knows.
 const FIRST_RELEASE_KINDS: [&str; 6] = ["sweep", "read", "settings", "script", "bundle", "service-mode"];
@@ -183,138 +185,136 @@ fn node_versions(report: &SiteReport) -> String {
     serde_json::json!(counts).to_string()
 }
 
-impl AdminStore {
-    pub(super) async fn job_availability(
-        &self,
-        pool: &AnyPool,
-        site: i64,
-    ) -> Result<JobAvailability, AdminStoreError> {
-        let row: Option<(Option<String>, Option<Vec<u8>>)> = sqlx::query_as(
-            "SELECT s.version, r.job_support FROM sites s LEFT JOIN site_reports r ON r.site = s.key WHERE s.key = $1",
+pub(super) async fn job_availability(pool: &AnyPool, site: i64) -> Result<JobAvailability, AdminStoreError> {
+    let row: Option<(Option<String>, Option<Vec<u8>>)> = sqlx::query_as(
+        "SELECT s.version, r.job_support FROM sites s LEFT JOIN site_reports r ON r.site = s.key WHERE s.key = $1",
+    )
+    .bind(site)
+    .fetch_optional(pool)
+    .await?;
+    let (version, support) = row.unwrap_or_default();
+    Ok(JobAvailability::new(version.is_some(), support.as_deref()))
+}
+
+/// The connection and the latest report of a site (by key).
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteStatus>, AdminStoreError> {
+    let row: Option<StatusRow> = sqlx::query_as(store.scoped(
+        "SELECT s.name, s.version, s.last_message_ms, s.check_in_ms, l.mode AS link_mode,
+                r.job_support, r.report, r.reported_at_ms
+         FROM sites s LEFT JOIN live_links l ON l.site = s.key LEFT JOIN site_reports r ON r.site = s.key
+         WHERE s.key = $1",
+    ))
+    .bind(site)
+    .fetch_optional(&store.read)
+    .await?;
+    let Some(row) = row else { return Ok(None) };
+    let interval = row.check_in_ms.filter(|interval| *interval > 0);
+    let last_mode = row.check_in_ms.map(|_| if interval.is_some() { "normal" } else { "service" });
+    let due = interval.zip(row.last_message_ms).map(|(interval, last)| last.saturating_add(interval));
+    Ok(Some(SiteStatus {
+        site: row.name,
+        connected: row.link_mode.is_some(),
+        mode: row.link_mode.or(last_mode.map(str::to_owned)),
+        last_contact: row.last_message_ms.map(format_time),
+        next_check_in: due.map(format_time),
+        reported_at: row.reported_at_ms.map(format_time),
+        jobs: JobAvailability::new(row.version.is_some(), row.job_support.as_deref()),
+        version: row.version,
+        report: row.report.and_then(|report| SiteReport::decode(report.as_slice()).ok()),
+    }))
+}
+
+/// The parts of a device, latest first. A device with two or more can be split.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn device_parts(
+    store: &AdminStore,
+    site: i64,
+    device: &str,
+) -> Result<Vec<DevicePart>, AdminStoreError> {
+    let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(store.scoped(
+        "SELECT r.face, r.address, r.at_ms, r.reading FROM readings r JOIN sites s ON s.key = r.site
+         WHERE r.key IN (SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND face <> '' GROUP BY face)
+         ORDER BY r.at_ms DESC LIMIT $3",
+    ))
+    .bind(site)
+    .bind(strip_nul(device))
+    .bind(MAX_DEVICE_PARTS)
+    .fetch_all(&store.read)
+    .await?;
+    let part = |(evidence, address, at_ms, reading): (String, String, i64, Vec<u8>)| {
+        let facts = convert::decode(&reading).unwrap_or_default().facts;
+        DevicePart {
+            evidence,
+            serial: facts.serial.as_ref().map(ToString::to_string),
+            mac: facts.mac.map(|mac| mac.to_string()),
+            model: facts.model.as_ref().map(ToString::to_string),
+            address,
+            last_read: format_time(at_ms),
+        }
+    };
+    Ok(rows.into_iter().map(part).collect())
+}
+
+/// Stores the jobs that a site takes, and returns the hash of its stored report. A leader of the first
+/// release says nothing, and would leave the report stale, so both are deleted.
+pub(crate) async fn put_job_support(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    support: Option<&JobSupport>,
+) -> Result<Vec<u8>, LinkError> {
+    let Some(support) = support else {
+        sqlx::query("DELETE FROM site_reports WHERE site = $1").bind(site).execute(&mut **tx).await?;
+        return Ok(Vec::new());
+    };
+    if support.encoded_len() > MAX_SUPPORT_BYTES {
+        return Err(malformed("the list of the site's jobs is too long"));
+    }
+    let hash: Option<Vec<u8>> = sqlx::query_scalar(
+        "INSERT INTO site_reports (site, job_support) VALUES ($1, $2)
+         ON CONFLICT (site) DO UPDATE SET job_support = excluded.job_support
+         RETURNING CASE WHEN report IS NOT NULL THEN report_sha256 END",
+    )
+    .bind(site)
+    .bind(support.encode_to_vec())
+    .fetch_one(&mut **tx)
+    .await?;
+    Ok(hash.unwrap_or_default())
+}
+
+/// Stores what a site says has changed.
+pub(crate) async fn put_status(
+    store: &AdminStore,
+    holder: AdmittedLink,
+    status: &StatusUpdate,
+    now: Millis,
+) -> Result<(), LinkError> {
+    let report = status.report.as_ref().map(SiteReport::encode_to_vec);
+    if report.as_ref().is_some_and(|report| report.len() > MAX_REPORT_BYTES) {
+        return Err(malformed(format!("a report of more than {MAX_REPORT_BYTES} bytes")));
+    }
+    let (mut tx, _) = store.begin_fenced(holder, now).await?;
+    if status.jobs.is_some() {
+        put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
+    }
+    if let Some((sent, report)) = report.zip(status.report.clone().map(SiteReport::with_releases)) {
+        sqlx::query(
+            "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5
+             WHERE site = $4",
         )
-        .bind(site)
-        .fetch_optional(pool)
+        .bind(secret::sha256(&sent))
+        .bind(report.encode_to_vec())
+        .bind(int(now.0)?)
+        .bind(holder.site)
+        .bind(node_versions(&report))
+        .execute(&mut *tx)
         .await?;
-        let (version, support) = row.unwrap_or_default();
-        Ok(JobAvailability::new(version.is_some(), support.as_deref()))
     }
-
-    /// The connection and the latest report of a site (by key).
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn site_status(&self, site: i64) -> Result<Option<SiteStatus>, AdminStoreError> {
-        let row: Option<StatusRow> = sqlx::query_as(self.scoped(
-            "SELECT s.name, s.version, s.last_message_ms, s.check_in_ms, l.mode AS link_mode,
-                    r.job_support, r.report, r.reported_at_ms
-             FROM sites s LEFT JOIN live_links l ON l.site = s.key LEFT JOIN site_reports r ON r.site = s.key
-             WHERE s.key = $1",
-        ))
-        .bind(site)
-        .fetch_optional(&self.read)
-        .await?;
-        let Some(row) = row else { return Ok(None) };
-        let interval = row.check_in_ms.filter(|interval| *interval > 0);
-        let last_mode = row.check_in_ms.map(|_| if interval.is_some() { "normal" } else { "service" });
-        let due = interval.zip(row.last_message_ms).map(|(interval, last)| last.saturating_add(interval));
-        Ok(Some(SiteStatus {
-            site: row.name,
-            connected: row.link_mode.is_some(),
-            mode: row.link_mode.or(last_mode.map(str::to_owned)),
-            last_contact: row.last_message_ms.map(format_time),
-            next_check_in: due.map(format_time),
-            reported_at: row.reported_at_ms.map(format_time),
-            jobs: JobAvailability::new(row.version.is_some(), row.job_support.as_deref()),
-            version: row.version,
-            report: row.report.and_then(|report| SiteReport::decode(report.as_slice()).ok()),
-        }))
-    }
-
-    /// The parts of a device, latest first. A device with two or more can be split.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn device_parts(&self, site: i64, device: &str) -> Result<Vec<DevicePart>, AdminStoreError> {
-        let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(self.scoped(
-            "SELECT r.face, r.address, r.at_ms, r.reading FROM readings r JOIN sites s ON s.key = r.site
-             WHERE r.key IN (SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND face <> '' GROUP BY face)
-             ORDER BY r.at_ms DESC LIMIT $3",
-        ))
-        .bind(site)
-        .bind(strip_nul(device))
-        .bind(MAX_DEVICE_PARTS)
-        .fetch_all(&self.read)
-        .await?;
-        let part = |(evidence, address, at_ms, reading): (String, String, i64, Vec<u8>)| {
-            let facts = convert::decode(&reading).unwrap_or_default().facts;
-            DevicePart {
-                evidence,
-                serial: facts.serial.as_ref().map(ToString::to_string),
-                mac: facts.mac.map(|mac| mac.to_string()),
-                model: facts.model.as_ref().map(ToString::to_string),
-                address,
-                last_read: format_time(at_ms),
-            }
-        };
-        Ok(rows.into_iter().map(part).collect())
-    }
-
-    /// Stores the jobs that a site takes, and returns the hash of its stored report. A leader of the first
-    /// release says nothing, and would leave the report stale, so both are deleted.
-    pub(crate) async fn put_job_support(
-        tx: &mut Transaction<'_, Any>,
-        site: i64,
-        support: Option<&JobSupport>,
-    ) -> Result<Vec<u8>, LinkError> {
-        let Some(support) = support else {
-            sqlx::query("DELETE FROM site_reports WHERE site = $1").bind(site).execute(&mut **tx).await?;
-            return Ok(Vec::new());
-        };
-        if support.encoded_len() > MAX_SUPPORT_BYTES {
-            return Err(malformed("the list of the site's jobs is too long"));
-        }
-        let hash: Option<Vec<u8>> = sqlx::query_scalar(
-            "INSERT INTO site_reports (site, job_support) VALUES ($1, $2)
-             ON CONFLICT (site) DO UPDATE SET job_support = excluded.job_support
-             RETURNING CASE WHEN report IS NOT NULL THEN report_sha256 END",
-        )
-        .bind(site)
-        .bind(support.encode_to_vec())
-        .fetch_one(&mut **tx)
-        .await?;
-        Ok(hash.unwrap_or_default())
-    }
-
-    /// Stores what a site says has changed.
-    pub(crate) async fn put_status(
-        &self,
-        holder: AdmittedLink,
-        status: &StatusUpdate,
-        now: Millis,
-    ) -> Result<(), LinkError> {
-        let report = status.report.as_ref().map(SiteReport::encode_to_vec);
-        if report.as_ref().is_some_and(|report| report.len() > MAX_REPORT_BYTES) {
-            return Err(malformed(format!("a report of more than {MAX_REPORT_BYTES} bytes")));
-        }
-        let (mut tx, _) = self.begin_fenced(holder, now).await?;
-        if status.jobs.is_some() {
-            Self::put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
-        }
-        if let Some((sent, report)) = report.zip(status.report.clone().map(SiteReport::with_releases)) {
-            sqlx::query(
-                "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5
-                 WHERE site = $4",
-            )
-            .bind(secret::sha256(&sent))
-            .bind(report.encode_to_vec())
-            .bind(int(now.0)?)
-            .bind(holder.site)
-            .bind(node_versions(&report))
-            .execute(&mut *tx)
-            .await?;
-        }
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(())
-    }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
 }

@@ -11,9 +11,8 @@ use anyhow::Context as _;
 use quire_proto::enrollment::EnrollmentString;
 use tonic::transport::Uri;
 
-use super::tls::AdminCa;
-use crate::clock;
-use crate::store::secret;
+use crate::authority::{self, AdminCa};
+use crate::{clock, secret};
 
 const ADDRESS_FILE: &str = "public-address";
 const DEFAULT_PORT: u16 = 443;
@@ -63,7 +62,7 @@ pub(crate) fn record_address(
     listen: SocketAddr,
 ) -> anyhow::Result<()> {
     let address = public.cloned().unwrap_or_else(|| PublicAddress::of_listener(listen));
-    super::tls::write_private(&dir.join(ADDRESS_FILE), &format!("{address}\n"))
+    authority::write_private(&dir.join(ADDRESS_FILE), &format!("{address}\n"))
 }
 
 /// The connection string for a one-time code. Before the first `serve` it assumes the default listen address.

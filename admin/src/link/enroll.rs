@@ -14,13 +14,14 @@ use quire_proto::upstream::{CertificateRequest, IssuedCertificate, RegisterReply
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use crate::clock;
-use crate::link::tls::{AdminCa, CsrError};
-use crate::store::secret;
-use crate::store::{AdminStore, RegisterError, SiteRegistration};
+use crate::authority::{self, AdminCa, CsrError};
+use crate::intake::admission::MAX_CERT_REQUESTS;
+use crate::model::RegisterError;
+use crate::sites::enrolment::SiteRegistration;
+use crate::sites::register;
+use crate::store::AdminStore;
+use crate::{clock, secret};
 
-/// A cluster has at most a few hundred nodes. Potential leaders that are not included ask later, on the link.
-pub(crate) const MAX_CERT_REQUESTS: usize = 512;
 /// Fits [`MAX_CERT_REQUESTS`] requests of about 350 bytes, names included. This much is buffered for each
 /// incomplete message, and any peer that reaches the port can begin one.
 pub(crate) const MAX_ENROLL_MESSAGE_BYTES: usize = 256 << 10;
@@ -94,7 +95,7 @@ impl EnrollmentService {
                 request_sha256: &secret::sha256(&hashed),
                 nodes: &node_names(&asked.requests),
             };
-            store.register(&registration, now).await
+            register(&store, &registration, now).await
         });
         let registered = registered.await.map_err(|_| Status::internal("registering failed"))?;
         let (site_id, site) = registered.map_err(refusal_status)?;
@@ -117,7 +118,7 @@ impl EnrollmentService {
 fn verify_requests(
     authority: &AdminCa,
     requests: &[CertificateRequest],
-) -> Result<Vec<crate::link::tls::VerifiedCsr>, String> {
+) -> Result<Vec<authority::VerifiedCsr>, String> {
     if requests.len() > MAX_CERT_REQUESTS {
         return Err(format!("more than {MAX_CERT_REQUESTS} certificate requests"));
     }

@@ -86,8 +86,8 @@ mod tests {
     use tokio_stream::StreamExt as _;
 
     use super::*;
+    use crate::authority::{AdminCa, SERVER_NAME};
     use crate::clock;
-    use crate::link::tls::{AdminCa, SERVER_NAME};
 
     fn client(authority: &AdminCa) -> ConfigBuilder<ClientConfig, WantsClientCert> {
         let mut roots = RootCertStore::empty();

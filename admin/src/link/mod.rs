@@ -1,8 +1,7 @@
 //! Connections from sites: one gRPC stream per site, opened by the leader that holds the highest claim.
 //!
-//! This file runs the streams. `listener` accepts connections, `tls` is the certificate authority, `enroll`
-//! issues a site's first certificates, `intake` and `bulk` store messages, `delta` loads the bases of delta
-//! batches, and `bundles` receives support bundles.
+//! This file runs the streams. `listener` accepts connections, `enroll` issues a site's first certificates, and
+//! `connect_string` writes what a site needs for that. `crate::intake` stores the messages.
 //!
 //! The client certificate identifies the caller; the store authorises it, again for every message. A refusal
 //! is a message with the reason, after which the stream ends. Malformed bytes end the stream, too. Nothing
@@ -13,14 +12,9 @@
 //! cluster continues its epochs and outbox numbers 2^40 higher, so the same check tells it from the cluster
 //! that it replaces. Readings that it sends again are recognised by their ids.
 
-mod bulk;
-pub mod bundles;
 pub mod connect_string;
-mod delta;
-pub(super) mod enroll;
-pub(super) mod intake;
-pub(super) mod listener;
-pub mod tls;
+pub(crate) mod enroll;
+pub(crate) mod listener;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,12 +31,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::authority::{self, AdminCa, SiteIdentity};
+use crate::bundles::receive_bundle_part;
 use crate::clock;
-use crate::jobs::ServerJobKey;
-use crate::link::enroll::{MAX_CERT_REQUESTS, node_names};
-use crate::link::intake::{AdmittedLink, BatchReceipt};
-use crate::store::{AdminStore, AdminStoreError, AuthorizedSite, LinkError, LinkRefusal};
-use tls::{AdminCa, SiteIdentity};
+use crate::database::AdminStoreError;
+use crate::intake::admission::MAX_CERT_REQUESTS;
+use crate::intake::batch::BatchReceipt;
+use crate::intake::{self, admit, delta_bases, reconcile_alerts, store_batch};
+use crate::jobs::{ServerJobKey, close_job, put_status, reopen_jobs, take_jobs};
+use crate::link::enroll::node_names;
+use crate::model::{LinkError, LinkRefusal};
+use crate::store::AdminStore;
+use crate::store::links::AdmittedLink;
+use crate::store::sites::AuthorizedSite;
 
 /// Size limit of a link message: a batch of 5,000 readings of about 1 KiB, with a margin.
 pub(crate) const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
@@ -164,7 +165,7 @@ impl link_server::Link for LinkService {
         let identity = certificates
             .as_ref()
             .and_then(|certificates| certificates.first())
-            .and_then(tls::identity)
+            .and_then(authority::identity)
             .ok_or_else(|| Status::unauthenticated("the link needs a site's certificate: enrol first"))?;
         let site = match self.0.store.authorized_site(&identity.site).await {
             Ok(Some(site)) => site,
@@ -252,7 +253,7 @@ impl LinkSession {
         };
         self.check_hello(&hello).map_err(StreamEnd::Refused)?;
         let (end, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let admitted = self.links.store.admit(&self.site, &hello, first.epoch, clock::now());
+        let admitted = admit(&self.links.store, &self.site, &hello, first.epoch, clock::now());
         let (holder, welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
         let this = LiveLink { connection: holder.connection, end: end.clone(), wake: Arc::clone(&wake) };
         if !self.links.register(holder.site, this) {
@@ -286,7 +287,7 @@ impl LinkSession {
         let stop = self.links.stop.clone();
         let work = async {
             let open = async {
-                self.links.store.reopen_jobs(holder.site).await?;
+                reopen_jobs(&self.links.store, holder.site).await?;
                 self.send_jobs(holder).await
             };
             if let Err(end) = with_timeout(open).await {
@@ -324,18 +325,18 @@ impl LinkSession {
             from_site::What::Batch(batch) => self.receive_batch(holder, &batch).await,
             from_site::What::DeltaBatch(batch) => self.receive_delta_batch(holder, &batch).await,
             from_site::What::CheckIn(check_in) => {
-                Ok(self.links.store.check_in(holder, &check_in, clock::now()).await?)
+                Ok(intake::check_in(&self.links.store, holder, &check_in, clock::now()).await?)
             }
             from_site::What::Sign(request) => self.sign(holder, &request).await,
             from_site::What::Bundle(part) => {
-                Ok(self.links.store.receive_bundle_part(holder, part, clock::now()).await?)
+                Ok(receive_bundle_part(&self.links.store, holder, part, clock::now()).await?)
             }
             from_site::What::OpenAlerts(open) => {
-                Ok(self.links.store.reconcile_alerts(holder, open.ids, clock::now()).await?)
+                Ok(reconcile_alerts(&self.links.store, holder, open.ids, clock::now()).await?)
             }
             from_site::What::JobResult(result) => self.close_job(holder, &result).await,
             from_site::What::Status(status) => {
-                Ok(self.links.store.put_status(holder, &status, clock::now()).await?)
+                Ok(put_status(&self.links.store, holder, &status, clock::now()).await?)
             }
             from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),
         }
@@ -344,7 +345,7 @@ impl LinkSession {
     async fn receive_batch(&mut self, holder: AdmittedLink, batch: &Batch) -> Result<(), StreamEnd> {
         let turn = self.links.batches.acquire().await;
         let taken =
-            self.links.store.store_batch(holder, batch.first_seq, &batch.entries, clock::now()).await?;
+            store_batch(&self.links.store, holder, batch.first_seq, &batch.entries, clock::now()).await?;
         drop(turn);
         metrics::counter!("quire_admin_readings_stored_total").increment(taken.stored);
         metrics::counter!("quire_admin_readings_skipped_total").increment(taken.skipped);
@@ -360,7 +361,7 @@ impl LinkSession {
         delta: &DeltaBatch,
     ) -> Result<(), StreamEnd> {
         let turn = self.links.base_loads.acquire().await;
-        let bases = self.links.store.delta_bases(holder.site, delta).await?;
+        let bases = delta_bases(&self.links.store, holder.site, delta).await?;
         drop(turn);
         let Some(batch) = quire_proto::delta::decode(delta, bases) else {
             metrics::counter!("quire_admin_delta_batches_resent_total").increment(1);
@@ -411,7 +412,7 @@ impl LinkSession {
     }
 
     async fn close_job(&mut self, holder: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
-        let known = self.links.store.close_job(holder, result, clock::now()).await?;
+        let known = close_job(&self.links.store, holder, result, clock::now()).await?;
         if !known {
             tracing::warn!(site = self.site.name, "the result of a job that is not open");
         }
@@ -424,7 +425,7 @@ impl LinkSession {
     }
 
     async fn send_jobs(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
-        for job in self.links.store.take_jobs(holder.site, &self.links.job_key, clock::now()).await? {
+        for job in take_jobs(&self.links.store, holder.site, &self.links.job_key, clock::now()).await? {
             tracing::info!(site = self.site.name, job = job.id, "job sent");
             self.answer(to_site::What::Job(job)).await?;
         }

@@ -8,8 +8,8 @@ use quire_proto::convert;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::store::database::strip_nul;
-use crate::store::identity::RENAME_FACE_SQL;
+use crate::database::strip_nul;
+use crate::store::faces::RENAME_FACE_SQL;
 
 /// Begins the local name of a face whose pseudonym is not known.
 const LOCAL_PREFIX: &str = "forgotten:";

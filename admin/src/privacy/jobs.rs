@@ -3,7 +3,7 @@
 use quire_coordinator::privacy::MASK_PLACEHOLDER;
 use sqlx::{Any, Transaction};
 
-use super::tables::STEPS;
+use crate::privacy::tables::STEPS;
 
 /// What remains of an argument: at most its verb.
 pub(super) fn forgotten_argument(kind: &str, argument: &str) -> String {

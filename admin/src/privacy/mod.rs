@@ -19,8 +19,9 @@ use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 use tokio_util::sync::CancellationToken;
 
-use crate::store::{AdminStore, AdminStoreError, int};
-use tables::{ForgetCursor, Forgetting, STEPS};
+use crate::database::{AdminStoreError, int};
+use crate::privacy::tables::{ForgetCursor, Forgetting, STEPS};
+use crate::store::AdminStore;
 
 /// Interval between checks for a site with something to forget.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -102,83 +103,80 @@ pub(crate) async fn record_mask(
     Ok(())
 }
 
-impl AdminStore {
-    /// The mask of a site, by its key.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn site_privacy(&self, site: i64) -> Result<SitePrivacy, AdminStoreError> {
-        let row = sqlx::query_as("SELECT mask, forget FROM privacy WHERE site = $1").bind(site);
-        let (mask, forget): (i64, i64) = row.fetch_optional(&self.read).await?.unwrap_or_default();
-        Ok(SitePrivacy { mask: stored_mask(mask), forgetting: forget != 0 })
-    }
+/// The mask of a site, by its key.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn site_privacy(store: &AdminStore, site: i64) -> Result<SitePrivacy, AdminStoreError> {
+    let row = sqlx::query_as("SELECT mask, forget FROM privacy WHERE site = $1").bind(site);
+    let (mask, forget): (i64, i64) = row.fetch_optional(&store.read).await?.unwrap_or_default();
+    Ok(SitePrivacy { mask: stored_mask(mask), forgetting: forget != 0 })
+}
 
-    /// The same by name; no mask for a site that is revoked or unknown.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn site_privacy_by_name(&self, name: &str) -> Result<SitePrivacy, AdminStoreError> {
-        match self.site_key(name).await? {
-            Some(site) => self.site_privacy(site).await,
-            None => Ok(SitePrivacy::default()),
-        }
+/// The same by name; no mask for a site that is revoked or unknown.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn site_privacy_by_name(store: &AdminStore, name: &str) -> Result<SitePrivacy, AdminStoreError> {
+    match store.site_key(name).await? {
+        Some(site) => site_privacy(store, site).await,
+        None => Ok(SitePrivacy::default()),
     }
+}
 
-    /// Forgets one batch of one site's rows. False when there is nothing to do now.
-    async fn forget_batch(&self) -> Result<bool, AdminStoreError> {
-        let next = sqlx::query_as(
-            "SELECT site, step FROM privacy WHERE forget <> 0 ORDER BY step, since_ms LIMIT 1",
-        );
-        let next: Option<(i64, i64)> = next.fetch_optional(&self.streams).await?;
-        let Some((site, step)) = next else { return Ok(false) };
-        if usize::try_from(step).is_ok_and(|step| step >= STEPS.len()) {
-            return self.finish_forgetting(site, step).await;
-        }
-        let mut tx = self.begin().await?;
-        // Locks out the site's batches, and other servers that forget.
-        sqlx::query(
-            "UPDATE sites SET reading_count = reading_count
-             WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
-        )
+/// Forgets one batch of one site's rows. False when there is nothing to do now.
+async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
+    let next =
+        sqlx::query_as("SELECT site, step FROM privacy WHERE forget <> 0 ORDER BY step, since_ms LIMIT 1");
+    let next: Option<(i64, i64)> = next.fetch_optional(&store.streams).await?;
+    let Some((site, step)) = next else { return Ok(false) };
+    if usize::try_from(step).is_ok_and(|step| step >= STEPS.len()) {
+        return finish_forgetting(store, site, step).await;
+    }
+    let mut tx = store.begin().await?;
+    // Locks out the site's batches, and other servers that forget.
+    sqlx::query(
+        "UPDATE sites SET reading_count = reading_count
+         WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
+    )
+    .bind(site)
+    .execute(&mut *tx)
+    .await?;
+    let row: ProgressRow =
+        sqlx::query_as("SELECT forget, since_ms, step, after_key, after_id FROM privacy WHERE site = $1")
+            .bind(site)
+            .fetch_one(&mut *tx)
+            .await?;
+    let step = usize::try_from(row.step).ok().and_then(|step| STEPS.get(step));
+    let Some(step) = step.filter(|_| row.forget != 0) else { return Ok(true) };
+    let after = ForgetCursor { key: row.after_key, id: row.after_id };
+    let (mask, since_ms, bundles) = (stored_mask(row.forget), row.since_ms, store.bundles.as_path());
+    let next = Forgetting { tx: &mut tx, site, mask, since_ms, after, bundles }.run(*step).await?;
+    let step = row.step + i64::from(next.is_none());
+    let next = next.unwrap_or_default();
+    sqlx::query("UPDATE privacy SET step = $1, after_key = $2, after_id = $3 WHERE site = $4")
+        .bind(step)
+        .bind(next.key)
+        .bind(next.id)
         .bind(site)
         .execute(&mut *tx)
         .await?;
-        let row: ProgressRow =
-            sqlx::query_as("SELECT forget, since_ms, step, after_key, after_id FROM privacy WHERE site = $1")
-                .bind(site)
-                .fetch_one(&mut *tx)
-                .await?;
-        let step = usize::try_from(row.step).ok().and_then(|step| STEPS.get(step));
-        let Some(step) = step.filter(|_| row.forget != 0) else { return Ok(true) };
-        let after = ForgetCursor { key: row.after_key, id: row.after_id };
-        let (mask, since_ms, bundles) = (stored_mask(row.forget), row.since_ms, self.bundles.as_path());
-        let next = Forgetting { tx: &mut tx, site, mask, since_ms, after, bundles }.run(*step).await?;
-        let step = row.step + i64::from(next.is_none());
-        let next = next.unwrap_or_default();
-        sqlx::query("UPDATE privacy SET step = $1, after_key = $2, after_id = $3 WHERE site = $4")
-            .bind(step)
-            .bind(next.key)
-            .bind(next.id)
-            .bind(site)
-            .execute(&mut *tx)
-            .await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(true)
-    }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(true)
+}
 
-    /// Removes the old rows from the database's files. False while a reader still needs them.
-    async fn finish_forgetting(&self, site: i64, step: i64) -> Result<bool, AdminStoreError> {
-        if !self.erase_old_rows().await? {
-            tokio::time::sleep(READER_PAUSE).await;
-            return Ok(false);
-        }
-        let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
-        self.execute(done.bind(site).bind(step)).await?;
-        tracing::info!(site, "the fields that a site masks are forgotten");
-        self.notify_changed();
-        Ok(true)
+/// Removes the old rows from the database's files. False while a reader still needs them.
+async fn finish_forgetting(store: &AdminStore, site: i64, step: i64) -> Result<bool, AdminStoreError> {
+    if !store.erase_old_rows().await? {
+        tokio::time::sleep(READER_PAUSE).await;
+        return Ok(false);
     }
+    let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
+    store.execute(done.bind(site).bind(step)).await?;
+    tracing::info!(site, "the fields that a site masks are forgotten");
+    store.notify_changed();
+    Ok(true)
 }
 
 /// Forgets the fields that sites mask, until `stop`.
@@ -188,7 +186,7 @@ pub(crate) async fn run_forgetting(
 ) -> (&'static str, anyhow::Result<()>) {
     let forgetting = async {
         loop {
-            let pause = match store.forget_batch().await {
+            let pause = match forget_batch(&store).await {
                 Ok(true) => BATCH_PAUSE,
                 Ok(false) => POLL_INTERVAL,
                 Err(error) => {

@@ -11,11 +11,11 @@ use quire_proto::convert;
 use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use super::{faces, jobs};
-use crate::link::bundles::file_name;
-use crate::store::AdminStoreError;
-use crate::store::database::strip_nul;
-use crate::store::device::{device_search_text, host_and_sort_key, search_text};
+use crate::bundles::file_name;
+use crate::database::{AdminStoreError, search_text, strip_nul};
+use crate::model::device::{device_search_text, host_and_sort_key};
+use crate::privacy::{faces, jobs};
+use crate::{alerts, supplies};
 
 /// Rows that one transaction examines.
 const BATCH_ROWS: i64 = 200;
@@ -229,7 +229,7 @@ impl Forgetting<'_> {
                 update = update.bind(text.as_deref().map(strip_nul));
             }
             let update = update.bind(row.unit).bind(address).bind(octets).bind(search);
-            crate::supplies::forget_names(self.tx, self.site, &id).await?;
+            supplies::forget_names(self.tx, self.site, &id).await?;
             update.bind(row.reading.to_vec()).bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
         Ok(last)
@@ -281,7 +281,7 @@ impl Forgetting<'_> {
                 "UPDATE alerts SET subject = $1, what = $2, why = $3, notes = $4 WHERE site = $5 AND id = $6",
             );
             let update = update.bind(alert.subject).bind(alert.what).bind(alert.why);
-            let update = update.bind(crate::alerts::redact_notes(&values, &notes));
+            let update = update.bind(alerts::redact_notes(&values, &notes));
             update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
         Ok(last)

@@ -9,11 +9,10 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::clock;
-use crate::console::listing::format_time;
-use crate::store::database::{fold_case, strip_nul};
+use crate::database::{AdminStoreError, fold_case, int, like_pattern, strip_nul};
+use crate::model::format_time;
+use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
-use crate::store::selection::like_pattern;
-use crate::store::{AdminStore, AdminStoreError, int};
 
 /// Longer details are cut.
 const MAX_DETAIL_BYTES: usize = 2000;

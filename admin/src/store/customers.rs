@@ -5,12 +5,12 @@ use quire_proto::input::normalize_name;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::console::listing::format_time;
+use crate::database::{AdminStoreError, fold_case, int, uint};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
-use crate::store::database::fold_case;
 use crate::store::scope::CustomerScope;
-use crate::store::selection::CURRENT_SITES_SQL;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
+use crate::store::sites::CURRENT_SITES_SQL;
 
 /// The key of the customer that owns a site for which none was named.
 pub(crate) const DEFAULT_CUSTOMER: i64 = 1;

@@ -3,9 +3,10 @@
 use anyhow::Context as _;
 use futures::TryStreamExt as _;
 
-use crate::console::listing::{ReadingLine, decode_reading, format_time};
-use crate::store::database::fold_case;
-use crate::store::{AdminStore, AdminStoreError, uint};
+use crate::database::{AdminStoreError, fold_case, uint};
+use crate::model::device::decode_reading;
+use crate::model::{ReadingLine, format_time};
+use crate::store::AdminStore;
 
 #[derive(sqlx::FromRow)]
 struct ReadingDbRow {
@@ -44,7 +45,36 @@ const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
          ORDER BY at_ms DESC, key DESC LIMIT $3)
      ORDER BY r.at_ms DESC, r.key DESC";
 
+fn reading_line(row: ReadingDbRow) -> ReadingLine {
+    let reading = decode_reading(&row.reading);
+    ReadingLine {
+        id: row.id,
+        device: row.device,
+        unit: row.unit,
+        at: format_time(row.at_ms),
+        node: row.node,
+        epoch: uint(row.epoch),
+        seq: uint(row.seq),
+        counters: reading.counters,
+        supplies: reading.supplies,
+        status: reading.status,
+        late: row.late != 0,
+        site: row.site,
+        key: row.key,
+    }
+}
+
 impl AdminStore {
+    /// How many entries are kept aside because their reading's id was taken. More than 0 wants a human.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn count_conflicts(&self) -> Result<u64, AdminStoreError> {
+        let sql = self.scoped("SELECT count(*) FROM conflicts c JOIN sites s ON s.key = c.site");
+        let count: i64 = sqlx::query_scalar(sql).fetch_one(&self.read).await?;
+        Ok(uint(count))
+    }
+
     /// Readings in the order in which they were stored, those behind `after`.
     ///
     /// # Errors
@@ -73,17 +103,6 @@ impl AdminStore {
             last = rows.last().filter(|_| rows.len() == limit as usize).map_or(last, |row| row.key);
         }
         Ok(rows.into_iter().map(reading_line).collect())
-    }
-
-    /// All that ever had this name, in their order: a name is free only once its site delivers nothing more.
-    pub(crate) async fn registrations(&self, name: &str) -> Result<Vec<i64>, AdminStoreError> {
-        let keys = sqlx::query_scalar(self.scoped("SELECT key FROM sites WHERE folded = $1 ORDER BY key"));
-        Ok(keys.bind(fold_case(name)).fetch_all(&self.read).await?)
-    }
-
-    /// Whether a site has this name, or had it.
-    pub(crate) async fn knows_site(&self, name: &str) -> Result<bool, AdminStoreError> {
-        Ok(!self.registrations(name).await?.is_empty())
     }
 
     /// Readings after key `after` and up to key `last`, of one registration or of all.
@@ -158,25 +177,6 @@ impl AdminStore {
             }
         }
         Ok(())
-    }
-}
-
-fn reading_line(row: ReadingDbRow) -> ReadingLine {
-    let reading = decode_reading(&row.reading);
-    ReadingLine {
-        id: row.id,
-        device: row.device,
-        unit: row.unit,
-        at: format_time(row.at_ms),
-        node: row.node,
-        epoch: uint(row.epoch),
-        seq: uint(row.seq),
-        counters: reading.counters,
-        supplies: reading.supplies,
-        status: reading.status,
-        late: row.late != 0,
-        site: row.site,
-        key: row.key,
     }
 }
 

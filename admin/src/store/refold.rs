@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::database::fold_case;
-use super::{AdminStore, AdminStoreError};
+use crate::database::{AdminStoreError, fold_case};
+use crate::store::AdminStore;
 
 impl AdminStore {
     /// Brings every site's key into the form that lookups use. Sites whose names differ only in that form stay apart:
@@ -41,7 +41,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (typed, stored) in [("a", "A\u{30a}rhus"), ("b", "Mu\u{308}ller"), ("c", "Müller")] {
-            store.add_site(typed, Millis(1)).await.unwrap();
+            add_site(&store, typed, Millis(1)).await.unwrap();
             let rename = sqlx::query("UPDATE sites SET name = $1, folded = $2 WHERE name = $3");
             store.execute(rename.bind(stored).bind(stored.to_lowercase()).bind(typed)).await.unwrap();
         }

@@ -14,9 +14,10 @@ use std::sync::Arc;
 
 use sqlx::AssertSqlSafe;
 
+use crate::database::{AdminStoreError, DatabaseKind};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 use crate::store::audit::AuditActor;
-use crate::store::database::DatabaseKind;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
 
 /// The customers that a user, a token or an audit entry belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Upgrade of `devices.search`. Release 0.1.0 stored it without supplies and conditions, which SQL cannot decode.
 
-use crate::console::listing::decode_reading;
-use crate::store::device::device_search_text;
-use crate::store::{AdminStore, AdminStoreError};
+use crate::database::AdminStoreError;
+use crate::model::device::{decode_reading, device_search_text};
+use crate::store::AdminStore;
 
 /// Devices that one transaction rewrites.
 const BATCH_ROWS: i64 = 1_000;

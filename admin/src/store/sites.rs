@@ -1,271 +1,269 @@
-//! Management of sites: adding, new one-time codes, renaming, moving to another customer, and revoking.
-//!
-//! A row of `sites` is one registration. A site that was enrolled again has several, which share its name or its
-//! cluster. Renaming and moving take them all along, so that readings and bills stay with the site.
+//! Queries for sites, their registrations and their nodes.
 
 use quire_proto::id::Millis;
-use sqlx::{Any, AssertSqlSafe, Transaction};
+use sqlx::{Any, Transaction};
 
-use crate::console::listing::SiteLine;
-use crate::store::audit::AuditEvent;
-use crate::store::customers::{CustomerLine, checked_name};
-use crate::store::database::fold_case;
-use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError, CODE_TTL_MS, int, secret};
+use crate::database::{AdminStoreError, fold_case, int, uint};
+use crate::model::device::silent_before;
+use crate::model::{ActionError, SiteLine, format_time};
+use crate::store::AdminStore;
 
-/// A site's new one-time code, of which only a hash is stored.
-pub(crate) struct SiteCode {
-    pub(crate) site: String,
-    pub(crate) customer: String,
-    /// In groups, for typing.
-    pub(crate) code: String,
-    pub(crate) expires_at: Millis,
+/// Locks a site's row, as its stream does before it writes an alert.
+pub(crate) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
+    lock.bind(site).execute(&mut **tx).await.map(drop)
 }
 
-/// 120 bits: not to be guessed within a day, whatever the rate.
-const CODE_CHARS: usize = 24;
-const SITE_ID_CHARS: usize = 16;
+/// How long after its due time a site counts as overdue. It allows for a leader fail-over, a reconnect of
+/// the site's network, or a restart of this server.
+pub(crate) const OVERDUE_GRACE_MS: u64 = 120_000;
+/// A larger offset is reported as a wrong clock. It allows for a check-in that waits behind a batch.
+const MAX_CLOCK_OFFSET_MS: u64 = 60_000;
 
-fn random_word(length: usize) -> Result<String, AdminStoreError> {
-    secret::random_word(length).map_err(AdminStoreError::Random)
+#[derive(sqlx::FromRow)]
+struct SiteRow {
+    key: i64,
+    id: String,
+    name: String,
+    folded: String,
+    created_at_ms: i64,
+    code_expires_ms: i64,
+    cluster_name: Option<String>,
+    enrolled_at_ms: Option<i64>,
+    revoked_at_ms: Option<i64>,
+    last_message_ms: Option<i64>,
+    check_in_ms: Option<i64>,
+    version: Option<String>,
+    members: Option<i64>,
+    alive: Option<i64>,
+    pending: Option<i64>,
+    clock_off_ms: Option<i64>,
+    epoch: Option<i64>,
+    through: Option<i64>,
+    link: Option<i64>,
+    device_count: i64,
+    reading_count: i64,
+    customer: String,
+    silent: Option<i64>,
+    reports: Option<i64>,
+    node_versions: Option<String>,
 }
 
-fn name_taken(name: &str) -> String {
-    format!("a site named `{name}` exists already: choose another name")
+fn site_line(row: SiteRow, now: Millis) -> SiteLine {
+    let state = match (row.revoked_at_ms, row.enrolled_at_ms) {
+        (Some(_), _) => "revoked",
+        (None, Some(_)) => "enrolled",
+        (None, None) => "waiting",
+    };
+    let connected = row.link.is_some();
+    let (last_ms, check_in_ms) = (row.last_message_ms.or(row.enrolled_at_ms), row.check_in_ms.map(uint));
+    let due_ms =
+        uint(last_ms.unwrap_or(0)).saturating_add(check_in_ms.unwrap_or(0)).saturating_add(OVERDUE_GRACE_MS);
+    let mut line = SiteLine {
+        silent: uint(row.silent.filter(|_| state != "revoked").unwrap_or(0)),
+        node_versions: row
+            .node_versions
+            .and_then(|json| serde_json::from_str(&json).ok())
+            .unwrap_or_default(),
+        earlier_release: row.version.is_some() && row.reports.is_none(),
+        problems: Vec::new(),
+        key: row.key,
+        id: row.id,
+        name: row.name,
+        folded: row.folded,
+        state,
+        cluster: row.cluster_name,
+        connected,
+        mode: check_in_ms.map(|every_ms| if every_ms == 0 { "service" } else { "normal" }),
+        overdue: state == "enrolled" && !connected && due_ms < now.0,
+        created_at: format_time(row.created_at_ms),
+        code_expires_at: (state == "waiting").then(|| format_time(row.code_expires_ms)),
+        enrolled_at: row.enrolled_at_ms.map(format_time),
+        last_message: row.last_message_ms.map(format_time),
+        version: row.version,
+        epoch: row.epoch.map(uint).filter(|epoch| *epoch > 0),
+        through: row.through.map(uint),
+        members: row.members.map(uint),
+        alive: row.alive.map(uint),
+        pending: row.pending.map(uint),
+        clock: row
+            .clock_off_ms
+            .filter(|off_ms| off_ms.unsigned_abs() > MAX_CLOCK_OFFSET_MS)
+            .map(quire_web::format_clock_offset),
+        devices: uint(row.device_count),
+        readings: uint(row.reading_count),
+        customer: row.customer,
+    };
+    line.problems = line.find_problems(uint(row.code_expires_ms) < now.0);
+    line
 }
+
+/// An enrolled site that is not revoked, and so may open a link.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthorizedSite {
+    pub(crate) key: i64,
+    pub(crate) name: String,
+    pub(crate) cluster_id: Vec<u8>,
+}
+
+pub(crate) async fn put_node(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    node: u64,
+    name: &str,
+) -> Result<(), AdminStoreError> {
+    sqlx::query(
+        "INSERT INTO nodes (site, node, name) VALUES ($1, $2, $3)
+         ON CONFLICT (site, node) DO UPDATE SET name = excluded.name",
+    )
+    .bind(site)
+    .bind(int(node)?)
+    .bind(name)
+    .execute(&mut **tx)
+    .await?;
+    Ok(())
+}
+
+/// Excludes revoked registrations `s` that were followed by one of the same name or cluster. The later one
+/// reports the same things, which must not be listed twice. Two joins, because one with `OR` would compare
+/// every pair of sites.
+pub(crate) const CURRENT_SITES_SQL: &str = "s.key NOT IN (
+    SELECT old.key FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
+    WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms
+    UNION ALL
+    SELECT old.key FROM sites old JOIN sites later ON later.folded = old.folded
+    WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms)";
 
 impl AdminStore {
+    /// Every site, revoked ones last.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn sites(&self, now: Millis) -> Result<Vec<SiteLine>, AdminStoreError> {
+        self.sites_named(None, now).await
+    }
+
+    /// The same of those that have this name, or had it.
+    pub(crate) async fn sites_named(
+        &self,
+        name: Option<&str>,
+        now: Millis,
+    ) -> Result<Vec<SiteLine>, AdminStoreError> {
+        let is_all = name.is_none() && self.is_unrestricted();
+        let of_sites =
+            if is_all { "" } else { "AND site IN (SELECT key FROM sites WHERE $1 IS NULL OR folded = $1)" };
+        let sql = format!(
+            "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.code_expires_ms, s.cluster_name, s.enrolled_at_ms,
+                    s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
+                    s.clock_off_ms, c.epoch, c.through, l.site AS link,
+                    CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,
+                    o.name AS customer, q.silent, r.site AS reports, r.node_versions
+             FROM sites s JOIN customers o ON o.key = s.customer
+             LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
+             LEFT JOIN live_links l ON l.site = s.key
+             LEFT JOIN site_reports r ON r.site = s.key
+             LEFT JOIN (SELECT site, count(*) AS silent FROM device_list
+                        WHERE heard_ms < $2 AND expired_at_ms = 0 AND managed = 1 {of_sites} GROUP BY site) q
+                 ON q.site = s.key
+             WHERE $1 IS NULL OR s.folded = $1
+             ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
+        );
+        let rows = sqlx::query_as(self.scoped(sql)).bind(name.map(fold_case)).bind(silent_before(now));
+        let rows: Vec<SiteRow> = rows.fetch_all(&self.read).await?;
+        Ok(rows.into_iter().map(|row| site_line(row, now)).collect())
+    }
+
+    /// The key of each site in scope whose devices' statuses are out of date, with `overdue` or `revoked`.
+    pub(crate) async fn absent_sites(&self, now: Millis) -> Result<Vec<(i64, String)>, AdminStoreError> {
+        let sites = sqlx::query_as(self.scoped(
+            "SELECT s.key, CASE WHEN s.revoked_at_ms IS NULL THEN 'overdue' ELSE 'revoked' END
+             FROM sites s LEFT JOIN live_links l ON l.site = s.key
+             WHERE s.revoked_at_ms IS NOT NULL
+                OR (l.site IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) < $1 - coalesce(s.check_in_ms, 0))",
+        ));
+        Ok(sites.bind(int(now.0.saturating_sub(OVERDUE_GRACE_MS))?).fetch_all(&self.read).await?)
+    }
+
+    /// The name of each site in scope that has devices, and of its customer.
+    pub(crate) async fn sites_with_devices(&self) -> Result<Vec<(String, String)>, AdminStoreError> {
+        let names = sqlx::query_as(self.scoped(format!(
+            "SELECT s.name, c.name FROM sites s JOIN customers c ON c.key = s.customer
+             WHERE s.device_count > 0 AND {} ORDER BY s.folded",
+            CURRENT_SITES_SQL
+        )));
+        Ok(names.fetch_all(&self.read).await?)
+    }
+
+    /// The sites that are not revoked. One that was added anew has the numbers of its earlier registrations.
+    pub(crate) async fn current_sites(&self, now: Millis) -> Result<Vec<SiteLine>, ActionError> {
+        let (revoked, mut sites): (Vec<SiteLine>, Vec<SiteLine>) =
+            self.sites(now).await?.into_iter().partition(|site| site.state == "revoked");
+        for former in revoked {
+            if let Some(site) = sites.iter_mut().find(|site| site.folded == former.folded) {
+                site.readings += former.readings;
+                site.devices += former.devices;
+            }
+        }
+        Ok(sites)
+    }
+
+    /// The key of a site in scope that is not revoked.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn site_key(&self, name: &str) -> Result<Option<i64>, AdminStoreError> {
+        let key = sqlx::query_scalar(
+            self.scoped("SELECT key FROM sites WHERE folded = $1 AND revoked_at_ms IS NULL"),
+        );
+        Ok(key.bind(fold_case(name)).fetch_optional(&self.read).await?)
+    }
+
+    /// The name under which the cluster of a revoked registration was enrolled since.
+    pub(crate) async fn successor(&self, site: i64) -> Result<Option<String>, AdminStoreError> {
+        let name = sqlx::query_scalar(self.scoped(
+            "SELECT later.name FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
+             WHERE old.key = $1 AND later.enrolled_at_ms > old.enrolled_at_ms
+             ORDER BY later.enrolled_at_ms DESC LIMIT 1",
+        ));
+        Ok(name.bind(site).fetch_optional(&self.read).await?)
+    }
+
+    /// Looks up the site that a certificate names, if it is enrolled and not revoked.
+    pub(crate) async fn authorized_site(&self, id: &str) -> Result<Option<AuthorizedSite>, AdminStoreError> {
+        let row: Option<(i64, String, Vec<u8>)> = sqlx::query_as(
+            "SELECT key, name, cluster_id FROM sites
+             WHERE id = $1 AND revoked_at_ms IS NULL AND cluster_id IS NOT NULL",
+        )
+        .bind(id)
+        .fetch_optional(&self.streams)
+        .await?;
+        Ok(row.map(|(key, name, cluster_id)| AuthorizedSite { key, name, cluster_id }))
+    }
+
+    /// Remembers what nodes are called.
+    pub(crate) async fn put_nodes(&self, site: i64, nodes: &[(u64, String)]) -> Result<(), AdminStoreError> {
+        let mut tx = self.begin().await?;
+        for (node, name) in nodes {
+            put_node(&mut tx, site, *node, name).await?;
+        }
+        Ok(tx.commit().await?)
+    }
+
+    /// All that ever had this name, in their order: a name is free only once its site delivers nothing more.
+    pub(crate) async fn registrations(&self, name: &str) -> Result<Vec<i64>, AdminStoreError> {
+        let keys = sqlx::query_scalar(self.scoped("SELECT key FROM sites WHERE folded = $1 ORDER BY key"));
+        Ok(keys.bind(fold_case(name)).fetch_all(&self.read).await?)
+    }
+
+    /// Whether a site has this name, or had it.
+    pub(crate) async fn knows_site(&self, name: &str) -> Result<bool, AdminStoreError> {
+        Ok(!self.registrations(name).await?.is_empty())
+    }
+
     /// The latest registration of a name in scope. A name is free only once its site is revoked, so that is the
     /// active one, if there is one.
     pub(crate) async fn site(&self, name: &str, now: Millis) -> Result<SiteLine, ActionError> {
         let named = self.sites_named(Some(name), now).await?;
         named.into_iter().max_by_key(|site| site.key).ok_or_else(|| ActionError::no_site(name))
     }
-
-    /// Adds a site without naming its customer, and returns its one-time code.
-    ///
-    /// # Errors
-    /// [`ActionError::Conflict`] for a name in use.
-    pub async fn add_site(&self, name: &str, now: Millis) -> Result<String, ActionError> {
-        Ok(self.add_site_to(name, None, now).await?.code)
-    }
-
-    /// Adds a site to a customer in scope.
-    pub(crate) async fn add_site_to(
-        &self,
-        name: &str,
-        customer: Option<&str>,
-        now: Millis,
-    ) -> Result<SiteCode, ActionError> {
-        let site = checked_name("site", name)?;
-        let customer = match customer {
-            Some(customer) => self.customer(customer).await?,
-            None => self.implied_customer(&site, now).await?,
-        };
-        let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
-        let mut tx = self.begin_account_change().await?;
-        let key: i64 = sqlx::query_scalar(
-            "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
-             VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING key",
-        )
-        .bind(random_word(SITE_ID_CHARS)?)
-        .bind(&site)
-        .bind(fold_case(&site))
-        .bind(int(now.0)?)
-        .bind(secret::sha256(code.as_bytes()))
-        .bind(int(expires_at.0)?)
-        .bind(customer.key)
-        .fetch_one(&mut *tx)
-        .await
-        .map_err(ActionError::if_duplicate(name_taken(&site)))?;
-        self.audit_site_in(&mut tx, key, "site.add", &format!("of {}", customer.name)).await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(SiteCode { site, customer: customer.name, code: secret::grouped(&code), expires_at })
-    }
-
-    /// The customer of a new site for which none is named: that of a revoked site of this name, else the default
-    /// customer, else the only one in scope.
-    async fn implied_customer(&self, site: &str, now: Millis) -> Result<CustomerLine, ActionError> {
-        if let Some(former) = self.sites_named(Some(site), now).await?.into_iter().max_by_key(|site| site.key)
-        {
-            return self.customer(&former.customer).await;
-        }
-        let customers = self.customers().await?;
-        let is_only = customers.len() == 1;
-        let implied = customers.into_iter().find(|customer| customer.default || is_only);
-        implied.ok_or_else(|| ActionError::Invalid("name the site's customer".to_owned()))
-    }
-
-    /// Makes a new one-time code for a site, in place of any earlier one. A cluster that is enrolled keeps
-    /// reporting until the code is used. A revoked site is added again.
-    pub(crate) async fn renew_site_code(&self, name: &str, now: Millis) -> Result<SiteCode, ActionError> {
-        let site = self.site(name, now).await?;
-        let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
-        let mut tx = self.begin().await?;
-        let renewed = sqlx::query(
-            "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2, request_sha256 = NULL
-             WHERE key = $3 AND revoked_at_ms IS NULL",
-        );
-        let renewed = renewed.bind(secret::sha256(code.as_bytes())).bind(int(expires_at.0)?).bind(site.key);
-        if renewed.execute(&mut *tx).await?.rows_affected() == 0 {
-            tx.rollback().await?;
-            return self.add_site_to(&site.name, Some(&site.customer), now).await;
-        }
-        self.audit_site_in(&mut tx, site.key, "site.code", "").await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(SiteCode { site: site.name, customer: site.customer, code: secret::grouped(&code), expires_at })
-    }
-
-    /// Renames a site, moves it to another customer in scope, or both. Its link and certificates stay valid.
-    ///
-    /// # Errors
-    /// [`ActionError`] for an unknown site or customer, and for a name that is invalid or in use.
-    pub async fn change_site(
-        &self,
-        name: &str,
-        new_name: Option<&str>,
-        new_customer: Option<&str>,
-        now: Millis,
-    ) -> Result<SiteLine, ActionError> {
-        let site = self.site(name, now).await?;
-        let new_name = new_name.map_or_else(|| Ok(site.name.clone()), |name| checked_name("site", name))?;
-        let from = self.customer(&site.customer).await?;
-        let to = self.customer(new_customer.unwrap_or(&site.customer)).await?;
-        let mut tx = self.begin_account_change().await?;
-        if new_name != site.name {
-            rename(&mut tx, &site, from.key, &new_name).await?;
-            self.audit_site_in(&mut tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
-        }
-        if to.key != from.key {
-            move_registrations(&mut tx, &site, &new_name, (from.key, to.key), now).await?;
-            // One entry for each side, because neither may learn the other's name.
-            for (customer, way) in [(&from, "from"), (&to, "to")] {
-                let (detail, concerns) =
-                    (&format!("{way} {}", customer.name), &CustomerScope::one(customer.key));
-                self.audit_in(
-                    &mut tx,
-                    AuditEvent { action: "site.move", target: &new_name, detail, concerns },
-                )
-                .await?;
-            }
-        }
-        tx.commit().await?;
-        self.notify_changed();
-        self.site(&new_name, now).await
-    }
-
-    /// Revokes a site by name; its stream is cut within a second. False when there is no such site in scope.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn revoke_site(&self, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
-        let Some(key) = self.site_key(name).await? else { return Ok(false) };
-        let mut tx = self.begin().await?;
-        end_registration(&mut tx, key, now).await?;
-        self.audit_site_in(&mut tx, key, "site.revoke", "").await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(true)
-    }
-}
-
-/// Renames the registrations of a site. The name of a revoked site is refused too: listings would join the two.
-async fn rename(
-    tx: &mut Transaction<'_, Any>,
-    site: &SiteLine,
-    customer: i64,
-    new_name: &str,
-) -> Result<(), ActionError> {
-    let folded = fold_case(new_name);
-    let others = sqlx::query_scalar("SELECT count(*) FROM sites WHERE folded = $1 AND folded <> $2");
-    let others: i64 = others.bind(&folded).bind(&site.folded).fetch_one(&mut **tx).await?;
-    if others > 0 {
-        return Err(ActionError::Conflict(name_taken(new_name)));
-    }
-    let update = sqlx::query("UPDATE sites SET name = $1, folded = $2 WHERE folded = $3 AND customer = $4");
-    update.bind(new_name).bind(&folded).bind(&site.folded).bind(customer).execute(&mut **tx).await?;
-    Ok(())
-}
-
-/// Gives the registrations of a site, which is now called `name`, from one customer to another. Those of one
-/// cluster stay together, and belong to the site under whose name it was enrolled last.
-async fn move_registrations(
-    tx: &mut Transaction<'_, Any>,
-    site: &SiteLine,
-    name: &str,
-    (from, to): (i64, i64),
-    now: Millis,
-) -> Result<(), ActionError> {
-    let last = "FROM sites l WHERE l.cluster_id = sites.cluster_id AND l.customer = sites.customer
-                ORDER BY l.enrolled_at_ms DESC, l.key DESC LIMIT 1";
-    let owner = format!("SELECT coalesce((SELECT l.name {last}), name) FROM sites WHERE key = $1");
-    let owner: String = sqlx::query_scalar(AssertSqlSafe(owner)).bind(site.key).fetch_one(&mut **tx).await?;
-    if fold_case(&owner) != fold_case(name) {
-        return Err(ActionError::Conflict(format!(
-            "the cluster of `{name}` was enrolled again as `{owner}`: move that site, and this one goes with it"
-        )));
-    }
-    let update = format!(
-        "UPDATE sites SET customer = $1, rescheduled_ms = coalesce($4, rescheduled_ms) WHERE key IN
-             (SELECT key FROM sites WHERE customer = $2 AND coalesce((SELECT l.folded {last}), folded) = $3)"
-    );
-    let rescheduled_ms = crate::billing::schedule::rescheduled_by_move(tx, (from, to), now).await?;
-    let update = sqlx::query(AssertSqlSafe(update)).bind(to).bind(from).bind(fold_case(name));
-    update.bind(rescheduled_ms).execute(&mut **tx).await?;
-    Ok(())
-}
-
-/// If the site whose code is being used has a cluster already, revokes that registration and adds its successor,
-/// whose key and id are returned. Certificates name the id, so those of the earlier cluster become invalid.
-pub(super) async fn replace_if_enrolled(
-    tx: &mut Transaction<'_, Any>,
-    key: i64,
-    now: Millis,
-) -> Result<Option<(i64, String)>, AdminStoreError> {
-    // The update locks the row. It matches nothing if another cluster has just used the same code.
-    let enrolled = sqlx::query(
-        "UPDATE sites SET request_sha256 = NULL
-         WHERE key = $1 AND cluster_id IS NOT NULL AND request_sha256 IS NULL AND revoked_at_ms IS NULL",
-    );
-    if enrolled.bind(key).execute(&mut **tx).await?.rows_affected() == 0 {
-        return Ok(None);
-    }
-    end_registration(tx, key, now).await?;
-    let successor = sqlx::query_as(
-        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
-         SELECT $1, name, folded, $2, code_sha256, code_expires_ms, customer FROM sites WHERE key = $3
-         RETURNING key, id",
-    );
-    let successor = successor.bind(random_word(SITE_ID_CHARS)?).bind(int(now.0)?).bind(key);
-    Ok(Some(successor.fetch_one(&mut **tx).await?))
-}
-
-/// Marks a registration as revoked, and closes its jobs and alerts.
-async fn end_registration(
-    tx: &mut Transaction<'_, Any>,
-    key: i64,
-    now: Millis,
-) -> Result<(), AdminStoreError> {
-    let revoke = sqlx::query("UPDATE sites SET revoked_at_ms = $1 WHERE key = $2 AND revoked_at_ms IS NULL");
-    revoke.bind(int(now.0)?).bind(key).execute(&mut **tx).await?;
-    // What was never handed over is not kept: settings can carry passwords.
-    sqlx::query(
-            "UPDATE jobs SET state = 'failed', argument = '', encrypted = NULL, detail = 'the site was revoked', closed_at_ms = $1
-             WHERE closed_at_ms IS NULL AND site = $2",
-        )
-        .bind(int(now.0)?)
-        .bind(key)
-        .execute(&mut **tx)
-        .await?;
-    // Nobody tells their end any more.
-    sqlx::query(
-            "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",
-        )
-        .bind(int(now.0)?)
-        .bind(key)
-        .execute(&mut **tx)
-        .await?;
-    Ok(())
 }

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::IntoParams;
 
-use super::selection::{ManagedChoice, SupplyQuery, SupplySort, SupplyStage};
-use crate::console::pages::percent_encode;
-use crate::store::ActionError;
+use crate::model::ActionError;
+use crate::model::href::percent_encode;
+use crate::supplies::selection::{ManagedChoice, SupplyQuery, SupplySort, SupplyStage};
 
 /// A list as a user asks for it. An empty text is the same as none.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, IntoParams, clap::Args)]

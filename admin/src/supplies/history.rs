@@ -9,7 +9,7 @@ use quire_coordinator::metering::serial_in;
 use quire_proto::reading::{SupplyState, percent};
 use quire_proto::store::Tally;
 
-use super::forecast::{DAY_MS, LevelSample, SMALLEST_REPLACEMENT};
+use crate::supplies::forecast::{DAY_MS, LevelSample, SMALLEST_REPLACEMENT};
 
 /// Supplies of one device. The largest device in the recordings has 30.
 const MAX_SLOTS: usize = 64;

@@ -7,13 +7,20 @@ use serde::Serialize;
 use serde_json::json;
 use utoipa::ToSchema;
 
-use super::forecast::DAY_MS;
-use super::selection::{EARLY_PERCENT, ListedTable, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage};
-use crate::console::listing::format_time;
-use crate::store::{ActionError, AdminStore, AdminStoreError, uint};
+use crate::database::{AdminStoreError, uint};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
+use crate::supplies::forecast::DAY_MS;
+use crate::supplies::selection::{
+    EARLY_PERCENT, ListedTable, ManagedChoice, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage,
+    select_supplies,
+};
 
 /// Supplies that Home shows.
 const HOME_ROWS: u32 = 5;
+
+/// Rows of each table on a device's page.
+const DEVICE_ROWS: u32 = 200;
 
 /// A supply's place and description.
 #[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
@@ -245,83 +252,99 @@ fn order_join() -> String {
     format!("LEFT JOIN supply_orders o ON {OPEN_ORDER_SQL}")
 }
 
-impl AdminStore {
-    /// A page of supplies, and the length of their list.
-    pub(crate) async fn supplies(
-        &self,
-        query: &SupplyQuery,
-        now: Millis,
-    ) -> Result<(Vec<SupplyLine>, SupplyCount), ActionError> {
-        let selection = self.select_supplies(query, ListedTable::Supplies, now).await?;
-        let rows: Vec<SupplyRow> =
-            selection.rows(SupplyRow::COLUMNS, &order_join()).fetch_all(&self.read).await?;
-        let count = selection.count(self, rows.len()).await?;
-        Ok((rows.into_iter().map(|row| row.line(now)).collect(), count))
-    }
+/// A page of supplies, and the length of their list.
+pub(crate) async fn supplies(
+    store: &AdminStore,
+    query: &SupplyQuery,
+    now: Millis,
+) -> Result<(Vec<SupplyLine>, SupplyCount), ActionError> {
+    let selection = select_supplies(store, query, ListedTable::Supplies, now).await?;
+    let rows: Vec<SupplyRow> =
+        selection.rows(SupplyRow::COLUMNS, &order_join()).fetch_all(&store.read).await?;
+    let count = selection.count(store, rows.len()).await?;
+    Ok((rows.into_iter().map(|row| row.line(now)).collect(), count))
+}
 
-    /// A page of replaced cartridges, and the length of their list.
-    pub(crate) async fn cartridges(
-        &self,
-        query: &SupplyQuery,
-        now: Millis,
-    ) -> Result<(Vec<CartridgeLine>, SupplyCount), ActionError> {
-        let selection = self.select_supplies(query, ListedTable::Cartridges, now).await?;
-        let rows: Vec<CartridgeRow> =
-            selection.rows(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch_all(&self.read).await?;
-        let count = selection.count(self, rows.len()).await?;
-        Ok((rows.into_iter().map(CartridgeRow::line).collect(), count))
-    }
+/// A page of replaced cartridges, and the length of their list.
+pub(crate) async fn cartridges(
+    store: &AdminStore,
+    query: &SupplyQuery,
+    now: Millis,
+) -> Result<(Vec<CartridgeLine>, SupplyCount), ActionError> {
+    let selection = select_supplies(store, query, ListedTable::Cartridges, now).await?;
+    let rows: Vec<CartridgeRow> =
+        selection.rows(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch_all(&store.read).await?;
+    let count = selection.count(store, rows.len()).await?;
+    Ok((rows.into_iter().map(CartridgeRow::line).collect(), count))
+}
 
-    /// Passes each supply to `each`, without holding them all.
-    pub(crate) async fn each_supply(
-        &self,
-        query: &SupplyQuery,
-        now: Millis,
-        mut each: impl FnMut(&SupplyLine) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let selection = self.select_supplies(query, ListedTable::Supplies, now).await?;
-        let mut rows = selection.rows::<SupplyRow>(SupplyRow::COLUMNS, &order_join()).fetch(&self.read);
-        while let Some(row) = rows.try_next().await? {
-            each(&row.line(now))?;
-        }
-        Ok(())
+/// Passes each supply to `each`, without holding them all.
+pub(crate) async fn each_supply(
+    store: &AdminStore,
+    query: &SupplyQuery,
+    now: Millis,
+    mut each: impl FnMut(&SupplyLine) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let selection = select_supplies(store, query, ListedTable::Supplies, now).await?;
+    let mut rows = selection.rows::<SupplyRow>(SupplyRow::COLUMNS, &order_join()).fetch(&store.read);
+    while let Some(row) = rows.try_next().await? {
+        each(&row.line(now))?;
     }
+    Ok(())
+}
 
-    /// Passes each replaced cartridge to `each`, without holding them all.
-    pub(crate) async fn each_cartridge(
-        &self,
-        query: &SupplyQuery,
-        now: Millis,
-        mut each: impl FnMut(&CartridgeLine) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let selection = self.select_supplies(query, ListedTable::Cartridges, now).await?;
-        let mut rows =
-            selection.rows::<CartridgeRow>(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch(&self.read);
-        while let Some(row) = rows.try_next().await? {
-            each(&row.line())?;
-        }
-        Ok(())
+/// Passes each replaced cartridge to `each`, without holding them all.
+pub(crate) async fn each_cartridge(
+    store: &AdminStore,
+    query: &SupplyQuery,
+    now: Millis,
+    mut each: impl FnMut(&CartridgeLine) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let selection = select_supplies(store, query, ListedTable::Cartridges, now).await?;
+    let mut rows =
+        selection.rows::<CartridgeRow>(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch(&store.read);
+    while let Some(row) = rows.try_next().await? {
+        each(&row.line())?;
     }
+    Ok(())
+}
 
-    /// The supplies of managed devices that are to be ordered.
-    ///
-    /// # Errors
-    /// [`ActionError::Store`] when the store fails.
-    pub async fn supplies_due(&self, now: Millis) -> Result<DueSupplies, ActionError> {
-        let query = SupplyQuery { view: SupplyStage::Due, limit: Some(HOME_ROWS), ..SupplyQuery::default() };
-        let (first, SupplyCount { count, capped }) = self.supplies(&query, now).await?;
-        Ok(DueSupplies { count, capped, first })
-    }
+/// The supplies of managed devices that are to be ordered.
+///
+/// # Errors
+/// [`ActionError::Store`] when the store fails.
+pub async fn supplies_due(store: &AdminStore, now: Millis) -> Result<DueSupplies, ActionError> {
+    let query = SupplyQuery { view: SupplyStage::Due, limit: Some(HOME_ROWS), ..SupplyQuery::default() };
+    let (first, SupplyCount { count, capped }) = supplies(store, &query, now).await?;
+    Ok(DueSupplies { count, capped, first })
+}
 
-    /// Whether the supplies of some devices in scope have yet to be computed for the first time.
-    pub(crate) async fn has_uncomputed_supplies(&self) -> Result<bool, AdminStoreError> {
-        let site: Option<i64> = sqlx::query_scalar(self.scoped(
-            "SELECT s.key FROM sites s WHERE s.revoked_at_ms IS NULL AND s.device_count > 0
-                 AND (s.key NOT IN (SELECT site FROM supply_progress) OR s.key IN (SELECT site FROM supply_rebuilds))
-             LIMIT 1",
-        ))
-        .fetch_optional(&self.read)
-        .await?;
-        Ok(site.is_some())
-    }
+/// Whether the supplies of some devices in scope have yet to be computed for the first time.
+pub(crate) async fn has_uncomputed_supplies(store: &AdminStore) -> Result<bool, AdminStoreError> {
+    let site: Option<i64> = sqlx::query_scalar(store.scoped(
+        "SELECT s.key FROM sites s WHERE s.revoked_at_ms IS NULL AND s.device_count > 0
+             AND (s.key NOT IN (SELECT site FROM supply_progress) OR s.key IN (SELECT site FROM supply_rebuilds))
+         LIMIT 1",
+    ))
+    .fetch_optional(&store.read)
+    .await?;
+    Ok(site.is_some())
+}
+
+/// The supplies of one device in scope, and its replaced cartridges.
+pub(crate) async fn device_supplies(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+    now: Millis,
+) -> Result<(Vec<SupplyLine>, Vec<CartridgeLine>), ActionError> {
+    let query = SupplyQuery {
+        site: Some(site.to_owned()),
+        device: Some(device.to_owned()),
+        managed: ManagedChoice::All,
+        view: SupplyStage::All,
+        limit: Some(DEVICE_ROWS),
+        ..SupplyQuery::default()
+    };
+    Ok((supplies(store, &query, now).await?.0, cartridges(store, &query, now).await?.0))
 }

@@ -15,8 +15,14 @@ mod part_number;
 mod refresh;
 mod selection;
 
-pub(crate) use filter::SupplyFilter;
-pub use list::{CartridgeLine, DueSupplies, SupplyLine, SupplyPlace};
-pub(crate) use orders::{OrderAction, SupplyName, move_orders};
-pub(crate) use refresh::{forget_names, request_rebuild, run_refresh};
-pub(crate) use selection::{EARLY_PERCENT, ManagedChoice, SupplyCount, SupplyQuery, SupplySort, SupplyStage};
+pub(crate) use self::filter::SupplyFilter;
+pub use self::list::{CartridgeLine, DueSupplies, SupplyLine, SupplyPlace, supplies_due};
+pub(crate) use self::list::{
+    cartridges, device_supplies, each_cartridge, each_supply, has_uncomputed_supplies, supplies,
+};
+pub(crate) use self::orders::{OrderAction, SupplyName, change_orders, move_orders};
+pub use self::refresh::refresh_supplies;
+pub(crate) use self::refresh::{forget_names, refresh_supplies_of, request_rebuild, run_refresh};
+pub(crate) use self::selection::{
+    EARLY_PERCENT, ManagedChoice, SupplyCount, SupplyQuery, SupplySort, SupplyStage,
+};

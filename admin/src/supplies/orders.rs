@@ -9,9 +9,10 @@ use serde::Deserialize;
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
-use super::selection::OPEN_ORDER_SQL;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::{ActionError, AdminStore, int};
+use crate::database::{fold_case, int, strip_nul};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::supplies::selection::OPEN_ORDER_SQL;
 
 /// Supplies in one request.
 const MAX_SUPPLIES: usize = 500;
@@ -65,89 +66,84 @@ impl FoundSupply {
     }
 }
 
-impl AdminStore {
-    async fn find_supply(&self, named: &SupplyName) -> Result<FoundSupply, ActionError> {
-        let SupplyName { site, device, index } = named;
-        for condition in ["l.id = $2", "l.serial = lower($2) AND l.expired_at_ms = 0"] {
-            let mut found: Vec<FoundSupply> = sqlx::query_as(self.scoped(format!(
-                "SELECT p.site, p.device, d.serial, p.name, p.read_at_ms, p.replaced_at_ms, o.ordered_by
-                 FROM sites s JOIN device_list l ON l.site = s.key JOIN devices d ON d.site = l.site AND d.id = l.id
-                 JOIN supplies p ON p.site = l.site AND p.device = l.id LEFT JOIN supply_orders o ON {OPEN_ORDER_SQL}
-                 WHERE s.folded = $1 AND s.revoked_at_ms IS NULL AND {condition} AND p.slot = $3 LIMIT 2"
-            )))
-            .bind(fold_case(site))
-            .bind(strip_nul(device))
-            .bind(i64::from(*index))
-            .fetch_all(&self.read)
-            .await?;
-            if found.len() > 1 {
-                let why = format!("several devices have the serial number `{device}`: name one by its id");
-                return Err(ActionError::Conflict(why));
-            }
-            if let Some(found) = found.pop() {
-                return Ok(found);
-            }
-        }
-        if self.site_key(site).await?.is_none() {
-            return Err(ActionError::no_site(site));
-        }
-        Err(ActionError::NotFound(format!(
-            "the site `{site}` has no device `{device}` with a supply of index {index}"
+async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupply, ActionError> {
+    let SupplyName { site, device, index } = named;
+    for condition in ["l.id = $2", "l.serial = lower($2) AND l.expired_at_ms = 0"] {
+        let mut found: Vec<FoundSupply> = sqlx::query_as(store.scoped(format!(
+            "SELECT p.site, p.device, d.serial, p.name, p.read_at_ms, p.replaced_at_ms, o.ordered_by
+             FROM sites s JOIN device_list l ON l.site = s.key JOIN devices d ON d.site = l.site AND d.id = l.id
+             JOIN supplies p ON p.site = l.site AND p.device = l.id LEFT JOIN supply_orders o ON {OPEN_ORDER_SQL}
+             WHERE s.folded = $1 AND s.revoked_at_ms IS NULL AND {condition} AND p.slot = $3 LIMIT 2"
         )))
+        .bind(fold_case(site))
+        .bind(strip_nul(device))
+        .bind(i64::from(*index))
+        .fetch_all(&store.read)
+        .await?;
+        if found.len() > 1 {
+            let why = format!("several devices have the serial number `{device}`: name one by its id");
+            return Err(ActionError::Conflict(why));
+        }
+        if let Some(found) = found.pop() {
+            return Ok(found);
+        }
     }
+    if store.site_key(site).await?.is_none() {
+        return Err(ActionError::no_site(site));
+    }
+    Err(ActionError::NotFound(format!(
+        "the site `{site}` has no device `{device}` with a supply of index {index}"
+    )))
+}
 
-    /// Orders supplies or undoes their orders: all of them, or none. Returns how many different ones they are.
-    pub(crate) async fn change_orders(
-        &self,
-        action: OrderAction,
-        supplies: &[SupplyName],
-        now: Millis,
-    ) -> Result<usize, ActionError> {
-        if !(1..=MAX_SUPPLIES).contains(&supplies.len()) {
-            return Err(ActionError::Invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
-        }
-        // In the order of their keys, so that two requests cannot deadlock.
-        let mut found = BTreeMap::new();
-        for named in supplies {
-            let supply = self.find_supply(named).await?;
-            found.insert((supply.site, supply.device.clone(), named.index), supply);
-        }
-        let mut tx = self.begin().await?;
-        for ((site, device, index), supply) in &found {
-            let (sql, audited) = match action {
-                OrderAction::Order => (
-                    "INSERT INTO supply_orders (site, device, slot, read_at_ms, ordered_at_ms, ordered_by)
-                     VALUES ($1, $2, $3, $5, $6, $7) ON CONFLICT (site, device, slot) DO UPDATE
-                     SET read_at_ms = $5, ordered_at_ms = $6, ordered_by = $7 WHERE supply_orders.read_at_ms < $4",
-                    "supply.order",
-                ),
-                OrderAction::Undo => (
-                    "DELETE FROM supply_orders WHERE site = $1 AND device = $2 AND slot = $3 AND read_at_ms >= $4",
-                    "supply.undo-order",
-                ),
-            };
-            let mut change =
-                sqlx::query(sql).bind(site).bind(device).bind(i64::from(*index)).bind(supply.replaced_at_ms);
-            if action == OrderAction::Order {
-                change = change.bind(supply.read_at_ms).bind(int(now.0)?).bind(strip_nul(self.actor()));
-            }
-            if change.execute(&mut *tx).await?.rows_affected() == 0 {
-                let why = match (action, &supply.ordered_by) {
-                    (OrderAction::Order, Some(by)) => format!("was already ordered by {by}"),
-                    (OrderAction::Order, None) => "was already ordered".to_owned(),
-                    (OrderAction::Undo, _) => "has no open order".to_owned(),
-                };
-                return Err(ActionError::Conflict(format!(
-                    "nothing was changed: {} {why}",
-                    supply.describe()
-                )));
-            }
-            self.audit_site_in(&mut tx, *site, audited, &supply.describe().replace('`', "")).await?;
-        }
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(found.len())
+/// Orders supplies or undoes their orders: all of them, or none. Returns how many different ones they are.
+pub(crate) async fn change_orders(
+    store: &AdminStore,
+    action: OrderAction,
+    supplies: &[SupplyName],
+    now: Millis,
+) -> Result<usize, ActionError> {
+    if !(1..=MAX_SUPPLIES).contains(&supplies.len()) {
+        return Err(ActionError::Invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
     }
+    // In the order of their keys, so that two requests cannot deadlock.
+    let mut found = BTreeMap::new();
+    for named in supplies {
+        let supply = find_supply(store, named).await?;
+        found.insert((supply.site, supply.device.clone(), named.index), supply);
+    }
+    let mut tx = store.begin().await?;
+    for ((site, device, index), supply) in &found {
+        let (sql, audited) = match action {
+            OrderAction::Order => (
+                "INSERT INTO supply_orders (site, device, slot, read_at_ms, ordered_at_ms, ordered_by)
+                 VALUES ($1, $2, $3, $5, $6, $7) ON CONFLICT (site, device, slot) DO UPDATE
+                 SET read_at_ms = $5, ordered_at_ms = $6, ordered_by = $7 WHERE supply_orders.read_at_ms < $4",
+                "supply.order",
+            ),
+            OrderAction::Undo => (
+                "DELETE FROM supply_orders WHERE site = $1 AND device = $2 AND slot = $3 AND read_at_ms >= $4",
+                "supply.undo-order",
+            ),
+        };
+        let mut change =
+            sqlx::query(sql).bind(site).bind(device).bind(i64::from(*index)).bind(supply.replaced_at_ms);
+        if action == OrderAction::Order {
+            change = change.bind(supply.read_at_ms).bind(int(now.0)?).bind(strip_nul(store.actor()));
+        }
+        if change.execute(&mut *tx).await?.rows_affected() == 0 {
+            let why = match (action, &supply.ordered_by) {
+                (OrderAction::Order, Some(by)) => format!("was already ordered by {by}"),
+                (OrderAction::Order, None) => "was already ordered".to_owned(),
+                (OrderAction::Undo, _) => "has no open order".to_owned(),
+            };
+            return Err(ActionError::Conflict(format!("nothing was changed: {} {why}", supply.describe())));
+        }
+        store.audit_site_in(&mut tx, *site, audited, &supply.describe().replace('`', "")).await?;
+    }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(found.len())
 }
 
 /// Hands the orders of a device that a merge has left without readings to the device that took them.

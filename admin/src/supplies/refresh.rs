@@ -17,11 +17,11 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartridge, forecast};
-use super::history::SupplyHistory;
-use super::part_number::part_number;
-use crate::store::database::{fold_case, strip_nul, value_rows};
-use crate::store::{AdminStore, AdminStoreError, uint};
+use crate::database::{AdminStoreError, fold_case, strip_nul, uint, value_rows};
+use crate::store::AdminStore;
+use crate::supplies::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartridge, forecast};
+use crate::supplies::history::SupplyHistory;
+use crate::supplies::part_number::part_number;
 
 /// Readings that one step applies, and devices that one step loads anew.
 const STEP_READINGS: i64 = 1_000;
@@ -110,165 +110,161 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-impl AdminStore {
-    /// Brings the stored supplies of all sites up to date with the readings that are stored when it is called.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn refresh_supplies(&self, _now: Millis) -> Result<(), AdminStoreError> {
-        self.refresh_supplies_of(None).await
-    }
+/// Brings the stored supplies of all sites up to date with the readings that are stored when it is called.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn refresh_supplies(store: &AdminStore, _now: Millis) -> Result<(), AdminStoreError> {
+    refresh_supplies_of(store, None).await
+}
 
-    /// The same for the site with this key, or for all.
-    pub(crate) async fn refresh_supplies_of(&self, only: Option<i64>) -> Result<(), AdminStoreError> {
-        let stale: Vec<(i64, i64)> = sqlx::query_as(STALE_SITES_SQL).fetch_all(&self.read).await?;
-        for (site, latest) in stale.into_iter().filter(|(site, _)| only.is_none_or(|only| only == *site)) {
-            // Each step makes progress, or fails because another process has made some.
-            while self.refresh_step(site, latest).await? {}
-        }
-        Ok(())
+/// The same for the site with this key, or for all.
+pub(crate) async fn refresh_supplies_of(
+    store: &AdminStore,
+    only: Option<i64>,
+) -> Result<(), AdminStoreError> {
+    let stale: Vec<(i64, i64)> = sqlx::query_as(STALE_SITES_SQL).fetch_all(&store.read).await?;
+    for (site, latest) in stale.into_iter().filter(|(site, _)| only.is_none_or(|only| only == *site)) {
+        // Each step makes progress, or fails because another process has made some.
+        while refresh_step(store, site, latest).await? {}
     }
+    Ok(())
+}
 
-    /// False if the site's queue is empty and its cursor has reached the key `latest`.
-    async fn refresh_step(&self, site: i64, latest: i64) -> Result<bool, AdminStoreError> {
-        let progress = sqlx::query_as("SELECT through_key, version FROM supply_progress WHERE site = $1");
-        let progress: Option<(i64, i64)> = progress.bind(site).fetch_optional(&self.read).await?;
-        let Some((mut through, version)) = progress else {
-            return self.queue_all_devices(site).await.map(|()| true);
-        };
-        let queued =
-            sqlx::query_scalar("SELECT device FROM supply_rebuilds WHERE site = $1 ORDER BY device LIMIT $2");
-        let queued: Vec<String> = queued.bind(site).bind(STEP_DEVICES).fetch_all(&self.read).await?;
-        let mut work: BTreeMap<String, Vec<EncodedReading>> =
-            queued.iter().map(|device| (device.clone(), Vec::new())).collect();
-        if queued.is_empty() {
-            if through >= latest {
-                return Ok(false);
-            }
-            let readings: Vec<NewReading> = sqlx::query_as(
-                "SELECT key, device, at_ms, reading, tally FROM readings WHERE site = $1 AND key > $2 AND key <= $3
-                 ORDER BY key LIMIT $4",
-            )
-            .bind(site)
-            .bind(through)
-            .bind(latest)
-            .bind(STEP_READINGS)
-            .fetch_all(&self.read)
-            .await?;
-            through = readings.last().map_or(latest, |last| last.0);
-            for (_, device, at_ms, reading, tally) in readings {
-                work.entry(device).or_default().push((at_ms, reading, tally));
-            }
+/// False if the site's queue is empty and its cursor has reached the key `latest`.
+async fn refresh_step(store: &AdminStore, site: i64, latest: i64) -> Result<bool, AdminStoreError> {
+    let progress = sqlx::query_as("SELECT through_key, version FROM supply_progress WHERE site = $1");
+    let progress: Option<(i64, i64)> = progress.bind(site).fetch_optional(&store.read).await?;
+    let Some((mut through, version)) = progress else {
+        return queue_all_devices(store, site).await.map(|()| true);
+    };
+    let queued =
+        sqlx::query_scalar("SELECT device FROM supply_rebuilds WHERE site = $1 ORDER BY device LIMIT $2");
+    let queued: Vec<String> = queued.bind(site).bind(STEP_DEVICES).fetch_all(&store.read).await?;
+    let mut work: BTreeMap<String, Vec<EncodedReading>> =
+        queued.iter().map(|device| (device.clone(), Vec::new())).collect();
+    if queued.is_empty() {
+        if through >= latest {
+            return Ok(false);
         }
-        let devices = self.compute_devices(site, work).await?;
-        let mut tx = self.begin().await?;
-        let advance = "UPDATE supply_progress SET through_key = $1, version = version + 1 WHERE site = $2 AND version = $3";
-        if sqlx::query(advance)
-            .bind(through)
-            .bind(site)
-            .bind(version)
-            .execute(&mut *tx)
-            .await?
-            .rows_affected()
-            == 0
-        {
-            return Ok(tx.rollback().await.map(|()| true)?);
-        }
-        if let Some(last) = queued.last() {
-            let done = sqlx::query("DELETE FROM supply_rebuilds WHERE site = $1 AND device <= $2");
-            done.bind(site).bind(last).execute(&mut *tx).await?;
-        }
-        store_devices(&mut tx, site, &devices).await?;
-        tx.commit().await?;
-        self.notify_changed();
-        Ok(true)
-    }
-
-    /// Begins a site: its devices are queued, and its cursor is put behind its readings.
-    async fn queue_all_devices(&self, site: i64) -> Result<(), AdminStoreError> {
-        let mut tx = self.begin().await?;
-        // The site's row keeps intake out, and so a merge.
-        let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
-        lock.bind(site).execute(&mut *tx).await?;
-        let begin = "INSERT INTO supply_progress (site, through_key, version)
-             VALUES ($1, (SELECT coalesce(max(key), 0) FROM readings), 0) ON CONFLICT (site) DO NOTHING";
-        if sqlx::query(begin).bind(site).execute(&mut *tx).await?.rows_affected() > 0 {
-            let queue =
-                "INSERT INTO supply_rebuilds (site, device) SELECT site, id FROM device_list WHERE site = $1
-                 ON CONFLICT (site, device) DO NOTHING";
-            sqlx::query(queue).bind(site).execute(&mut *tx).await?;
-        }
-        Ok(tx.commit().await?)
-    }
-
-    async fn compute_devices(
-        &self,
-        site: i64,
-        work: BTreeMap<String, Vec<EncodedReading>>,
-    ) -> Result<Vec<ComputedDevice>, AdminStoreError> {
-        let registrations: Vec<i64> = sqlx::query_scalar(
-            "SELECT o.key FROM sites s JOIN sites o ON o.cluster_id = s.cluster_id AND o.customer = s.customer
-             WHERE s.key = $1",
+        let readings: Vec<NewReading> = sqlx::query_as(
+            "SELECT key, device, at_ms, reading, tally FROM readings WHERE site = $1 AND key > $2 AND key <= $3
+             ORDER BY key LIMIT $4",
         )
         .bind(site)
-        .fetch_all(&self.read)
+        .bind(through)
+        .bind(latest)
+        .bind(STEP_READINGS)
+        .fetch_all(&store.read)
         .await?;
-        let computing: Vec<_> =
-            work.into_iter().map(|(id, new)| self.compute_device(site, &registrations, id, new)).collect();
-        futures::stream::iter(computing).buffered(CONCURRENT_DEVICES).try_collect().await
+        through = readings.last().map_or(latest, |last| last.0);
+        for (_, device, at_ms, reading, tally) in readings {
+            work.entry(device).or_default().push((at_ms, reading, tally));
+        }
     }
+    let devices = compute_devices(store, site, work).await?;
+    let mut tx = store.begin().await?;
+    let advance =
+        "UPDATE supply_progress SET through_key = $1, version = version + 1 WHERE site = $2 AND version = $3";
+    if sqlx::query(advance).bind(through).bind(site).bind(version).execute(&mut *tx).await?.rows_affected()
+        == 0
+    {
+        return Ok(tx.rollback().await.map(|()| true)?);
+    }
+    if let Some(last) = queued.last() {
+        let done = sqlx::query("DELETE FROM supply_rebuilds WHERE site = $1 AND device <= $2");
+        done.bind(site).bind(last).execute(&mut *tx).await?;
+    }
+    store_devices(&mut tx, site, &devices).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(true)
+}
 
-    /// Applies new readings to a device's history. Without any, or without a history, that is loaded from the readings
-    /// of the site's `registrations`.
-    async fn compute_device(
-        &self,
-        site: i64,
-        registrations: &[i64],
-        id: String,
-        mut new: Vec<EncodedReading>,
-    ) -> Result<ComputedDevice, AdminStoreError> {
-        let row: Option<(i64, Vec<u8>, Option<Vec<u8>>)> = sqlx::query_as(
-            "SELECT d.metered_at_ms, d.reading, h.history FROM devices d
-             LEFT JOIN supply_histories h ON h.site = d.site AND h.device = d.id WHERE d.site = $1 AND d.id = $2",
-        )
-        .bind(site)
-        .bind(&id)
-        .fetch_optional(&self.read)
-        .await?;
-        let Some((latest_ms, reading, stored)) = row else {
-            return Ok(ComputedDevice { id, supplies: Some(Vec::new()), ..ComputedDevice::default() });
-        };
-        let latest_ms = uint(latest_ms);
-        let stored = stored.filter(|_| !new.is_empty()).and_then(|stored| SupplyHistory::decode(&stored));
-        let is_rebuild = stored.is_none();
-        for registration in registrations.iter().filter(|_| is_rebuild) {
-            let query = sqlx::query_as(HISTORY_SQL).bind(registration).bind(&id);
-            let [from, recent] = [LOADED_MS, DAY_MS].map(|age| signed(latest_ms.saturating_sub(age)));
-            new.extend(query.bind(from).bind(recent).fetch_all(&self.read).await?);
-        }
-        let earliest_ms = new.iter().map(|reading| uint(reading.0)).min().unwrap_or(0);
-        let mut history = stored.unwrap_or_default();
-        for (at_ms, reading, tally) in new {
-            history.add(uint(at_ms), reading, &tally);
-        }
-        history.thin_out(latest_ms);
-        let Reading { mut supplies, counters, .. } = convert::decode(&reading).unwrap_or_default();
-        supplies.sort_by_key(|supply| supply.index);
-        supplies.dedup_by_key(|supply| supply.index);
-        let counts_pages = matches!(counters.unit.as_deref(), None | Some("impressions" | "sheets"));
-        let compute = |supply| ComputedSupply::new(supply, &history, counts_pages);
-        let has_rows = is_rebuild || !supplies.is_empty();
-        Ok(ComputedDevice {
-            id,
-            history: Some(history.encode()),
-            read_at_ms: history.latest_ms().unwrap_or(latest_ms),
-            supplies: has_rows.then(|| supplies.into_iter().map(compute).collect()),
-            changed_from_ms: match is_rebuild {
-                true => latest_ms.saturating_sub(LOADED_MS),
-                false => earliest_ms.min(history.latest_ms().unwrap_or(0)).saturating_sub(SETTLED_MS),
-            },
-        })
+/// Begins a site: its devices are queued, and its cursor is put behind its readings.
+async fn queue_all_devices(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
+    let mut tx = store.begin().await?;
+    // The site's row keeps intake out, and so a merge.
+    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
+    lock.bind(site).execute(&mut *tx).await?;
+    let begin = "INSERT INTO supply_progress (site, through_key, version)
+         VALUES ($1, (SELECT coalesce(max(key), 0) FROM readings), 0) ON CONFLICT (site) DO NOTHING";
+    if sqlx::query(begin).bind(site).execute(&mut *tx).await?.rows_affected() > 0 {
+        let queue =
+            "INSERT INTO supply_rebuilds (site, device) SELECT site, id FROM device_list WHERE site = $1
+             ON CONFLICT (site, device) DO NOTHING";
+        sqlx::query(queue).bind(site).execute(&mut *tx).await?;
     }
+    Ok(tx.commit().await?)
+}
+
+async fn compute_devices(
+    store: &AdminStore,
+    site: i64,
+    work: BTreeMap<String, Vec<EncodedReading>>,
+) -> Result<Vec<ComputedDevice>, AdminStoreError> {
+    let registrations: Vec<i64> = sqlx::query_scalar(
+        "SELECT o.key FROM sites s JOIN sites o ON o.cluster_id = s.cluster_id AND o.customer = s.customer
+         WHERE s.key = $1",
+    )
+    .bind(site)
+    .fetch_all(&store.read)
+    .await?;
+    let computing: Vec<_> =
+        work.into_iter().map(|(id, new)| compute_device(store, site, &registrations, id, new)).collect();
+    futures::stream::iter(computing).buffered(CONCURRENT_DEVICES).try_collect().await
+}
+
+/// Applies new readings to a device's history. Without any, or without a history, that is loaded from the readings
+/// of the site's `registrations`.
+async fn compute_device(
+    store: &AdminStore,
+    site: i64,
+    registrations: &[i64],
+    id: String,
+    mut new: Vec<EncodedReading>,
+) -> Result<ComputedDevice, AdminStoreError> {
+    let row: Option<(i64, Vec<u8>, Option<Vec<u8>>)> = sqlx::query_as(
+        "SELECT d.metered_at_ms, d.reading, h.history FROM devices d
+         LEFT JOIN supply_histories h ON h.site = d.site AND h.device = d.id WHERE d.site = $1 AND d.id = $2",
+    )
+    .bind(site)
+    .bind(&id)
+    .fetch_optional(&store.read)
+    .await?;
+    let Some((latest_ms, reading, stored)) = row else {
+        return Ok(ComputedDevice { id, supplies: Some(Vec::new()), ..ComputedDevice::default() });
+    };
+    let latest_ms = uint(latest_ms);
+    let stored = stored.filter(|_| !new.is_empty()).and_then(|stored| SupplyHistory::decode(&stored));
+    let is_rebuild = stored.is_none();
+    for registration in registrations.iter().filter(|_| is_rebuild) {
+        let query = sqlx::query_as(HISTORY_SQL).bind(registration).bind(&id);
+        let [from, recent] = [LOADED_MS, DAY_MS].map(|age| signed(latest_ms.saturating_sub(age)));
+        new.extend(query.bind(from).bind(recent).fetch_all(&store.read).await?);
+    }
+    let earliest_ms = new.iter().map(|reading| uint(reading.0)).min().unwrap_or(0);
+    let mut history = stored.unwrap_or_default();
+    for (at_ms, reading, tally) in new {
+        history.add(uint(at_ms), reading, &tally);
+    }
+    history.thin_out(latest_ms);
+    let Reading { mut supplies, counters, .. } = convert::decode(&reading).unwrap_or_default();
+    supplies.sort_by_key(|supply| supply.index);
+    supplies.dedup_by_key(|supply| supply.index);
+    let counts_pages = matches!(counters.unit.as_deref(), None | Some("impressions" | "sheets"));
+    let compute = |supply| ComputedSupply::new(supply, &history, counts_pages);
+    let has_rows = is_rebuild || !supplies.is_empty();
+    Ok(ComputedDevice {
+        id,
+        history: Some(history.encode()),
+        read_at_ms: history.latest_ms().unwrap_or(latest_ms),
+        supplies: has_rows.then(|| supplies.into_iter().map(compute).collect()),
+        changed_from_ms: match is_rebuild {
+            true => latest_ms.saturating_sub(LOADED_MS),
+            false => earliest_ms.min(history.latest_ms().unwrap_or(0)).saturating_sub(SETTLED_MS),
+        },
+    })
 }
 
 /// Runs a statement for full groups of rows, and for each remaining row. `sql` gets the number of rows; `$1` is the site.
@@ -417,7 +413,7 @@ pub(crate) async fn run_refresh(
     let refreshing = async {
         loop {
             let started = Instant::now();
-            match store.refresh_supplies_of(None).await {
+            match refresh_supplies_of(&store, None).await {
                 Ok(()) => {
                     tokio::time::sleep((3 * started.elapsed()).clamp(PAUSE_BOUNDS.0, PAUSE_BOUNDS.1)).await
                 }

@@ -13,10 +13,10 @@ use sqlx::query::QueryAs;
 use sqlx::{Any, AssertSqlSafe, FromRow};
 use utoipa::ToSchema;
 
-use super::forecast::DAY_MS;
-use crate::store::database::{fold_case, strip_nul};
-use crate::store::selection::like_pattern;
-use crate::store::{ActionError, AdminStore, AdminStoreError, uint};
+use crate::database::{AdminStoreError, fold_case, like_pattern, strip_nul, uint};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::supplies::forecast::DAY_MS;
 
 /// A supply is to be ordered if it is empty within this time.
 const DUE_WITHIN_MS: u64 = 14 * DAY_MS;
@@ -158,56 +158,54 @@ fn is_supply_keyword(term: &str) -> bool {
         || ["waste", "black", "cyan", "magenta", "yellow"].contains(&term)
 }
 
-impl AdminStore {
-    /// The sites in scope that a query names. Revoked sites get no supplies.
-    async fn supplied_sites(&self, query: &SupplyQuery) -> Result<Vec<SiteNames>, ActionError> {
-        let mut sites: Vec<SiteNames> = sqlx::query_as(self.scoped(
-            "SELECT s.key, s.folded, c.folded FROM sites s JOIN customers c ON c.key = s.customer
-             WHERE s.revoked_at_ms IS NULL ORDER BY s.key",
-        ))
-        .fetch_all(&self.read)
-        .await?;
-        if let Some(name) = &query.site {
-            let folded = fold_case(name);
-            sites.retain(|site| site.1 == folded);
-            if sites.is_empty() && !self.knows_site(name).await? {
-                return Err(ActionError::no_site(name));
-            }
+/// The sites in scope that a query names. Revoked sites get no supplies.
+async fn supplied_sites(store: &AdminStore, query: &SupplyQuery) -> Result<Vec<SiteNames>, ActionError> {
+    let mut sites: Vec<SiteNames> = sqlx::query_as(store.scoped(
+        "SELECT s.key, s.folded, c.folded FROM sites s JOIN customers c ON c.key = s.customer
+         WHERE s.revoked_at_ms IS NULL ORDER BY s.key",
+    ))
+    .fetch_all(&store.read)
+    .await?;
+    if let Some(name) = &query.site {
+        let folded = fold_case(name);
+        sites.retain(|site| site.1 == folded);
+        if sites.is_empty() && !store.knows_site(name).await? {
+            return Err(ActionError::no_site(name));
         }
-        if let Some(name) = &query.customer {
-            let folded = fold_case(&self.customer(name).await?.name);
-            sites.retain(|site| site.2 == folded);
-        }
-        Ok(sites)
     }
+    if let Some(name) = &query.customer {
+        let folded = fold_case(&store.customer(name).await?.name);
+        sites.retain(|site| site.2 == folded);
+    }
+    Ok(sites)
+}
 
-    pub(super) async fn select_supplies<'q>(
-        &self,
-        query: &'q SupplyQuery,
-        table: ListedTable,
-        now: Millis,
-    ) -> Result<SupplySelection<'q>, ActionError> {
-        let sites = self.supplied_sites(query).await?;
-        let mut selection = SupplySelection {
-            query,
-            table,
-            sites: key_list(sites.iter()),
-            device_conditions: Vec::new(),
-            row_conditions: Vec::new(),
-            walks_index: false,
-            texts: Vec::new(),
-        };
-        selection.narrow_devices(&sites);
-        selection.narrow_kind()?;
-        if query.sort == SupplySort::Date && query.limit.is_some() && query.device.is_none() {
-            let sample = selection.filtered(ListPlan::Sample);
-            let matches = selection.count_up_to(self, &sample, SAMPLE_MATCHES).await?;
-            selection.walks_index = matches == SAMPLE_MATCHES;
-        }
-        // After the sample, because these conditions depend on the position in the index.
-        selection.narrow_time_and_orders(now);
-        Ok(selection)
+pub(super) async fn select_supplies<'q>(
+    store: &AdminStore,
+    query: &'q SupplyQuery,
+    table: ListedTable,
+    now: Millis,
+) -> Result<SupplySelection<'q>, ActionError> {
+    let sites = supplied_sites(store, query).await?;
+    let mut selection = SupplySelection {
+        query,
+        table,
+        sites: key_list(sites.iter()),
+        device_conditions: Vec::new(),
+        row_conditions: Vec::new(),
+        walks_index: false,
+        texts: Vec::new(),
+    };
+    selection.narrow_devices(&sites);
+    selection.narrow_kind()?;
+    if query.sort == SupplySort::Date && query.limit.is_some() && query.device.is_none() {
+        let sample = selection.filtered(ListPlan::Sample);
+        let matches = selection.count_up_to(store, &sample, SAMPLE_MATCHES).await?;
+        selection.walks_index = matches == SAMPLE_MATCHES;
     }
+    // After the sample, because these conditions depend on the position in the index.
+    selection.narrow_time_and_orders(now);
+    Ok(selection)
 }
 
 impl SupplySelection<'_> {
@@ -412,7 +410,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::default() };
-        let selection = store.select_supplies(&query, ListedTable::Supplies, Millis(1)).await.unwrap();
+        let selection = select_supplies(&store, &query, ListedTable::Supplies, Millis(1)).await.unwrap();
         let selection = SupplySelection { walks_index: true, ..selection };
         for (filtered, device_lookup) in [
             (selection.filtered(ListPlan::Index), "SEARCH l USING PRIMARY KEY (site=? AND id=?)"),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-use quire_admin::store::database::DatabaseUrl;
+use quire_admin::database::DatabaseUrl;
 use quire_test_support::Postgres;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Connection as _, Executor as _, PgConnection, SqliteConnection};

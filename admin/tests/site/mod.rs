@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
+use quire_admin::database::DatabaseUrl;
+use quire_admin::server::{Server, ServerOptions};
 use quire_admin::store::AdminStore;
-use quire_admin::store::database::DatabaseUrl;
-use quire_admin::{Server, ServerOptions};
 use quire_proto::reading::{Counters, Facts, Reading, Status, Supply, SupplyKind, SupplyState, Via};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::link_client::LinkClient;
@@ -69,7 +69,7 @@ impl AdminFixture {
     }
 
     pub async fn add_site(&self, name: &str) -> String {
-        self.store.add_site(name, now()).await.unwrap()
+        quire_admin::sites::add_site(&self.store, name, now()).await.unwrap()
     }
 
     /// What the console answers, its head included.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_admin::Server;
 use quire_admin::console::ConsoleTlsFiles;
+use quire_admin::server::Server;
 use quire_admin::store::accounts::AdminRole;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};

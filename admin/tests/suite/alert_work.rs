@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+use quire_admin::alerts::{
+    alerts_to_do, announce_due_alerts, clear_overdue_alerts, count_open_alerts, raise_overdue_alerts,
+};
+use quire_admin::sites::revoke_site;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertNews;
@@ -112,7 +116,7 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     for wrong in ["state=lost", "unknown=1", "after=x"] {
         client.expect(400, &format!("GET /api/v1/alerts?{wrong}"), "").await;
     }
-    assert_eq!(admin.store.alerts_to_do(now()).await.unwrap().count, 2, "one device is not managed");
+    assert_eq!(alerts_to_do(&admin.store, now()).await.unwrap().count, 2, "one device is not managed");
 
     act(&client, 404, json!({"ids": ["a", "unknown"], "action": "acknowledge"})).await;
     act(&client, 400, json!({"ids": ["a"], "action": "snooze", "for": "400d"})).await;
@@ -124,8 +128,8 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     for (query, wanted) in parts.into_iter().zip(["c", "a", "b", "a"]) {
         assert_eq!(listed(&client, query).await, wanted, "{query}");
     }
-    assert_eq!(admin.store.alerts_to_do(now()).await.unwrap().count, 0);
-    let later = admin.store.alerts_to_do(Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
+    assert_eq!(alerts_to_do(&admin.store, now()).await.unwrap().count, 0);
+    let later = alerts_to_do(&admin.store, Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
     assert_eq!((later.count, later.first[0].detail().as_str()), (1, "Black: <b>low"));
     let page = client.send("GET /alerts?state=open", "").await.text;
     assert!(page.contains("Snoozed until") && page.contains("=called &#60;Ann"), "{page}");
@@ -175,15 +179,15 @@ async fn only_news_is_queued_and_each_change_once() {
 
     act(&client, 200, json!({"ids": ["a"], "action": "snooze", "for": "2h"})).await;
     site.send(&[fresh("a", false, 2), fresh("a", true, 3), fresh("a", false, 3)]).await;
-    admin.store.announce_due_alerts(now()).await.unwrap();
+    announce_due_alerts(&admin.store, now()).await.unwrap();
     assert_eq!(queued(dir).await.len(), 3, "it is snoozed");
-    admin.store.announce_due_alerts(Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
+    announce_due_alerts(&admin.store, Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
     assert_eq!(queued(dir).await[3..], ["cleared a"]);
 
     site.send(&[fresh("a", true, 4), fresh("a", false, 4), fresh("a", true, 5), fresh("b", true, 1)]).await;
     assert_eq!(queued(dir).await[4..], ["open a", "open b"], "it is flapping");
-    assert!(admin.store.revoke_site("acme-berlin", now()).await.unwrap());
-    admin.store.announce_due_alerts(now()).await.unwrap();
+    assert!(revoke_site(&admin.store, "acme-berlin", now()).await.unwrap());
+    announce_due_alerts(&admin.store, now()).await.unwrap();
     assert_eq!(queued(dir).await[6..], ["cleared b"]);
     admin.stop().await;
 }
@@ -205,16 +209,16 @@ async fn an_overdue_site_has_one_alert_until_it_is_back() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
     admin.add_site("never enrolled").await;
-    admin.store.raise_overdue_alerts(now()).await.unwrap();
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
+    raise_overdue_alerts(&admin.store, now()).await.unwrap();
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 0);
 
     database::execute(dir.path(), "UPDATE sites SET last_message_ms = 1700000000123 WHERE key = 1").await;
     let other_server = crate::site::open(dir.path()).await;
     let raised =
-        tokio::join!(admin.store.raise_overdue_alerts(now()), other_server.raise_overdue_alerts(now()));
+        tokio::join!(raise_overdue_alerts(&admin.store, now()), other_server.raise_overdue_alerts(now()));
     raised.0.and(raised.1).unwrap();
-    admin.store.clear_overdue_alerts(now()).await.unwrap();
-    let to_do = admin.store.alerts_to_do(now()).await.unwrap();
+    clear_overdue_alerts(&admin.store, now()).await.unwrap();
+    let to_do = alerts_to_do(&admin.store, now()).await.unwrap();
     assert_eq!(
         (to_do.count, to_do.first[0].what.as_str()),
         (1, "No contact with the site since 14 Nov 2023, 22:13")
@@ -226,9 +230,9 @@ async fn an_overdue_site_has_one_alert_until_it_is_back() {
     link.send(5, from_site::What::OpenAlerts(OpenAlerts::default())).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
     let cleared =
-        tokio::join!(admin.store.clear_overdue_alerts(now()), other_server.clear_overdue_alerts(now()));
+        tokio::join!(clear_overdue_alerts(&admin.store, now()), other_server.clear_overdue_alerts(now()));
     cleared.0.and(cleared.1).unwrap();
-    let alerts = admin.store.alerts(None, 10, 0).await.unwrap();
+    let alerts = quire_admin::alerts::alerts(&admin.store, None, 10, 0).await.unwrap();
     assert_eq!((alerts.len(), alerts[0].why.as_str()), (1, "the site has connected again"));
     assert_eq!(queued(dir.path()).await, ["open site overdue", "cleared site overdue"]);
     other_server.close().await;

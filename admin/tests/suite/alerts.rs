@@ -1,6 +1,8 @@
 //! Tests of alerts from a site: each is stored once, in its last reported state, however often it is sent.
 
 use prost::Message as _;
+use quire_admin::alerts::count_open_alerts;
+use quire_admin::sites::revoke_site;
 use quire_proto::store::{AlertNews, OutboxEntry};
 use quire_proto::upstream::to_site::What;
 use quire_proto::upstream::{OpenAlerts, from_site};
@@ -28,7 +30,7 @@ pub(super) fn alert_entry(seq: u64, alert: AlertNews) -> Vec<u8> {
 }
 
 async fn states(admin: &AdminFixture) -> Vec<(String, &'static str)> {
-    let alerts = admin.store.alerts(Some("acme-berlin"), i64::MAX, 0).await.unwrap();
+    let alerts = quire_admin::alerts::alerts(&admin.store, Some("acme-berlin"), i64::MAX, 0).await.unwrap();
     alerts.into_iter().map(|alert| (alert.id, alert.state)).collect()
 }
 
@@ -44,14 +46,14 @@ async fn an_alert_is_there_once_as_it_was_said_last() {
     assert_eq!(received(link.batch(6, 1, batch).await), 4);
     assert_eq!(received(link.batch(6, 5, vec![alert_entry(5, alert("a", false))]).await), 5);
     assert_eq!(states(&admin).await, [("b".to_owned(), "open"), ("a".to_owned(), "cleared")]);
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 1);
     // What is said last counts, also of a site that was put back to an earlier day and gives numbers again.
     assert_eq!(received(link.batch(6, 6, vec![alert_entry(6, alert("a", true))]).await), 6);
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 2);
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 2);
     assert_eq!(received(link.batch(6, 7, vec![alert_entry(7, alert("a", false))]).await), 7);
     assert_eq!(states(&admin).await.len(), 2);
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
-    let cleared = admin.store.alerts(None, 10, 1).await.unwrap().remove(0);
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 1);
+    let cleared = quire_admin::alerts::alerts(&admin.store, None, 10, 1).await.unwrap().remove(0);
     assert_eq!(
         (cleared.site.as_str(), cleared.why.as_str()),
         ("acme-berlin", "Black of M605: supply.percent 100")
@@ -99,14 +101,14 @@ async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
     let ids = ["kept", "back", "never heard of"].map(str::to_owned).to_vec();
     link.send(6, from_site::What::OpenAlerts(OpenAlerts { ids })).await;
     assert_eq!(received(link.batch(6, 2, vec![entry(2)]).await), 2);
-    let alerts = admin.store.alerts(Some("acme-berlin"), 10, 0).await.unwrap();
+    let alerts = quire_admin::alerts::alerts(&admin.store, Some("acme-berlin"), 10, 0).await.unwrap();
     let alerts: Vec<_> =
         alerts.iter().map(|alert| (alert.id.as_str(), alert.state, alert.why.as_str())).collect();
     assert_eq!(
         alerts,
         [("back", "open", ""), ("kept", "open", ""), ("lost", "cleared", "no longer known to the site")]
     );
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 3, "the other site's stays open");
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 3, "the other site's stays open");
     let (mut link, open) = welcomed(&admin, &cluster, 7).await;
     assert_eq!(open, sha256("back\nkept\n"));
     link.send(7, from_site::What::OpenAlerts(OpenAlerts { ids: vec![String::new()] })).await;
@@ -120,10 +122,10 @@ async fn alerts_end_with_the_right_of_their_site_to_report() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, alert("a", true))]).await), 1);
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 1);
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
-    let ended = admin.store.alerts(None, 10, 0).await.unwrap().remove(0);
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 1);
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 0);
+    let ended = quire_admin::alerts::alerts(&admin.store, None, 10, 0).await.unwrap().remove(0);
     assert_eq!((ended.state, ended.why.as_str()), ("cleared", "the site was revoked"));
     // They stay listed when it comes back, each once, and it says anew which are open.
     let code = admin.add_site("acme-berlin").await;
@@ -142,7 +144,7 @@ async fn texts_that_are_too_long_are_cut_and_hold_nothing_up() {
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let long = AlertNews { what: "ü".repeat(20_001), subject: "s".repeat(5_000), ..alert("a", true) };
     assert_eq!(received(link.batch(5, 1, vec![alert_entry(1, long), entry(2)]).await), 2);
-    let kept = admin.store.alerts(None, 10, 0).await.unwrap().remove(0);
+    let kept = quire_admin::alerts::alerts(&admin.store, None, 10, 0).await.unwrap().remove(0);
     assert!(kept.what.len() <= 16 * 1024 && kept.what.ends_with('ü'), "{}", kept.what.len());
     admin.stop().await;
 }

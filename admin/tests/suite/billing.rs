@@ -1,13 +1,16 @@
 //! Tests of billing schedules, typed meters, manual devices, the checks before a period closes, and their pages.
 
-use quire_admin::billing::checks::{CheckAcceptance, CheckKind};
-use quire_admin::billing::manual_devices::NewManualDevice;
-use quire_admin::billing::report::{UsagePeriod, UsageQuery};
-use quire_admin::billing::schedule::{PeriodLength, ScheduleChange};
-use quire_admin::billing::typed_meters::NewTypedMeter;
+use quire_admin::billing::checks::{
+    CheckAcceptance, CheckKind, accept_check, billing_checks, meters_missing,
+};
+use quire_admin::billing::manual_devices::{NewManualDevice, add_manual_device, remove_manual_device};
+use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use quire_admin::billing::schedule::{PeriodLength, ScheduleChange, set_billing_schedule};
+use quire_admin::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter};
 use quire_admin::billing::usage::UsageLine;
-use quire_admin::equipment::EquipmentEdit;
-use quire_admin::store::ActionError;
+use quire_admin::equipment::{EquipmentEdit, set_equipment};
+use quire_admin::model::ActionError;
+use quire_admin::sites::{add_site, change_site, revoke_site};
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::reading::{Counters, Facts, Reading};
 use serde_json::json;
@@ -37,13 +40,13 @@ impl BillingFixture {
     ) -> Result<(), ActionError> {
         let (site, device, date) = ("acme".to_owned(), device.to_owned(), Some(date.to_owned()));
         let typed = NewTypedMeter { site, device, date, total: Some(total), ..NewTypedMeter::default() };
-        self.store.type_meter(&typed, at(now)).await.map(drop)
+        type_meter(&self.store, &typed, at(now)).await.map(drop)
     }
 
     async fn lines(&self, customer: &str, month: &str) -> Vec<UsageLine> {
         let period = UsagePeriod::Month(month.parse().unwrap());
         let query = UsageQuery { customer: Some(customer.to_owned()), ..UsageQuery::new(period) };
-        self.store.usage_report(&query, at("2025-01-01")).await.unwrap().page(None, 100).await.unwrap()
+        usage_report(&self.store, &query, at("2025-01-01")).await.unwrap().page(None, 100).await.unwrap()
     }
 
     /// Each line's period, total and marks.
@@ -66,21 +69,21 @@ async fn periods_follow_each_other_through_changes_of_schedule_and_customer() {
     let mut world = BillingFixture::new().await;
     world.store.add_customer("Buyer", at("2023-12-06")).await.unwrap();
     let quarterly = ScheduleChange { period: Some(PeriodLength::Quarterly), ..ScheduleChange::default() };
-    world.store.set_billing_schedule("buyer", &quarterly, at("2023-12-06")).await.unwrap();
+    set_billing_schedule(&world.store, "buyer", &quarterly, at("2023-12-06")).await.unwrap();
     for (read, total) in [("2023-12-06", 1_000), ("2023-12-30", 1_100), ("2024-01-20", 1_300)] {
         world.read_total(read, "d", total).await;
     }
     assert!(world.end_month("2024-01-20").await);
     let last_day = ScheduleChange { day: Some(31), ..ScheduleChange::default() };
-    world.store.set_billing_schedule("Default", &last_day, at("2024-01-20")).await.unwrap();
+    set_billing_schedule(&world.store, "Default", &last_day, at("2024-01-20")).await.unwrap();
     world.read_total("2024-02-28T12:00", "d", 1_700).await;
     world.read_total("2024-02-29T12:00", "d", 2_500).await;
     assert!(world.end_month("2024-03-03T23:59").await && !world.end_month("2024-03-03T23:59").await);
     assert!(world.end_month("2024-03-04").await);
-    world.store.change_site("acme", None, Some("Buyer"), at("2024-03-10")).await.unwrap();
+    change_site(&world.store, "acme", None, Some("Buyer"), at("2024-03-10")).await.unwrap();
     assert!(world.end_month("2024-04-05").await);
     // A site that is enrolled again keeps its periods.
-    assert!(world.store.revoke_site("acme", at("2024-04-06")).await.unwrap());
+    assert!(revoke_site(&world.store, "acme", at("2024-04-06")).await.unwrap());
     world.stream = enroll(&world.store, at("2024-04-06T01:00")).await;
     world.read_total("2024-05-10", "d", 4_100).await;
     for (month, seller, buyer) in [
@@ -99,7 +102,7 @@ async fn periods_follow_each_other_through_changes_of_schedule_and_customer() {
     }
     let wrong = ScheduleChange { day: Some(32), ..ScheduleChange::default() };
     assert!(matches!(
-        world.store.set_billing_schedule("Buyer", &wrong, at("2024-05-10")).await,
+        set_billing_schedule(&world.store, "Buyer", &wrong, at("2024-05-10")).await,
         Err(ActionError::Invalid(_))
     ));
     world.store.close().await;
@@ -122,10 +125,10 @@ async fn a_typed_meter_is_corrected_until_it_is_final_and_no_page_is_billed_twic
         world.type_total("2024-01-06", ("d", "2023-12-31"), 48_700).await,
         Err(ActionError::Invalid(_))
     ));
-    assert!(world.store.remove_typed_meter("acme", "d", "2023-12-31", at("2024-01-06")).await.is_err());
+    assert!(remove_typed_meter(&world.store, "acme", "d", "2023-12-31", at("2024-01-06")).await.is_err());
     // The typed meter was too high.
     world.read_total("2024-01-20", "d", 48_800).await;
-    let found = world.store.billing_checks((None, None), at("2024-01-21")).await.unwrap();
+    let found = billing_checks(&world.store, (None, None), at("2024-01-21")).await.unwrap();
     assert!(matches!(&found[..], [one] if one.what.contains("below the typed")), "{found:?}");
     assert!(world.end_month("2024-02-05").await);
     world.read_total("2024-02-20", "d", 49_000).await;
@@ -144,7 +147,7 @@ async fn a_manual_device_is_billed_on_by_the_device_that_reports_its_serial_numb
         equipment_id: Some("EQ-7".to_owned()),
         model: None,
     };
-    world.store.add_manual_device(&manual(" late "), at("2023-12-06")).await.unwrap();
+    add_manual_device(&world.store, &manual(" late "), at("2023-12-06")).await.unwrap();
     for (date, total) in [("2023-12-01", 7_000), ("2023-12-31", 7_400)] {
         world.type_total("2024-01-02", ("LATE", date), total).await.unwrap();
     }
@@ -157,7 +160,7 @@ async fn a_manual_device_is_billed_on_by_the_device_that_reports_its_serial_numb
     let line = world.lines("Default", "2024-01").await.remove(0);
     assert_eq!((line.id.as_str(), line.equipment_id.as_deref()), ("late", Some("EQ-7")));
     assert!(matches!(
-        world.store.add_manual_device(&manual("Late"), at("2024-02-06")).await,
+        add_manual_device(&world.store, &manual("Late"), at("2024-02-06")).await,
         Err(ActionError::Conflict(_))
     ));
     world.store.close().await;
@@ -168,9 +171,9 @@ async fn a_removed_manual_device_takes_no_later_meter_and_is_not_adopted() {
     let mut world = BillingFixture::new().await;
     let manual =
         NewManualDevice { site: "acme".to_owned(), serial: "gone".to_owned(), ..NewManualDevice::default() };
-    world.store.add_manual_device(&manual, at("2023-12-06")).await.unwrap();
+    add_manual_device(&world.store, &manual, at("2023-12-06")).await.unwrap();
     world.type_total("2023-12-07", ("GONE", "2023-12-06"), 10).await.unwrap();
-    world.store.remove_manual_device("acme", "GONE", at("2023-12-08")).await.unwrap();
+    remove_manual_device(&world.store, "acme", "GONE", at("2023-12-08")).await.unwrap();
     let later = world.type_total("2023-12-10", ("GONE", "2023-12-09"), 20).await;
     assert!(matches!(later, Err(ActionError::Invalid(_))), "{later:?}");
     world.read_total("2023-12-20", "gone", 500_000).await;
@@ -189,7 +192,7 @@ async fn a_billed_device_stays_managed_when_its_unmanaged_duplicate_is_merged_in
     world.read_total("2023-12-06", "cable", 1_000).await;
     world.read_total("2023-12-07", "radio", 1_010).await;
     let edit = EquipmentEdit { managed: Some(false), equipment_id: None };
-    world.store.set_equipment(&[("acme".to_owned(), "radio".to_owned())], &edit).await.unwrap();
+    set_equipment(&world.store, &[("acme".to_owned(), "radio".to_owned())], &edit).await.unwrap();
     assert!(world.end_month("2024-01-05").await);
     world.send_news("2024-01-06", "cable", &["cable", "radio"]).await;
     let lines = world.lines("Default", "2024-01").await;
@@ -222,12 +225,12 @@ async fn the_checks_list_what_is_unusual_until_it_is_settled() {
         }
     }
     let now = at("2024-01-04");
-    world.store.add_site("annex", now).await.unwrap();
+    add_site(&world.store, "annex", now).await.unwrap();
     let twin =
         NewManualDevice { site: "annex".to_owned(), serial: "Fine".to_owned(), ..NewManualDevice::default() };
-    world.store.add_manual_device(&twin, now).await.unwrap();
+    add_manual_device(&world.store, &twin, now).await.unwrap();
     let open = async || -> Vec<String> {
-        let found = world.store.billing_checks((None, None), now).await.unwrap().into_iter();
+        let found = billing_checks(&world.store, (None, None), now).await.unwrap().into_iter();
         found
             .filter(|it| it.accepted_by.is_none())
             .map(|it| format!("{:?} {}", it.kind, it.serial.unwrap()))
@@ -237,18 +240,18 @@ async fn the_checks_list_what_is_unusual_until_it_is_settled() {
         open().await,
         ["Missing SILENT", "Reset RESET", "Jump JUMPED", "Duplicate FINE", "Missing Fine"]
     );
-    assert_eq!(world.store.meters_missing(now).await.unwrap().count, 2);
+    assert_eq!(meters_missing(&world.store, now).await.unwrap().count, 2);
     world.type_total("2024-01-04", ("silent", ""), 180).await.unwrap();
-    world.store.remove_manual_device("annex", "fine", now).await.unwrap();
+    remove_manual_device(&world.store, "annex", "fine", now).await.unwrap();
     let accept = CheckAcceptance {
         site: "acme".to_owned(),
         device: "reset".to_owned(),
         kind: CheckKind::Reset,
         undo: false,
     };
-    world.store.accept_check(&accept).await.unwrap();
+    accept_check(&world.store, &accept).await.unwrap();
     assert_eq!(open().await, ["Jump JUMPED"]);
-    assert_eq!(world.store.meters_missing(now).await.unwrap().count, 0);
+    assert_eq!(meters_missing(&world.store, now).await.unwrap().count, 0);
     world.store.close().await;
 }
 

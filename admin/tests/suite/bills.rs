@@ -3,9 +3,12 @@
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::billing::period::Period;
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::billing::report::{usage, usage_sums};
 use quire_admin::billing::usage::UsageLine;
+use quire_admin::model::period::Period;
 use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::sites::revoke_site;
 use quire_admin::store::AdminStore;
 use quire_proto::convert;
 use quire_proto::id::Millis;
@@ -38,7 +41,7 @@ impl BillingFixture {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::site::open(dir.path()).await;
         let start = at("2023-12-05T08:00");
-        assert!(!store.finalize_month(start).await.unwrap(), "no site is enrolled");
+        assert!(!finalize_month(&store, start).await.unwrap(), "no site is enrolled");
         let stream = enroll(&store, start).await;
         BillingFixture { dir, store, stream, next: 1 }
     }
@@ -108,7 +111,7 @@ impl BillingFixture {
     }
 
     pub(super) async fn end_month(&self, now: &str) -> bool {
-        self.store.finalize_month(at(now)).await.unwrap()
+        finalize_month(&self.store, at(now)).await.unwrap()
     }
 
     async fn report(&self, month: [&str; 2]) -> Vec<UsageLine> {
@@ -122,7 +125,7 @@ impl BillingFixture {
 }
 
 async fn report(store: &AdminStore, site: Option<&str>, [from, to]: [&str; 2]) -> Vec<UsageLine> {
-    store.usage(site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
+    usage(&store, site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
 }
 
 fn short(lines: Vec<UsageLine>) -> Vec<(String, u64, bool)> {
@@ -148,7 +151,7 @@ async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next
     let billed = world.report(DECEMBER).await;
     assert_eq!((billed.len(), billed[0].used.total, billed[0].is_final), (1, Some(500), true));
     // Also where the site is enrolled again meanwhile.
-    assert!(world.store.revoke_site("acme", at("2024-01-05T07:00")).await.unwrap());
+    assert!(revoke_site(&world.store, "acme", at("2024-01-05T07:00")).await.unwrap());
     world.stream = enroll(&world.store, at("2024-01-05T08:00")).await;
     let spooled = [
         ("d", "2023-12-30", 1_700),
@@ -315,7 +318,7 @@ async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
         [(DECEMBER, None, Some(40)), (JANUARY, Some(150), Some(60)), (FEBRUARY, Some(50), None)]
     {
         let period = Period { from: at(month[0]), to: at(month[1]) };
-        let sum = world.store.usage_sums(None, period).await.unwrap().remove(0);
+        let sum = usage_sums(&world.store, None, period).await.unwrap().remove(0);
         assert_eq!((sum.used.total, sum.by_unit.sheets), (impressions, sheets), "{month:?}");
         assert_eq!((sum.used.mono, sum.mono_sheets), (impressions, sheets), "{month:?}");
     }

@@ -1,7 +1,8 @@
 //! Tests of support bundles sent over the link: a job yields one complete file or none, whatever the site
 //! sends.
 
-use quire_admin::jobs::JobKind;
+use quire_admin::bundles::{bundles, get_bundle};
+use quire_admin::jobs::{JobKind, add_job, jobs};
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
 use ring::digest::{SHA256, digest};
 
@@ -20,7 +21,7 @@ async fn linked() -> (tempfile::TempDir, AdminFixture, MockSiteCluster, MockSite
 }
 
 async fn request_bundle(admin: &AdminFixture, link: &mut MockSiteLink) -> String {
-    let id = admin.store.add_job(1, &JobKind::Bundle, crate::site::now()).await.unwrap();
+    let id = add_job(&admin.store, 1, &JobKind::Bundle, crate::site::now()).await.unwrap();
     next_job(link, &id).await;
     id
 }
@@ -53,7 +54,7 @@ fn files(dir: &tempfile::TempDir) -> Vec<String> {
 }
 
 async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
-    let job = admin.store.jobs(None).await.unwrap().into_iter().find(|job| job.id == id).unwrap();
+    let job = jobs(&admin.store, None).await.unwrap().into_iter().find(|job| job.id == id).unwrap();
     (job.state, job.detail.unwrap_or_default())
 }
 
@@ -77,20 +78,20 @@ async fn a_bundle_arrives_once_whatever_breaks() {
     link.send(EPOCH + 1, part(&id, 0, b"late", b"")).await;
     wait_until_handled(&mut link, 2, EPOCH + 1).await;
     assert_eq!(files(&dir), [format!("{id}.tar.zst")]);
-    let listed = admin.store.bundles(Some("acme")).await.unwrap();
+    let listed = bundles(&admin.store, Some("acme")).await.unwrap();
     assert_eq!((listed.len(), listed[0].octets), (1, whole.len() as u64));
     assert_eq!(listed[0].sha256, data_encoding::HEXLOWER.encode(sha256.as_ref()));
     let (state, detail) = state(&admin, &id).await;
     assert!(state == "done" && detail.contains(&listed[0].sha256), "{state}: {detail}");
 
     let to = dir.path().join("fetched");
-    assert_eq!(admin.store.get_bundle(&id, &to, false).await.unwrap(), whole.len() as u64);
+    assert_eq!(get_bundle(&admin.store, &id, &to, false).await.unwrap(), whole.len() as u64);
     assert_eq!(std::fs::read(&to).unwrap(), whole);
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&to).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
-    assert!(admin.store.get_bundle(&id, &to, false).await.unwrap_err().to_string().contains("--force"));
+    assert!(get_bundle(&admin.store, &id, &to, false).await.unwrap_err().to_string().contains("--force"));
     std::fs::write(dir.path().join("bundles").join(&listed[0].name), b"other").unwrap();
-    assert!(admin.store.get_bundle(&id, &to, true).await.unwrap_err().to_string().contains("damaged"));
+    assert!(get_bundle(&admin.store, &id, &to, true).await.unwrap_err().to_string().contains("damaged"));
     assert_eq!(std::fs::read(&to).unwrap(), whole, "the good copy stays");
     admin.stop().await;
 }
@@ -108,7 +109,7 @@ async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
         JobResult { id: mere_word.clone(), ok: true, detail: "it is on its way".to_owned(), read: None };
     link.send(EPOCH, from_site::What::JobResult(result)).await;
     // Nobody asked for these.
-    let sweep = admin.store.add_job(1, &JobKind::Sweep(String::new()), crate::site::now()).await.unwrap();
+    let sweep = add_job(&admin.store, 1, &JobKind::Sweep(String::new()), crate::site::now()).await.unwrap();
     assert!(matches!(link.next().await, Some(to_site::What::Job(_))));
     for foreign in [sweep.as_str(), "../../serve", "no-such-job"] {
         link.send(EPOCH, part(foreign, 0, b"x", digest(&SHA256, b"x").as_ref())).await;
@@ -119,7 +120,7 @@ async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
     }
     assert_eq!(state(&admin, &sweep).await.0, "sent");
     assert!(
-        files(&dir).is_empty() && admin.store.bundles(None).await.unwrap().is_empty(),
+        files(&dir).is_empty() && bundles(&admin.store, None).await.unwrap().is_empty(),
         "{:?}",
         files(&dir)
     );

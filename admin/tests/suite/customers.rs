@@ -1,6 +1,6 @@
 //! Tests of sites and users that change their customer, and of the console behind a proxy.
 
-use quire_admin::Server;
+use quire_admin::server::Server;
 use quire_admin::store::accounts::AdminRole;
 use quire_admin::store::accounts::tokens::NewApiToken;
 use quire_proto::enrollment::EnrollmentString;

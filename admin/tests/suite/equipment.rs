@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quire_admin::equipment::{EquipmentEdit, EquipmentQuery};
+use quire_admin::equipment::{EquipmentEdit, EquipmentQuery, equipment, set_equipment};
 use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::sites::revoke_site;
 use quire_admin::store::AdminStore;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::convert;
@@ -40,7 +41,7 @@ async fn add_site(store: &AdminStore, customer: &str, site: &str, devices: &[[&s
 
 /// Each device that is unmanaged or has an equipment ID.
 async fn records(store: &AdminStore) -> Vec<String> {
-    let mut lines = store.equipment(&EquipmentQuery::default()).await.unwrap();
+    let mut lines = equipment(&store, &EquipmentQuery::default()).await.unwrap();
     lines.retain(|line| !line.managed || line.equipment_id.is_some());
     let id = |id: &Option<String>| id.clone().unwrap_or_default();
     lines.iter().map(|line| format!("{} {} {}", line.device, line.managed, id(&line.equipment_id))).collect()
@@ -189,7 +190,7 @@ async fn a_record_follows_merges_splits_and_a_new_enrolment() {
     let devices = [["a", "a", "SN-A"], ["b", "b", "SN-B"], ["b", "c", "SN-C"]];
     let stream = add_site(&store, "Default", "acme", &devices).await;
     let edit = EquipmentEdit { managed: Some(false), equipment_id: Some("EQ-B".to_owned()) };
-    store.set_equipment(&[("acme".to_owned(), "b".to_owned())], &edit).await.unwrap();
+    set_equipment(&store, &[("acme".to_owned(), "b".to_owned())], &edit).await.unwrap();
     let steps: [(&str, &[&str], &[&str]); 3] = [
         ("new", &["c"], &["b false EQ-B", "new false "]),
         ("a", &["a", "b"], &["a false EQ-B", "new false "]),
@@ -202,7 +203,7 @@ async fn a_record_follows_merges_splits_and_a_new_enrolment() {
         stream.store_batch(seq, &[entry.into()], now()).await.unwrap();
         assert_eq!(records(&store).await, wanted, "after the news of {device}");
     }
-    assert!(store.revoke_site("acme", now()).await.unwrap());
+    assert!(revoke_site(&store, "acme", now()).await.unwrap());
     let later = quire_proto::id::Millis(now().0 + 1);
     EnrolledSite::new(&store, "acme", format!("{:16}", "acme").as_bytes(), later).await.unwrap();
     assert_eq!(records(&store).await, steps[2].2);

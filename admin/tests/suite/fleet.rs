@@ -1,8 +1,9 @@
 //! Tests of the first page, the device list with its search, the list of sites, and a device's history.
 
 use prost::Message as _;
-use quire_admin::console::listing::DeviceQuery;
 use quire_admin::store::accounts::AdminRole;
+use quire_admin::store::device_query::DeviceQuery;
+use quire_admin::supplies::refresh_supplies;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Condition, Counters, Facts, Reading, SupplyState};
@@ -179,7 +180,7 @@ async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
     ] {
         assert_eq!(fleet.ids(query).await, wanted, "{query}");
     }
-    for (word, _) in quire_admin::console::listing::DeviceOrder::ALL {
+    for (word, _) in quire_admin::store::device_query::DeviceOrder::ALL {
         assert_eq!(
             fleet.ids(&format!("sort={word}&desc=true&q=laserjet")).await.len(),
             "4250 m605 m607".len()
@@ -314,7 +315,7 @@ async fn the_history_has_pages_levels_and_events() {
         read("canon", days_ago, false, &reading)
     };
     fleet.berlin.send((0..=40).rev().filter(|days_ago| *days_ago != 3).map(day).collect()).await;
-    fleet.admin.store.refresh_supplies(now()).await.unwrap();
+    refresh_supplies(&fleet.admin.store, now()).await.unwrap();
     let get = async |period: &str| {
         fleet
             .root

@@ -2,7 +2,10 @@
 //! is stored exactly once.
 
 use prost::Message as _;
-use quire_admin::console::listing::{DeviceLine, DeviceOrder, DeviceQuery};
+use quire_admin::alerts::count_open_alerts;
+use quire_admin::model::DeviceLine;
+use quire_admin::sites::revoke_site;
+use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading, Status};
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, Typed};
@@ -140,7 +143,7 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
     let typed = DeviceNews { typed: vec![typed], ..news(7, "d0", &["f0"]) };
     let batch = (1..=6).map(reading_entry).chain([news_entry(7, typed)]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 7);
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     // Devices that are switched off are still there, with what was typed.
@@ -193,7 +196,7 @@ async fn a_device_that_is_hidden_since_leaves_with_its_alerts_and_may_come_back(
     let batch = (1..=3).map(reading_entry).chain([alert, typed, news_entry(6, news(6, "d1", &[]))]).collect();
     assert_eq!(received(link.batch(5, 1, batch).await), 6);
     assert_eq!(device_summary(&admin).await, [line("d0", 1003, 1), line("d2", 1002, 1)]);
-    assert_eq!(admin.store.count_open_alerts().await.unwrap(), 0);
+    assert_eq!(count_open_alerts(&admin.store).await.unwrap(), 0);
     let left = DeviceQuery { id: Some("d1".to_owned()), limit: 1, ..DeviceQuery::default() };
     let left = admin.store.devices(&left).await.unwrap().remove(0);
     assert!(left.expired_at.is_some() && left.location.as_deref() == Some("Room 7"), "{left:?}");

@@ -1,5 +1,7 @@
 //! Tests of jobs: they are delivered on the site's current stream, and closed by the site's result.
 
+use quire_admin::jobs::add_job;
+use quire_admin::sites::revoke_site;
 use quire_proto::upstream::{JobResult, from_site, job, to_site};
 
 use crate::site::{enrolled, entries, received};
@@ -37,7 +39,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     // What is still open is sent again on the next stream.
     let (mut link, _) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(job(link.next().await).id, second_id);
-    let jobs = admin.store.jobs(None).await.unwrap();
+    let jobs = quire_admin::jobs::jobs(&admin.store, None).await.unwrap();
     assert_eq!((jobs[0].state.as_str(), jobs[1].state.as_str()), ("done", "sent"));
     let script = (jobs[2].kind.as_str(), jobs[2].argument.as_str(), jobs[2].detail.as_ref());
     assert_eq!(script, ("script", "", Some(&tried)));
@@ -50,7 +52,7 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
     let (_dir, admin, cluster) = enrolled().await;
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {
-        admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
+        add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
     }
     for epoch in [5, 6] {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, epoch).await;
@@ -73,9 +75,9 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
         text: format!("x = 1 # {secret}"),
         ..Default::default()
     });
-    admin.store.add_job(1, &kind, crate::site::now()).await.unwrap();
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
-    let job = admin.store.jobs(None).await.unwrap().remove(0);
+    add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
+    let job = quire_admin::jobs::jobs(&admin.store, None).await.unwrap().remove(0);
     assert_eq!((job.state.as_str(), job.detail.as_deref()), ("failed", Some("the site was revoked")));
     // While another connection is open, SQLite does not empty its write-ahead log by itself.
     let other = quire_admin::store::AdminStore::open(

@@ -2,7 +2,8 @@
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::console::listing::DeviceQuery;
+use quire_admin::sites::revoke_site;
+use quire_admin::store::device_query::DeviceQuery;
 use quire_proto::store::OutboxEntry;
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{FromSite, Goodbye, SignRequest, from_site, to_site};
@@ -209,7 +210,7 @@ async fn a_late_reading_is_history_and_leaves_the_device_as_it_is() {
     let row = late.row.as_mut().unwrap();
     (row.late, row.at_ms) = (true, 1_699_999_999_000);
     assert_eq!(received(link.batch(5, 4, vec![prost::Message::encode_to_vec(&late)]).await), 4);
-    let query = quire_admin::console::listing::DeviceQuery { limit: 10, ..Default::default() };
+    let query = quire_admin::store::device_query::DeviceQuery { limit: 10, ..Default::default() };
     let devices = admin.store.devices(&query).await.unwrap();
     assert_eq!(devices.len(), 3);
     assert_eq!((devices[0].id.as_str(), devices[0].counters.total), ("d0", Some(1003)));
@@ -319,7 +320,7 @@ async fn the_link_signs_for_nodes_that_joined_later() {
     let Some(to_site::What::Signed(signed)) = link.next().await else { panic!("not signed") };
     assert_eq!(signed.certificates.iter().map(|one| one.node).collect::<Vec<_>>(), [4]);
     let certificate = rustls_pki_types::CertificateDer::from(signed.certificates[0].certificate_der.to_vec());
-    assert_eq!(quire_admin::link::tls::identity(&certificate).unwrap().node, 4);
+    assert_eq!(quire_admin::authority::identity(&certificate).unwrap().node, 4);
     admin.stop().await;
 }
 
@@ -395,7 +396,8 @@ async fn a_data_directory_has_one_server() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
     let options = crate::site::options(dir.path(), None);
-    let second = quire_admin::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
+    let second =
+        quire_admin::server::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
     assert!(second.unwrap_err().to_string().contains("serves"));
     admin.stop().await;
     AdminFixture::start(dir.path()).await.stop().await;
@@ -454,7 +456,7 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 10)).await), 10);
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     // It goes on wherever the site does: what it sends again is known by its id.
@@ -493,7 +495,7 @@ async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_th
     cluster.enroll(&admin, &wrong).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
-    assert!(admin.store.revoke_site("wrong", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "wrong", crate::site::now()).await.unwrap());
     cluster.enroll(&admin, &right).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(received(link.batch(6, 4, entries(4, 6)).await), 6);
@@ -518,7 +520,7 @@ async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe()
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let run = OutboxEntry { seq: 1, superseded_through: i64::MAX as u64 - 1, ..OutboxEntry::default() };
     assert_eq!(received(link.batch(5, 1, vec![run.encode_to_vec()]).await), i64::MAX as u64 - 1);
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
@@ -569,7 +571,7 @@ async fn a_removed_node_is_refused_for_ever_and_the_others_go_on() {
     assert_eq!(received(link.batch(6, 3, entries(3, 3)).await), 3);
     cluster.welcomed(admin.listen, 1, 7).await;
     // Unless its cluster, put back to when it was a member, brings a new code.
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     cluster.welcomed(admin.listen, 2, 1).await;
@@ -584,7 +586,7 @@ async fn a_new_code_is_the_way_back_from_an_epoch_that_nobody_can_beat() {
     let mut honest = cluster.link(admin.listen, 1).await;
     honest.send(6, cluster.hello(1)).await;
     assert!(honest.refused().await.0.starts_with("epoch:"));
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     let before = cluster.channel(admin.listen, 2).await;
     cluster.enroll(&admin, &code).await;

@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::billing::period::Period;
-use quire_admin::console::listing::DeviceQuery;
+use quire_admin::alerts::alerts;
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::model::period::Period;
+use quire_admin::privacy::site_privacy_by_name;
 use quire_admin::sim::{EnrolledSite, SiteStream};
 use quire_admin::store::AdminStore;
+use quire_admin::store::device_query::DeviceQuery;
 use quire_coordinator::privacy::PrivacyMask;
 use quire_coordinator::privacy::entry::mask_entry;
 use quire_coordinator::privacy::text::MaskedValues;
@@ -84,8 +87,15 @@ async fn open(site: &EnrolledSite, mask: PrivacyMask, day: &str) -> SiteStream {
 /// Device, pages and finality of each line.
 async fn usage(store: &AdminStore, from: &str, to: &str) -> Vec<(String, Option<u64>, bool)> {
     let start = |day: &str| Millis(at(day).0 - 12 * 3_600_000);
-    let lines =
-        store.usage(Some("acme"), Period { from: start(from), to: start(to) }, None, 10).await.unwrap();
+    let lines = quire_admin::billing::report::usage(
+        &store,
+        Some("acme"),
+        Period { from: start(from), to: start(to) },
+        None,
+        10,
+    )
+    .await
+    .unwrap();
     lines.into_iter().map(|line| (line.id, line.used.total, line.is_final)).collect()
 }
 
@@ -119,7 +129,7 @@ async fn stored_values(dir: &Path) -> Vec<&'static [u8]> {
 
 async fn wait_until_forgotten(admin: &AdminFixture) {
     let forgotten = async {
-        while admin.store.site_privacy_by_name("acme").await.unwrap().forgetting {
+        while site_privacy_by_name(&admin.store, "acme").await.unwrap().forgetting {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -145,7 +155,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     "7-0".clone_into(&mut conflict.row.as_mut().unwrap().id);
     let entries = (0..READINGS).map(|n| reading(7, n)).chain([update(news), alert, conflict]).collect();
     let next = send(&stream, 1, entries, "2023-12-30").await;
-    assert!(store.finalize_month(at("2024-01-06")).await.unwrap());
+    assert!(finalize_month(&store, at("2024-01-06")).await.unwrap());
     let december = usage(&store, "2023-12-01", "2024-01-01").await;
     assert_eq!(december, [("d0".to_owned(), Some(228), true), ("d1".to_owned(), Some(228), true)]);
     assert_eq!(stored_values(dir.path()).await, MASKED);
@@ -164,8 +174,8 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     assert_eq!(usage(&store, "2023-12-01", "2024-01-01").await, december);
     let all = DeviceQuery { limit: 10, ..DeviceQuery::default() };
     assert_eq!(store.devices(&all).await.unwrap()[0].asset.as_deref(), Some("A-17"));
-    assert_eq!(store.alerts(None, 10, 0).await.unwrap()[0].what, "M404: offline, location …");
-    assert_eq!(store.alerts(None, 10, 0).await.unwrap()[0].note.as_deref(), Some("Go to …"));
+    assert_eq!(alerts(&store, None, 10, 0).await.unwrap()[0].what, "M404: offline, location …");
+    assert_eq!(alerts(&store, None, 10, 0).await.unwrap()[0].note.as_deref(), Some("Go to …"));
 
     // A resent reading is a duplicate, and names the face of d0. An anchor names that of d1.
     let stream = open(&site, ALL, "2024-01-07").await;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quire_admin::jobs::{DeviceEdit, JobFilter, JobKind, SettingsUpdate};
-use quire_admin::store::ActionError;
+use quire_admin::jobs::{DeviceEdit, JobFilter, JobKind, SettingsUpdate, add_job, device_parts, site_status};
+use quire_admin::model::ActionError;
 use quire_proto::job_cipher;
 use quire_proto::upstream::{
     Hello, Job, JobResult, JobSupport, ReadResult, SiteReport, StatusUpdate, Welcome, from_site, job,
@@ -73,20 +73,20 @@ async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     // Its release is not known before it connects.
     let mut waiting = Vec::new();
     for kind in &unknown {
-        waiting.push(admin.store.add_job(1, kind, now()).await.unwrap());
+        waiting.push(add_job(&admin.store, 1, kind, now()).await.unwrap());
     }
-    let plain = admin.store.add_job(1, &settings(false, None), now()).await.unwrap();
+    let plain = add_job(&admin.store, 1, &settings(false, None), now()).await.unwrap();
     assert_no_secret(dir.path()).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let sent = next_job(&mut link).await;
     assert_eq!((sent.id, sent.what), (plain, Some(job::What::SettingsToml(text()))));
     for (id, kind) in waiting.iter().zip(&unknown) {
-        let job = admin.store.job(id).await.unwrap().unwrap();
+        let job = quire_admin::jobs::job(&admin.store, id).await.unwrap().unwrap();
         assert!(job.state == "failed" && job.detail.unwrap().contains("earlier release"), "{kind:?}");
-        let refused = admin.store.add_job(1, kind, now()).await;
+        let refused = add_job(&admin.store, 1, kind, now()).await;
         assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.contains("earlier release")));
     }
-    let status = admin.store.site_status(1).await.unwrap().unwrap();
+    let status = site_status(&admin.store, 1).await.unwrap().unwrap();
     assert!(status.report.is_none() && status.why_no_report().contains("earlier release"));
     assert!(status.jobs.why_not("read").is_none() && status.jobs.why_no_merge().is_some());
     admin.stop().await;
@@ -96,7 +96,7 @@ async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
 async fn waiting_settings_are_encrypted_to_the_site() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
-    let id = admin.store.add_job(1, &settings(true, Some(3)), now()).await.unwrap();
+    let id = add_job(&admin.store, 1, &settings(true, Some(3)), now()).await.unwrap();
     let Some(job::What::Settings(sent)) = next_job(&mut link).await.what else { panic!("no settings") };
     let Some(settings_job::Text::Encrypted(encrypted)) = &sent.text else { panic!("{sent:?}") };
     assert_eq!(job_cipher::decrypt(&SITE_SEED, &id, encrypted), Some(text()));
@@ -162,13 +162,13 @@ async fn a_report_is_kept_until_a_leader_of_the_first_release_connects() {
     let report = SiteReport { cluster: "acme\0".into(), cluster_version: 9, ..SiteReport::default() };
     link.send(5, from_site::What::Status(StatusUpdate { jobs: None, report: Some(report.clone()) })).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
-    let status = admin.store.site_status(1).await.unwrap().unwrap();
+    let status = site_status(&admin.store, 1).await.unwrap().unwrap();
     assert!(status.connected && status.next_check_in > status.last_contact, "{status:?}");
     assert!(
         status.jobs.why_not("script").unwrap().contains("refuses") && status.jobs.why_not("device").is_none()
     );
     assert_eq!(status.report, Some(report));
-    assert!(admin.store.device_parts(1, "nobody").await.unwrap().is_empty());
+    assert!(device_parts(&admin.store, 1, "nobody").await.unwrap().is_empty());
 
     let (mut link, welcome) = connect(&admin, &cluster, 6).await;
     assert_eq!(welcome.report_sha256.len(), 32);
@@ -177,7 +177,7 @@ async fn a_report_is_kept_until_a_leader_of_the_first_release_connects() {
     assert!(link.refused().await.0.starts_with("malformed"));
 
     let _old = cluster.welcomed(admin.listen, 2, 7).await;
-    let status = admin.store.site_status(1).await.unwrap().unwrap();
+    let status = site_status(&admin.store, 1).await.unwrap().unwrap();
     assert!(status.report.is_none() && status.jobs.earlier_release, "{status:?}");
     admin.stop().await;
 }

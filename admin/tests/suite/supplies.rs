@@ -4,6 +4,7 @@ use prost::Message as _;
 use quire_admin::sim::{EnrolledSite, SiteStream};
 use quire_admin::store::AdminStore;
 use quire_admin::store::accounts::AdminRole;
+use quire_admin::supplies::{refresh_supplies, supplies_due};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Facts, Reading, Supply, SupplyKind, SupplyState};
@@ -77,7 +78,7 @@ impl PrinterFeed {
         let batch: Vec<_> =
             numbered.map(|(seq, entry)| OutboxEntry { seq, ..entry }.encode_to_vec().into()).collect();
         self.sent = self.stream.store_batch(self.sent + 1, &batch, now()).await.unwrap();
-        store.refresh_supplies(now()).await.unwrap();
+        refresh_supplies(&store, now()).await.unwrap();
     }
 }
 
@@ -151,7 +152,7 @@ async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
         file.lines().count() == 3 && file.contains(",'=Büro fast,1,Black Cartridge HP CF281A,CF281A,"),
         "{file}"
     );
-    let due = admin.store.supplies_due(now()).await.unwrap();
+    let due = supplies_due(&admin.store, now()).await.unwrap();
     assert_eq!((due.count, due.first[1].outlook().as_str()), (2, "5 days left"));
     admin.stop().await;
 }
@@ -235,10 +236,10 @@ async fn readings_in_any_order_give_what_a_first_computation_gives() {
     feed.read("a", 1, [12, 9]);
     feed.send(&store).await;
     let at = Millis(feed.today);
-    assert_eq!(store.supplies_due(at).await.unwrap().first[0].days_left, None);
+    assert_eq!(supplies_due(&store, at).await.unwrap().first[0].days_left, None);
     feed.read("a", 8, [33, 30, 27, 24, 21, 18, 15]);
     feed.send(&store).await;
-    let followed = json!(store.supplies_due(at).await.unwrap());
+    let followed = json!(supplies_due(&store, at).await.unwrap());
     assert_eq!(followed["first"][0]["days_left"], 3);
 
     database::execute(
@@ -246,11 +247,11 @@ async fn readings_in_any_order_give_what_a_first_computation_gives() {
         "DELETE FROM supply_progress; DELETE FROM supply_histories; DELETE FROM supplies",
     )
     .await;
-    assert_eq!(store.supplies_due(at).await.unwrap().count, 0);
+    assert_eq!(supplies_due(&store, at).await.unwrap().count, 0);
     // Two at once, as a server and a command.
-    let (one, other) = tokio::join!(store.refresh_supplies(at), store.refresh_supplies(at));
+    let (one, other) = tokio::join!(refresh_supplies(&store, at), refresh_supplies(&store, at));
     one.and(other).unwrap();
-    assert_eq!(json!(store.supplies_due(at).await.unwrap()), followed);
+    assert_eq!(json!(supplies_due(&store, at).await.unwrap()), followed);
     store.close().await;
 }
 

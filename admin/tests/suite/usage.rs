@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use prost::bytes::Bytes;
-use quire_admin::billing::period::Period;
 use quire_admin::billing::usage::UsageLine;
-use quire_admin::console::listing::DeviceQuery;
+use quire_admin::intake::compact;
+use quire_admin::model::period::Period;
 use quire_admin::sim::EnrolledSite;
+use quire_admin::sites::revoke_site;
+use quire_admin::store::device_query::DeviceQuery;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
@@ -63,7 +65,7 @@ fn december() -> Period {
 }
 
 async fn usage(admin: &AdminFixture, period: Period) -> Vec<UsageLine> {
-    admin.store.usage(None, period, None, 100).await.unwrap()
+    quire_admin::billing::report::usage(&admin.store, None, period, None, 100).await.unwrap()
 }
 
 /// Who used how much, and how often its counters started over.
@@ -106,9 +108,11 @@ async fn a_month_is_billed_from_midnight_to_midnight() {
         [line("met before", 100, 0), line("met in it", 0, 0), line("met later", 0, 0), line("silent", 40, 0)];
     assert_eq!(short(&admin, january).await, wanted);
     // In pages, too.
-    let first = admin.store.usage(Some("acme-berlin"), december(), None, 2).await.unwrap();
+    let first = quire_admin::billing::report::usage(&admin.store, Some("acme-berlin"), december(), None, 2)
+        .await
+        .unwrap();
     let after = first.last().map(|last| (last.id.clone(), last.key));
-    let rest = admin.store.usage(None, december(), after, 2).await.unwrap();
+    let rest = quire_admin::billing::report::usage(&admin.store, None, december(), after, 2).await.unwrap();
     assert_eq!((first.len(), rest.len(), rest[0].id.as_str()), (2, 1, "silent"));
     admin.stop().await;
 }
@@ -171,7 +175,7 @@ const DAY: u64 = 86_400_000;
 /// What each device used from one day to another, counted from a time.
 async fn used_in(admin: &AdminFixture, (start, from, to): (u64, u64, u64)) -> BTreeMap<String, u64> {
     let period = Period { from: Millis(start + from * DAY), to: Millis(start + to * DAY) };
-    let lines = admin.store.usage(None, period, None, 1_000).await.unwrap();
+    let lines = quire_admin::billing::report::usage(&admin.store, None, period, None, 1_000).await.unwrap();
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap())).collect()
 }
 
@@ -226,7 +230,7 @@ async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
     }
     let months = [december(), period("2024-01-01T00:00:00Z", "2024-02-01T00:00:00Z")];
     for (month, used) in months.into_iter().zip([600, 150]) {
-        let lines = store.usage(None, month, None, 10).await.unwrap();
+        let lines = quire_admin::billing::report::usage(&store, None, month, None, 10).await.unwrap();
         assert_eq!(lines[0].used.total, Some(used));
     }
     let history = store.history("acme", "d", 10).await.unwrap();
@@ -323,7 +327,7 @@ async fn a_site_that_was_enrolled_anew_is_billed_on() {
     let mut next = 1;
     send(&mut link, &mut next, &[("d1", "2023-11-20T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)])
         .await;
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-berlin").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -344,7 +348,7 @@ async fn a_site_that_goes_on_under_another_name_is_billed_once_and_under_that() 
     let mut next = 1;
     let before = [("d1", "2023-11-20T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)];
     send(&mut link, &mut next, &before).await;
-    assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let code = admin.add_site("acme-hamburg").await;
     cluster.enroll(&admin, &code).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -438,7 +442,7 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     let days = ["11-20", "11-27", "11-30", "12-01", "12-03", "12-06", "12-07", "12-31"];
     let days: [Millis; 8] = days.map(|day| format!("2023-{day}T00:00:00Z").parse().unwrap());
     if is_old {
-        while admin.store.compact(Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
+        while compact(&admin.store, Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
     }
     let mut all = vec![reports(&admin, &days).await];
     send(&mut link, &mut 1, &readings).await;
@@ -491,7 +495,7 @@ async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
     let next = readings.len() as u64 + 1;
     let joined = vec![news_entry(next, news("cable", &["cable", "radio"]))];
     assert_eq!(received(link.batch(5, next, joined).await), next);
-    while admin.store.compact(Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
+    while compact(&admin.store, Millis(crate::site::now().0 + 100 * DAY)).await.unwrap() {}
     // Of the fifth day the first and the last, of the sixth the last.
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 4 * 96 + 3);
     admin.stop().await;
@@ -535,7 +539,7 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
         for day in 0..120 {
             if day == 70 {
-                assert!(admin.store.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+                assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
                 let code = admin.add_site("acme-berlin").await;
                 cluster.enroll(&admin, &code).await;
                 link = cluster.welcomed(admin.listen, 1, 5).await.0;

@@ -3,8 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Result;
+use quire_admin::billing::bills::finalize_month;
 use quire_admin::sim::{self, EnrolledSite};
 use quire_admin::store::AdminStore;
+use quire_admin::supplies::refresh_supplies;
 
 use super::{HistoryPrinter, HistorySite, days_before, import_contracts, now, past_printers};
 
@@ -100,7 +102,7 @@ pub async fn load_demo(
     let known: Vec<_> =
         known.filter(|printer| printer.latest.facts.location.as_deref() != Some(NEW_AT)).collect();
     import_contracts(store, &known).await?;
-    while store.finalize_month(now).await? {}
-    store.refresh_supplies(now).await?;
+    while finalize_month(&store, now).await? {}
+    refresh_supplies(&store, now).await?;
     Ok(head_office)
 }

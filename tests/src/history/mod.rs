@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
 use futures::{StreamExt as _, TryStreamExt as _};
+use quire_admin::equipment::import::import_equipment;
 use quire_admin::equipment::sheet::read_sheet;
 use quire_admin::store::AdminStore;
 use quire_node::device::script::{ProfileRegistry, apply_profiles};
@@ -20,10 +21,11 @@ use quire_node::device::web::WebReadOptions;
 use quire_node::snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
 use quire_proto::id::{ANY_ZONE, DeviceId, Millis};
 
-pub use self::printer::HistoryPrinter;
-pub use self::site::HistorySite;
 use crate::fleet::{Fleet, FleetSpec};
 use crate::process::free_udp_port;
+
+pub use self::printer::HistoryPrinter;
+pub use self::site::HistorySite;
 
 /// The models of a dealer's fleet, as indices into [`crate::models::PRINTERS`]. One in ten is a colour device that
 /// reports no colour counter, so its pages are unclassified.
@@ -100,7 +102,7 @@ pub async fn import_contracts(store: &AdminStore, printers: &[&HistoryPrinter]) 
         }
     }
     let result =
-        store.import_equipment(&read_sheet(sheet.as_bytes()).map_err(|why| anyhow!(why))?, true).await?;
+        import_equipment(&store, &read_sheet(sheet.as_bytes()).map_err(|why| anyhow!(why))?, true).await?;
     anyhow::ensure!(result.not_used == 0, "the import left rows out: {:?}", result.rows);
     Ok(())
 }

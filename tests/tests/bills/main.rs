@@ -32,8 +32,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::TimeZone;
 use ledger::{COUNTERS, each, short};
-use quire_admin::billing::period::Period;
+use quire_admin::billing::report::usage;
 use quire_admin::billing::usage::UsageLine;
+use quire_admin::model::period::Period;
 use quire_admin::sim::with_time_zone;
 use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
@@ -254,7 +255,7 @@ impl Report {
 async fn lines(store: &AdminStore, (from_ms, to_ms): (u64, u64)) -> Lines {
     let period = Period { from: Millis(from_ms), to: Millis(to_ms) };
     let mut lines = Lines::new();
-    for line in store.usage(None, period, None, 1_000).await.unwrap() {
+    for line in usage(&store, None, period, None, 1_000).await.unwrap() {
         lines.entry(line.name.clone().unwrap()).or_default().push(line);
     }
     lines

@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use prost::Message as _;
-use quire_admin::billing::manual_devices::NewManualDevice;
-use quire_admin::billing::report::{UsagePeriod, UsageQuery};
-use quire_admin::billing::schedule::{PeriodLength, ScheduleChange};
-use quire_admin::billing::typed_meters::NewTypedMeter;
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::billing::manual_devices::{NewManualDevice, add_manual_device};
+use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use quire_admin::billing::schedule::{PeriodLength, ScheduleChange, set_billing_schedule};
+use quire_admin::billing::typed_meters::{NewTypedMeter, type_meter};
 use quire_admin::billing::usage::UsageLine;
 use quire_admin::sim::{EnrolledSite, SiteStream, with_time_zone};
+use quire_admin::sites::change_site;
 use quire_admin::store::AdminStore;
 use quire_proto::convert;
 use quire_proto::id::Millis;
@@ -89,7 +91,7 @@ impl ScheduleRun {
                 serial: format!("{name}-0"),
                 ..Default::default()
             };
-            store.add_manual_device(&manual, now).await.unwrap();
+            add_manual_device(&store, &manual, now).await.unwrap();
         }
         ScheduleRun { store, streams, printers, chance: SeededRng::new(seed), sent: BTreeMap::new() }
     }
@@ -107,11 +109,13 @@ impl ScheduleRun {
                     ])),
                     first_month: Some(self.chance.one_of(&[1, 2, 3])),
                 };
-                self.store.set_billing_schedule(customer, &change, now).await.unwrap();
+                set_billing_schedule(&self.store, customer, &change, now).await.unwrap();
                 happened.count("schedules changed");
             }
             2 => {
-                self.store.change_site(self.chance.one_of(&SITES), None, Some(customer), now).await.unwrap();
+                change_site(&self.store, self.chance.one_of(&SITES), None, Some(customer), now)
+                    .await
+                    .unwrap();
                 happened.count("sites moved");
             }
             _ => {}
@@ -163,7 +167,7 @@ impl ScheduleRun {
                 confirm: true,
                 mono: None,
             };
-            self.store.type_meter(&typed, now).await.unwrap();
+            type_meter(&self.store, &typed, now).await.unwrap();
             happened.count(if excess > 0 { "meters typed too high" } else { "meters typed" });
         }
         if is_swapped {
@@ -199,7 +203,7 @@ impl ScheduleRun {
             stream.store_batch(*next, &batch, now).await.unwrap();
             *next += batch.len() as u64;
         }
-        while self.store.finalize_month(now).await.unwrap() {}
+        while finalize_month(&self.store, now).await.unwrap() {}
     }
 
     /// The final lines of every customer and month, in time order. Those that were seen before must be the same.
@@ -212,7 +216,7 @@ impl ScheduleRun {
                 let period = UsagePeriod::Month(month.parse().unwrap());
                 let query = UsageQuery { customer: Some(customer.to_owned()), ..UsageQuery::new(period) };
                 let lines =
-                    self.store.usage_report(&query, now).await.unwrap().page(None, 100).await.unwrap();
+                    usage_report(&self.store, &query, now).await.unwrap().page(None, 100).await.unwrap();
                 all.extend(lines.into_iter().filter(|line| line.is_final));
             }
             for site in SITES {
@@ -248,7 +252,7 @@ async fn no_change_of_schedule_and_no_typed_meter_loses_or_repeats_a_page() {
                 run.final_lines(at(step)).await;
             }
         }
-        while run.store.finalize_month(at(STEPS + 40)).await.unwrap() {}
+        while finalize_month(&run.store, at(STEPS + 40)).await.unwrap() {}
         let lines = run.final_lines(at(STEPS + 40)).await;
         for printer in &run.printers {
             let own: Vec<&UsageLine> =

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message as _;
+use quire_admin::model::{LinkError, LinkRefusal};
 use quire_admin::sim::{EnrolledSite, SiteStream};
-use quire_admin::store::{AdminStore, LinkError, LinkRefusal};
+use quire_admin::sites::revoke_site;
+use quire_admin::store::AdminStore;
 use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::metering::meters;
 use quire_coordinator::raft::recover;
@@ -420,7 +422,7 @@ impl InMemorySite {
         let (keep, by) = (Some(member(base)), "operator".to_owned());
         let recover = Kind::Recover(Recover { base, keep, by });
         while self.done(now_ms, recover.clone()) == Answer::Done(false) {}
-        assert!(self.store.revoke_site(NAME, Millis(now_ms)).await.unwrap());
+        assert!(revoke_site(&self.store, NAME, Millis(now_ms)).await.unwrap());
         self.enrolled = EnrolledSite::new(&self.store, NAME, &CLUSTER, Millis(now_ms)).await.unwrap();
         self.enroll(now_ms);
         self.lead(now_ms, 0);

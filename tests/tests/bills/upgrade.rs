@@ -10,8 +10,10 @@
 use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
-use quire_admin::billing::period::Period;
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::billing::report::{usage, usage_sums};
 use quire_admin::billing::usage::UsageLine;
+use quire_admin::model::period::Period;
 use quire_admin::store::AdminStore;
 use quire_coordinator::raft::upgrade::{MIN_CLUSTER_VERSION, VERSION_9};
 use quire_proto::address::Mac;
@@ -246,7 +248,7 @@ impl UpgradeRun {
         for round in 0..(ends[3] - ends[0] + 6 * DAY) / READ_INTERVAL {
             let now_ms = ends[0] + round * READ_INTERVAL + 4 * HOUR;
             let day = (now_ms - ends[0]) / DAY;
-            while run.store.finalize_month(Millis(now_ms)).await.unwrap() {}
+            while finalize_month(&run.store, Millis(now_ms)).await.unwrap() {}
             site.renew(now_ms, Link::default());
             if round == 2 * upgrade_days[0] {
                 january = Some(format!("{:?}", run.lines(JANUARY).await));
@@ -278,7 +280,7 @@ impl UpgradeRun {
     /// The bill of a month, by serial number.
     async fn lines(&self, month: usize) -> BTreeMap<String, Vec<UsageLine>> {
         let mut lines: BTreeMap<String, Vec<UsageLine>> = BTreeMap::new();
-        for line in self.store.usage(None, self.period(month), None, 1_000).await.unwrap() {
+        for line in usage(&self.store, None, self.period(month), None, 1_000).await.unwrap() {
             assert!(line.is_final, "{line:?}");
             lines.entry(line.serial.clone().unwrap()).or_default().push(line);
         }
@@ -395,7 +397,7 @@ impl UpgradeRun {
     /// Every device is in the sums, each unit apart.
     async fn check_sums(&self, month: usize) {
         let lines: Vec<UsageLine> = self.lines(month).await.into_values().flatten().collect();
-        let sums = self.store.usage_sums(None, self.period(month)).await.unwrap();
+        let sums = usage_sums(&self.store, None, self.period(month)).await.unwrap();
         let [sum] = &sums[..] else { panic!("{sums:?}") };
         let (sheets, feet) = (sum.by_unit.sheets.unwrap(), sum.by_unit.other["feet"]);
         let totals: u64 = lines.iter().filter_map(|line| line.used.total).sum();

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use quire_admin::billing::bills::finalize_month;
 use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
 use quire_proto::store::decide_identity::What as Decision;
@@ -253,7 +254,7 @@ impl BillingScenario {
 
     /// Nodes read, now and then search, hand in and tell the Web Admin.
     async fn read(&mut self, now_ms: u64, sweeps: bool) {
-        while self.away_ms <= now_ms && self.store.finalize_month(Millis(now_ms)).await.unwrap() {}
+        while self.away_ms <= now_ms && finalize_month(&self.store, Millis(now_ms)).await.unwrap() {}
         self.site.renew(now_ms, Link::default());
         self.site.read(now_ms, &mut self.printers, &mut self.happened);
         let twice = self.chance.within(0..10) == 0;

@@ -7,7 +7,7 @@ use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 
-use super::AdminConsoleState;
+use crate::console::access::AdminConsoleState;
 
 /// Holds a session, or the API token that was entered on the login page.
 pub(super) const SESSION_COOKIE: &str = "quire_admin";

@@ -8,18 +8,19 @@ use axum::response::{AppendHeaders, Html, IntoResponse as _, Redirect, Response}
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::client::{self, HttpClient, SESSION_COOKIE};
-use super::routes::{RouteAccess, RouteTable};
-use super::throttle::AttemptSource;
-use super::{AdminCaller, AdminConsoleState};
-use crate::clock;
+use crate::console::access::client::{self, HttpClient, SESSION_COOKIE};
+use crate::console::access::routes::{RouteAccess, RouteTable};
+use crate::console::access::throttle::AttemptSource;
+use crate::console::access::{self, AdminCaller, AdminConsoleState};
 use crate::console::{PageError, sentence};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::sessions::{LoginStage, SESSION_TTL_MS};
 use crate::store::accounts::users::UserLine;
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, secret};
+use crate::{clock, secret};
 
 /// Marks a browser in which a user has logged in, for the rate limit. It grants nothing.
 const BROWSER_COOKIE: &str = "quire_admin_browser";
@@ -29,7 +30,7 @@ const MAX_REDIRECT_BYTES: usize = 1000;
 
 type LoginResult = Result<Response, PageError>;
 
-pub(in crate::console) fn routes() -> RouteTable {
+pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/login", RouteAccess::Public, show_login)
         .post("/login", RouteAccess::Public, log_in)
@@ -40,10 +41,10 @@ pub(in crate::console) fn routes() -> RouteTable {
 
 /// Refuses cross-site requests. A proxy that rewrites `Host` and sets no `X-Forwarded-Host` leaves nothing to
 /// compare `Origin` with. Its users can still log in, read and log out, but not act over plain HTTP.
-pub(in crate::console) async fn reject_cross_site(mut request: Request, next: Next) -> Response {
+pub(crate) async fn reject_cross_site(mut request: Request, next: Next) -> Response {
     let headers = request.headers();
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let is_host_lost = super::is_proxied(&request)
+    let is_host_lost = access::is_proxied(&request)
         && !headers.contains_key("x-forwarded-host")
         && host.is_some_and(quire_web::is_loopback_host);
     if is_host_lost && matches!(request.uri().path(), "/login" | "/logout") {

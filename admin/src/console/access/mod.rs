@@ -26,18 +26,21 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use self::client::{HttpClient, SESSION_COOKIE};
-use self::routes::RouteAccess;
-use self::throttle::LoginThrottle;
 use crate::clock;
-use crate::console::api::AdminApiError;
+use crate::console::PageError;
+use crate::console::access::client::{HttpClient, SESSION_COOKIE};
+use crate::console::access::routes::RouteAccess;
+use crate::console::access::throttle::LoginThrottle;
+use crate::console::error::{AdminApiError, is_api, is_browser};
 use crate::console::frame::PageFrame;
+use crate::console::https::ConsoleOptions;
 use crate::console::live::MAX_LIVE_PAGES;
-use crate::console::{ConsoleOptions, PageError, is_api, is_browser, pages};
+use crate::database::AdminStoreError;
+use crate::model::{ActionError, href};
+use crate::store::AdminStore;
 use crate::store::accounts::{AdminRole, Principal};
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
 
 /// State shared by all handlers of the console.
 #[derive(Clone)]
@@ -226,7 +229,7 @@ async fn guard(
 fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> Response {
     if is_browser(request.headers()) && !is_api(request.uri()) {
         let asked = request.uri().path_and_query().filter(|_| request.method().is_safe());
-        let to = pages::percent_encode(asked.map_or("/", PathAndQuery::as_str));
+        let to = href::percent_encode(asked.map_or("/", PathAndQuery::as_str));
         let mut response = Redirect::to(&format!("/login?to={to}")).into_response();
         if had_secret && let Ok(cleared) = HeaderValue::try_from(client.cookie(SESSION_COOKIE, "", 0)) {
             response.headers_mut().insert(header::SET_COOKIE, cleared);

@@ -9,13 +9,12 @@ use axum::handler::Handler;
 use axum::http::Method;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{MethodRouter, get, post};
-use quire_web::api::{refuse_array_body, refuse_parameters};
+use quire_web::api::{ApiDescription, refuse_array_body, refuse_parameters};
 use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
-use super::{AdminConsoleState, guard};
-use crate::console::api::DESCRIPTION;
+use crate::console::access::{AdminConsoleState, guard};
 use crate::store::accounts::AdminRole;
 
 /// Who may call a route.
@@ -187,3 +186,11 @@ impl RouteTable {
 fn has_parameter(operation: &Value, key: &str, value: &str) -> bool {
     operation["parameters"].as_array().into_iter().flatten().any(|parameter| parameter[key] == value)
 }
+
+pub(super) const DESCRIPTION: ApiDescription = ApiDescription {
+    title: "Quire Web Admin",
+    about: "Customers, sites, devices, usage, jobs, users and tokens. A caller sees only its own customers. \
+            A key whose value is not known is left out. Later releases may add keys.",
+    token_command: "quire-admin api-token create --role ROLE",
+    failure: ("503", "The database failed"),
+};

@@ -10,8 +10,9 @@ use std::sync::{Mutex, PoisonError};
 
 use quire_proto::id::Millis;
 
-use crate::store::database::fold_case;
-use crate::store::secret;
+use crate::database::fold_case;
+use crate::link::enroll;
+use crate::secret;
 
 /// Failures are forgotten this long after the first.
 const WINDOW_MS: u64 = 15 * 60_000;
@@ -51,7 +52,7 @@ pub(super) struct LoginThrottle(Mutex<HashMap<CounterKey, FailureCount>>);
 fn counter_keys(email: &str, source: AttemptSource) -> Vec<CounterKey> {
     let account = Some(secret::sha256(fold_case(email.trim()).as_bytes()));
     let AttemptSource::Address(address) = source else { return vec![(account, Some(source))] };
-    let source = Some(AttemptSource::Address(crate::link::enroll::network(address)));
+    let source = Some(AttemptSource::Address(enroll::network(address)));
     vec![(account.clone(), source), (account, None), (None, source)]
 }
 

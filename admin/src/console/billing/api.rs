@@ -4,24 +4,25 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::Response;
+use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{UsageParams, given};
-use crate::billing::checks::{CheckAcceptance, CheckLine};
-use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice};
-use crate::billing::report::{UsagePeriod, UsageReport};
-use crate::billing::schedule::{ScheduleChange, ScheduleLine};
-use crate::billing::typed_meters::{NewTypedMeter, TypedMeterLine};
+use crate::billing::checks::{CheckAcceptance, CheckLine, accept_check, billing_checks};
+use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice, manual_devices};
+use crate::billing::report::{UsagePeriod, UsageReport, usage_report};
+use crate::billing::schedule::{ScheduleChange, ScheduleLine, billing_schedules, set_billing_schedule};
+use crate::billing::typed_meters::{NewTypedMeter, TypedMeterLine, billed_site, typed_meters};
 use crate::billing::usage::{SiteUsage, UsageLine};
-use crate::clock;
-use crate::console::api::{
-    AdminApiError, ApiErrorBody, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response, parse_cursor,
-};
-use crate::console::pages::percent_encode;
+use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response, parse_cursor};
+use crate::console::billing::{UsageParams, given};
+use crate::console::error::AdminApiError;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::store::{ActionError, AdminStore};
+use crate::model::ActionError;
+use crate::model::href::percent_encode;
+use crate::store::AdminStore;
+use crate::{billing, clock};
 
 type BillingResult<T = Response> = Result<T, AdminApiError>;
 
@@ -118,7 +119,7 @@ impl BillingListParams {
         customer: fn(&T) -> &String,
     ) -> BillingResult {
         if let Some(site) = &self.site {
-            store.billed_site(site).await?;
+            billed_site(store, site).await?;
         }
         if let Some(name) = &self.customer {
             let name = store.customer(name).await?.name;
@@ -137,7 +138,7 @@ async fn pinned_report(store: &AdminStore, params: &mut UsageParams) -> Result<U
         UsagePeriod::Month(month) => params.month = month.short(),
         UsagePeriod::Open => {}
     }
-    store.usage_report(&query, clock::now()).await
+    usage_report(store, &query, clock::now()).await
 }
 
 /// List what each device used in a period.
@@ -173,7 +174,7 @@ async fn list_usage_sums(
 #[utoipa::path(get, path = "/api/v1/billing/periods", tag = "billing",
     responses((status = 200, description = "By customer", body = [ScheduleLine])))]
 async fn list_billing_periods(caller: AdminCaller) -> BillingResult<Json<Vec<ScheduleLine>>> {
-    Ok(Json(caller.store.billing_schedules(clock::now()).await?))
+    Ok(Json(billing_schedules(&caller.store, clock::now()).await?))
 }
 
 /// Change a customer's billing day or period.
@@ -185,7 +186,7 @@ async fn change_billing_period(
     Path(customer): Path<String>,
     Json(change): Json<ScheduleChange>,
 ) -> BillingResult<Json<ScheduleLine>> {
-    Ok(Json(caller.store.set_billing_schedule(&customer, &change, clock::now()).await?))
+    Ok(Json(set_billing_schedule(&caller.store, &customer, &change, clock::now()).await?))
 }
 
 /// List what to check before the open periods become final.
@@ -193,7 +194,7 @@ async fn change_billing_period(
     responses((status = 200, description = "Findings, accepted ones last", body = [CheckLine])))]
 async fn list_billing_checks(caller: AdminCaller, Query(page): Query<BillingListParams>) -> BillingResult {
     let of = [&page.site, &page.customer].map(|name| name.as_deref().and_then(given));
-    let lines = caller.store.billing_checks(of.into(), clock::now()).await?;
+    let lines = billing_checks(&caller.store, of.into(), clock::now()).await?;
     page.respond(&caller.store, lines, |line| &line.customer).await
 }
 
@@ -205,7 +206,7 @@ async fn accept_billing_check(
     caller: AdminCaller,
     Json(acceptance): Json<CheckAcceptance>,
 ) -> BillingResult<StatusCode> {
-    caller.store.accept_check(&acceptance).await?;
+    accept_check(&caller.store, &acceptance).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -213,7 +214,7 @@ async fn accept_billing_check(
 #[utoipa::path(get, path = "/api/v1/billing/meters", tag = "billing", params(BillingListParams),
     responses((status = 200, description = "Latest first", body = [TypedMeterLine])))]
 async fn list_typed_meters(caller: AdminCaller, Query(page): Query<BillingListParams>) -> BillingResult {
-    let lines = caller.store.typed_meters(page.site.as_deref(), None).await?;
+    let lines = typed_meters(&caller.store, page.site.as_deref(), None).await?;
     page.respond(&caller.store, lines, |line| &line.customer).await
 }
 
@@ -226,7 +227,10 @@ async fn type_meter(
     caller: AdminCaller,
     Json(new): Json<NewTypedMeter>,
 ) -> BillingResult<(StatusCode, Json<TypedMeterLine>)> {
-    Ok((StatusCode::CREATED, Json(caller.store.type_meter(&new, clock::now()).await?)))
+    Ok((
+        StatusCode::CREATED,
+        Json(billing::typed_meters::type_meter(&caller.store, &new, clock::now()).await?),
+    ))
 }
 
 /// Remove a typed meter whose period is not final.
@@ -240,7 +244,7 @@ async fn remove_typed_meter(
     caller: AdminCaller,
     Path((site, device, date)): Path<(String, String, String)>,
 ) -> BillingResult<StatusCode> {
-    caller.store.remove_typed_meter(&site, &device, &date, clock::now()).await?;
+    billing::typed_meters::remove_typed_meter(&caller.store, &site, &device, &date, clock::now()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -248,7 +252,7 @@ async fn remove_typed_meter(
 #[utoipa::path(get, path = "/api/v1/billing/devices", tag = "billing", params(BillingListParams),
     responses((status = 200, description = "By site and serial number", body = [ManualDeviceLine])))]
 async fn list_manual_devices(caller: AdminCaller, Query(page): Query<BillingListParams>) -> BillingResult {
-    let lines = caller.store.manual_devices(page.site.as_deref()).await?;
+    let lines = manual_devices(&caller.store, page.site.as_deref()).await?;
     page.respond(&caller.store, lines, |line| &line.customer).await
 }
 
@@ -261,7 +265,10 @@ async fn add_manual_device(
     caller: AdminCaller,
     Json(new): Json<NewManualDevice>,
 ) -> BillingResult<(StatusCode, Json<ManualDeviceLine>)> {
-    Ok((StatusCode::CREATED, Json(caller.store.add_manual_device(&new, clock::now()).await?)))
+    Ok((
+        StatusCode::CREATED,
+        Json(billing::manual_devices::add_manual_device(&caller.store, &new, clock::now()).await?),
+    ))
 }
 
 /// Remove a device that was added by serial number.
@@ -274,6 +281,6 @@ async fn remove_manual_device(
     caller: AdminCaller,
     Path((site, device)): Path<(String, String)>,
 ) -> BillingResult<StatusCode> {
-    caller.store.remove_manual_device(&site, &device, clock::now()).await?;
+    billing::manual_devices::remove_manual_device(&caller.store, &site, &device, clock::now()).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -6,15 +6,16 @@ use jiff::tz::TimeZone;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::{UsageParams, customer_choices, given, local_time, meters_href, own_href};
-use crate::billing::checks::{CheckAcceptance, CheckKind, CheckLine};
-use crate::cli::billing::CHECK_COLUMNS;
+use crate::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
+use crate::billing::schedule::billing_schedules;
 use crate::clock;
+use crate::console::billing::{UsageParams, customer_choices, given, local_time, meters_href, own_href};
 use crate::console::jobs::return_href;
-use crate::console::manage::{FormResult, refuse_at, render};
-use crate::console::pages::{percent_encode, site_href};
+use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::list::columns::CHECK_COLUMNS;
+use crate::model::href::{percent_encode, site_href};
 
 /// The page searches and sorts in memory. It says so if there are more findings; the API and the command list all.
 const MAX_FINDINGS: usize = 20_000;
@@ -77,7 +78,7 @@ async fn show(
     Query(query): Query<TableQuery>,
 ) -> FormResult {
     let (store, now) = (&caller.store, clock::now());
-    let mut lines = store.billing_checks((given(&filter.site), given(&filter.customer)), now).await?;
+    let mut lines = billing_checks(store, (given(&filter.site), given(&filter.customer)), now).await?;
     let count =
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
     let open = CheckKind::ALL.map(|kind| (kind, count(kind))).into();
@@ -89,7 +90,7 @@ async fn show(
     if let Some(file) = table.export("checks", CHECK_COLUMNS)? {
         return Ok(file);
     }
-    let schedules = store.billing_schedules(now).await?.into_iter();
+    let schedules = billing_schedules(store, now).await?.into_iter();
     let chosen = schedules.filter(|line| filter.customer.is_empty() || line.customer == filter.customer);
     let month = chosen.map(|line| line.month).min().unwrap_or_default();
     let usage = UsageParams {
@@ -127,7 +128,7 @@ async fn accept(caller: AdminCaller, Form(form): Form<AcceptForm>) -> FormResult
     let back = return_href(&back).unwrap_or("/usage/checks");
     let done =
         if undo { "The finding is open again." } else { "Accepted. The device is billed as it stands." };
-    match caller.store.accept_check(&CheckAcceptance { site, device, kind, undo }).await {
+    match accept_check(&caller.store, &CheckAcceptance { site, device, kind, undo }).await {
         Ok(()) => Ok(Notice::success(done).redirect(back)),
         Err(error) => refuse_at(back, error),
     }

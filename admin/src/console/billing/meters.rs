@@ -6,17 +6,22 @@ use jiff::tz::TimeZone;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::{count_text, day_text, given, local_time, meters_href, own_href};
-use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice, is_manual};
-use crate::billing::typed_meters::{MeteredDevice, NewTypedMeter, TypedMeterLine, parse_count};
+use crate::billing::manual_devices::{
+    ManualDeviceLine, NewManualDevice, add_manual_device, is_manual, manual_devices, remove_manual_device,
+};
+use crate::billing::typed_meters::{
+    MeteredDevice, NewTypedMeter, TypedMeterLine, default_meter_day, latest_meters, metered_device,
+    parse_count, remove_typed_meter, type_meter, typed_meters,
+};
 use crate::billing::usage::CounterSnapshot;
-use crate::cli::billing::{MANUAL_DEVICE_COLUMNS, TYPED_METER_COLUMNS};
 use crate::clock;
+use crate::console::billing::{count_text, day_text, given, local_time, meters_href, own_href};
 use crate::console::jobs::return_href;
-use crate::console::manage::{FormResult, refuse_at, render, render_again};
+use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
-use crate::store::ActionError;
+use crate::list::columns::{MANUAL_DEVICE_COLUMNS, TYPED_METER_COLUMNS};
+use crate::model::ActionError;
 
 const METER_HEADS: &[TableColumn] = &[
     ("title", "Device", ""),
@@ -53,7 +58,7 @@ struct TypedMetersPage {
 }
 
 async fn list_meters(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let table = TableView::new(caller.store.typed_meters(None, None).await?, query, METER_HEADS);
+    let table = TableView::new(typed_meters(&caller.store, None, None).await?, query, METER_HEADS);
     let page = TypedMetersPage { frame: caller.frame(), table };
     page.table.export("typed-meters", TYPED_METER_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
@@ -69,7 +74,7 @@ struct ManualDevicesPage {
 }
 
 async fn devices_page(caller: &AdminCaller, query: TableQuery) -> Result<ManualDevicesPage, PageError> {
-    let table = TableView::new(caller.store.manual_devices(None).await?, query, DEVICE_HEADS);
+    let table = TableView::new(manual_devices(&caller.store, None).await?, query, DEVICE_HEADS);
     let sites = caller.store.sites(clock::now()).await?.into_iter().filter(|site| site.state != "revoked");
     let sites = sites.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer))).collect();
     Ok(ManualDevicesPage {
@@ -87,7 +92,7 @@ async fn list_devices(caller: AdminCaller, Query(query): Query<TableQuery>) -> F
 }
 
 async fn add_device(caller: AdminCaller, Form(typed): Form<NewManualDevice>) -> FormResult {
-    match caller.store.add_manual_device(&typed, clock::now()).await {
+    match add_manual_device(&caller.store, &typed, clock::now()).await {
         Ok(line) => {
             let done = format!("Added {}. Type in the meters from which its pages count.", line.serial);
             Ok(Notice::success(done).redirect(&meters_href(&line.site, &line.device)))
@@ -134,13 +139,13 @@ async fn form_page(
     typed: MeterForm,
 ) -> Result<MeterFormPage, PageError> {
     let store = &caller.store;
-    let device = store.metered_device(site, device).await?;
+    let device = metered_device(store, site, device).await?;
     Ok(MeterFormPage {
         frame: caller.frame(),
         zone: store.zone.clone(),
         href: meters_href(&device.site.name, &device.id),
-        latest: store.latest_meters(&device).await?,
-        meters: store.typed_meters(Some(&device.site.name), Some(&device.id)).await?,
+        latest: latest_meters(store, &device).await?,
+        meters: typed_meters(store, Some(&device.site.name), Some(&device.id)).await?,
         device,
         typed,
         problem: String::new(),
@@ -155,7 +160,7 @@ async fn show(
 ) -> FormResult {
     let mut page = form_page(&caller, &names, MeterForm { back: asked.back, ..MeterForm::default() }).await?;
     let form = &mut page.typed;
-    form.date = caller.store.default_meter_day(&page.device.site, clock::now()).to_string();
+    form.date = default_meter_day(&caller.store, &page.device.site, clock::now()).to_string();
     if let Some(line) = page.meters.iter().find(|line| line.date == asked.date) {
         (form.date, form.restarted) = (asked.date, line.restarted);
         [form.total, form.mono, form.color] =
@@ -183,7 +188,7 @@ async fn save(
             restarted: typed.restarted,
             confirm: typed.confirm,
         };
-        caller.store.type_meter(&new, clock::now()).await
+        type_meter(&caller.store, &new, clock::now()).await
     };
     match stored.await {
         Ok(line) => {
@@ -209,14 +214,14 @@ async fn remove_meter(
     Path((site, device)): Path<(String, String)>,
     Form(form): Form<MeterForm>,
 ) -> FormResult {
-    match caller.store.remove_typed_meter(&site, &device, &form.date, clock::now()).await {
+    match remove_typed_meter(&caller.store, &site, &device, &form.date, clock::now()).await {
         Ok(()) => Ok(Notice::success("Removed the typed meter.").redirect(&meters_href(&site, &device))),
         Err(error) => refuse_at(&meters_href(&site, &device), error),
     }
 }
 
 async fn remove_device(caller: AdminCaller, Path((site, device)): Path<(String, String)>) -> FormResult {
-    match caller.store.remove_manual_device(&site, &device, clock::now()).await {
+    match remove_manual_device(&caller.store, &site, &device, clock::now()).await {
         Ok(()) => Ok(Notice::success("Removed the device. Its typed meters are still billed.")
             .redirect("/usage/devices")),
         Err(error) => refuse_at(&meters_href(&site, &device), error),

@@ -13,12 +13,14 @@ use jiff::tz::TimeZone;
 use serde::Deserialize;
 
 use crate::billing::manual_devices::is_manual;
-use crate::billing::period::{Month, Period, PeriodBound};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageSubset};
 use crate::clock;
 use crate::console::RouteTable;
-use crate::console::pages::{device_href, percent_encode};
-use crate::store::{ActionError, AdminStore, AdminStoreError};
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
+use crate::model::href::{device_href, percent_encode};
+use crate::model::period::{Month, Period, PeriodBound};
+use crate::store::AdminStore;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()

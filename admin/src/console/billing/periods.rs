@@ -5,13 +5,15 @@ use axum::extract::{Form, Path, Query};
 use jiff::tz::TimeZone;
 use quire_web::Notice;
 
-use crate::billing::schedule::{PeriodLength, ScheduleChange, ScheduleLine};
-use crate::cli::billing::SCHEDULE_COLUMNS;
+use crate::billing::schedule::{
+    PeriodLength, ScheduleChange, ScheduleLine, billing_schedule, billing_schedules, set_billing_schedule,
+};
 use crate::clock;
-use crate::console::manage::{FormResult, refuse_at, render};
-use crate::console::pages::percent_encode;
+use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::list::columns::SCHEDULE_COLUMNS;
+use crate::model::href::percent_encode;
 
 const COLUMNS: &[TableColumn] = &[
     ("customer", "Customer", ""),
@@ -52,7 +54,7 @@ struct PeriodsPage {
 }
 
 async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let table = TableView::new(caller.store.billing_schedules(clock::now()).await?, query, COLUMNS);
+    let table = TableView::new(billing_schedules(&caller.store, clock::now()).await?, query, COLUMNS);
     let page = PeriodsPage { frame: caller.frame(), zone: caller.store.zone.clone(), table };
     page.table.export("periods", SCHEDULE_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
@@ -67,7 +69,7 @@ struct PeriodFormPage {
 }
 
 async fn show(caller: AdminCaller, Path(customer): Path<String>) -> FormResult {
-    let line = caller.store.billing_schedule(&customer, clock::now()).await?;
+    let line = billing_schedule(&caller.store, &customer, clock::now()).await?;
     let days = (1..=31).map(|day| (day, day)).collect();
     render(&PeriodFormPage { frame: caller.frame(), zone: caller.store.zone.clone(), line, days })
 }
@@ -77,7 +79,7 @@ async fn save(
     Path(customer): Path<String>,
     Form(change): Form<ScheduleChange>,
 ) -> FormResult {
-    match caller.store.set_billing_schedule(&customer, &change, clock::now()).await {
+    match set_billing_schedule(&caller.store, &customer, &change, clock::now()).await {
         Ok(line) => {
             let (days, final_on) =
                 (line.open.days(&caller.store.zone), line.open.final_on(&caller.store.zone));

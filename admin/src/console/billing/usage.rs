@@ -10,17 +10,18 @@ use jiff::tz::TimeZone;
 use quire_web::JsonRow;
 use serde::{Deserialize, Serialize};
 
-use super::{UsageParams, count_text, customer_choices, local_time, own_href};
-use crate::billing::period::Month;
-use crate::billing::report::UsagePeriod;
+use crate::billing::report::{UsagePeriod, usage_report};
+use crate::billing::schedule::{self, billing_schedules};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::clock;
-use crate::console::manage::{FormResult, render};
-use crate::console::pages::{percent_encode, site_href};
+use crate::console::billing::{UsageParams, count_text, customer_choices, local_time, own_href};
+use crate::console::pages::{FormResult, render};
 use crate::console::table::{TableColumn, TableHead, natural_key};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
-use crate::store::database::fold_case;
-use crate::store::{ActionError, AdminStoreError};
+use crate::database::{AdminStoreError, fold_case};
+use crate::model::ActionError;
+use crate::model::href::{percent_encode, site_href};
+use crate::model::period::Month;
 
 const ROWS_PER_PAGE: usize = 100;
 /// More sites are folded away, so that the devices stay in sight.
@@ -258,7 +259,7 @@ async fn show(
         nearest: BTreeMap::new(),
         skipped: 0,
     };
-    let report = match store.usage_report(&query, now).await {
+    let report = match usage_report(store, &query, now).await {
         Err(ActionError::Invalid(_)) => None,
         report => Some(report?),
     };
@@ -289,13 +290,13 @@ async fn show(
         standing: standings.get(folded.as_str()).cloned().unwrap_or_default(),
     };
     let present: BTreeSet<&str> = listed.filter_map(|of| of.customer.as_deref()).collect();
-    let mut schedules = store.billing_schedules(now).await?;
+    let mut schedules = billing_schedules(store, now).await?;
     schedules.retain(|line| {
         query.site.is_none()
             && query.customer.as_ref().is_none_or(|it| fold_case(it) == fold_case(&line.customer))
     });
     schedules.retain(|line| {
-        line.period == crate::billing::schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
+        line.period == schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
     });
     let unlisted = format!("{}, not final", period.days(zone));
     render(&UsagePage {

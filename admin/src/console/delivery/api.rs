@@ -4,17 +4,19 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::Response;
+use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use crate::console::api::{ApiErrorBody, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
-use crate::console::manage::ManageResult;
+use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
+use crate::console::error::ManageResult;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::delivery::destinations::{DestinationChange, DestinationLine};
-use crate::delivery::log::{DeliveryFilter, DeliveryLine, DeliveryState};
-use crate::delivery::relay::{RelayChange, RelayStatus};
-use crate::export::word_of;
+use crate::delivery;
+use crate::delivery::destinations::{DestinationChange, DestinationLine, destinations, save_destination};
+use crate::delivery::log::{self, DeliveryFilter, DeliveryLine, DeliveryState, deliveries, retry_deliveries};
+use crate::delivery::relay::{self, RelayChange, RelayStatus, mail_relay};
+use crate::model::choice::word_of;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -30,7 +32,7 @@ pub(super) fn routes() -> RouteTable {
 #[utoipa::path(get, path = "/api/v1/mail-relay", tag = "notifications",
     responses((status = 200, description = "The relay, without its password", body = RelayStatus)))]
 async fn get_mail_relay(caller: AdminCaller) -> ManageResult<Json<RelayStatus>> {
-    Ok(Json(caller.store.mail_relay().await?))
+    Ok(Json(mail_relay(&caller.store).await?))
 }
 
 /// Set the mail relay. This needs an admin of all customers.
@@ -40,7 +42,7 @@ async fn set_mail_relay(
     caller: AdminCaller,
     Json(body): Json<RelayChange>,
 ) -> ManageResult<Json<RelayStatus>> {
-    caller.store.set_mail_relay(&body).await?;
+    relay::set_mail_relay(&caller.store, &body).await?;
     get_mail_relay(caller).await
 }
 
@@ -48,7 +50,7 @@ async fn set_mail_relay(
 #[utoipa::path(delete, path = "/api/v1/mail-relay", tag = "notifications",
     responses((status = 204, description = "There is no relay")))]
 async fn remove_mail_relay(caller: AdminCaller) -> ManageResult<StatusCode> {
-    caller.store.remove_mail_relay().await?;
+    relay::remove_mail_relay(&caller.store).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -56,7 +58,7 @@ async fn remove_mail_relay(caller: AdminCaller) -> ManageResult<StatusCode> {
 #[utoipa::path(get, path = "/api/v1/destinations", tag = "notifications",
     responses((status = 200, description = "Destinations, by name", body = [DestinationLine])))]
 async fn list_destinations(caller: AdminCaller) -> ManageResult<Json<Vec<DestinationLine>>> {
-    Ok(Json(caller.store.destinations(None).await?))
+    Ok(Json(destinations(&caller.store, None).await?))
 }
 
 /// Add a mailbox or a webhook that receives alerts or bills.
@@ -68,7 +70,7 @@ async fn add_destination(
     caller: AdminCaller,
     Json(body): Json<DestinationChange>,
 ) -> ManageResult<(StatusCode, Json<DestinationLine>)> {
-    Ok((StatusCode::CREATED, Json(caller.store.save_destination(None, &body).await?)))
+    Ok((StatusCode::CREATED, Json(save_destination(&caller.store, None, &body).await?)))
 }
 
 /// Get one destination.
@@ -79,7 +81,7 @@ async fn get_destination(
     caller: AdminCaller,
     Path(wanted): Path<String>,
 ) -> ManageResult<Json<DestinationLine>> {
-    Ok(Json(caller.store.destination(&wanted).await?))
+    Ok(Json(delivery::destinations::destination(&caller.store, &wanted).await?))
 }
 
 /// Change a destination.
@@ -92,7 +94,7 @@ async fn change_destination(
     Path(wanted): Path<String>,
     Json(body): Json<DestinationChange>,
 ) -> ManageResult<Json<DestinationLine>> {
-    Ok(Json(caller.store.save_destination(Some(&wanted), &body).await?))
+    Ok(Json(save_destination(&caller.store, Some(&wanted), &body).await?))
 }
 
 /// Remove a destination with its queue and its log.
@@ -100,7 +102,7 @@ async fn change_destination(
     params(("destination" = String, Path, description = "Its id or name")),
     responses((status = 204, description = "It is removed")))]
 async fn remove_destination(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<StatusCode> {
-    caller.store.remove_destination(&wanted).await?;
+    delivery::destinations::remove_destination(&caller.store, &wanted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -113,7 +115,7 @@ async fn test_destination(
     caller: AdminCaller,
     Path(wanted): Path<String>,
 ) -> ManageResult<Json<DeliveryLine>> {
-    Ok(Json(caller.store.test_destination(&wanted).await?))
+    Ok(Json(log::test_destination(&caller.store, &wanted).await?))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -139,7 +141,7 @@ async fn retry_destination(
     Path(wanted): Path<String>,
     Query(asked): Query<RetryParams>,
 ) -> ManageResult<Json<RetriedDeliveries>> {
-    Ok(Json(RetriedDeliveries { queued: caller.store.retry_deliveries(&wanted, asked.delivery).await? }))
+    Ok(Json(RetriedDeliveries { queued: retry_deliveries(&caller.store, &wanted, asked.delivery).await? }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -166,11 +168,11 @@ async fn list_deliveries(caller: AdminCaller, Query(asked): Query<DeliveryParams
     let mut filter = DeliveryFilter { destination: None, state: asked.state, before: asked.after };
     let mut kept = asked.state.map(|state| format!("state={}&", word_of(&state))).unwrap_or_default();
     if let Some(wanted) = &asked.destination {
-        let id = caller.store.destination(wanted).await?.id;
+        let id = delivery::destinations::destination(&caller.store, wanted).await?.id;
         kept.push_str(&format!("destination={id}&"));
         filter.destination = Some(id);
     }
-    let lines = caller.store.deliveries(&filter, limit).await?;
+    let lines = deliveries(&caller.store, &filter, limit).await?;
     let last = lines.last().filter(|_| lines.len() == limit as usize);
     Ok(list_response(&lines, last.map(|last| format!("{kept}limit={limit}&after={}", last.id))))
 }

@@ -5,15 +5,19 @@ use axum::extract::{Form, Path, Query};
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::LIST_HREF;
+use crate::console::delivery::LIST_HREF;
 use crate::console::exports::layout_choices;
 use crate::console::manage::rights::{PostedFields, RightsFields, field};
-use crate::console::manage::{FormResult, refuse_at, render, render_again};
+use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
-use crate::delivery::destinations::{DeliveryTopic, DestinationChange, DestinationKind, DestinationLine};
-use crate::delivery::log::DeliveryState;
-use crate::export::{CsvDelimiter, ExportFormat, parse_choice, word_of};
-use crate::store::ActionError;
+use crate::delivery::destinations::{
+    DeliveryTopic, DestinationChange, DestinationKind, DestinationLine, destination, remove_destination,
+    save_destination,
+};
+use crate::delivery::log::{DeliveryState, retry_deliveries, test_destination};
+use crate::export::{CsvDelimiter, ExportFormat, layouts};
+use crate::model::ActionError;
+use crate::model::choice::{parse_choice, word_of};
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -55,7 +59,7 @@ impl DestinationPage {
             existing,
             rights: RightsFields::posted(caller, &fields).await?,
             fields,
-            layouts: layout_choices(&caller.store.layouts().await?),
+            layouts: layout_choices(&layouts::layouts(&caller.store).await?),
             times: [(String::new(), "At once".to_owned())].into_iter().chain(daily).collect(),
             zone: caller.store.zone.iana_name().unwrap_or("the server's time zone").to_owned(),
             problem: String::new(),
@@ -98,7 +102,7 @@ impl DestinationPage {
     async fn save(self, caller: &AdminCaller) -> FormResult {
         let id = self.existing.as_ref().map(|line| line.id.clone());
         let saved = match self.change() {
-            Ok(change) => caller.store.save_destination(id.as_deref(), &change).await,
+            Ok(change) => save_destination(&caller.store, id.as_deref(), &change).await,
             Err(error) => Err(error),
         };
         match saved {
@@ -151,7 +155,7 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
 }
 
 async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let line = caller.store.destination(&wanted).await?;
+    let line = destination(&caller.store, &wanted).await?;
     let fields = fields_of(&line);
     render(&DestinationPage::new(&caller, Some(line), fields).await?)
 }
@@ -161,12 +165,12 @@ async fn change(
     Path(wanted): Path<String>,
     Form(fields): Form<PostedFields>,
 ) -> FormResult {
-    let line = caller.store.destination(&wanted).await?;
+    let line = destination(&caller.store, &wanted).await?;
     DestinationPage::new(&caller, Some(line), fields).await?.save(&caller).await
 }
 
 async fn test(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let line = match caller.store.test_destination(&wanted).await {
+    let line = match test_destination(&caller.store, &wanted).await {
         Ok(line) => line,
         Err(error) => return refuse_at(LIST_HREF, error),
     };
@@ -190,7 +194,7 @@ struct RetryForm {
 }
 
 async fn retry(caller: AdminCaller, Path(wanted): Path<String>, Form(form): Form<RetryForm>) -> FormResult {
-    let notice = match caller.store.retry_deliveries(&wanted, form.delivery).await? {
+    let notice = match retry_deliveries(&caller.store, &wanted, form.delivery).await? {
         0 => Notice::warning("There is nothing to send again."),
         count => {
             Notice::success(format!("Queued {} to be sent at once.", quire_web::counted(&count, "message")))
@@ -200,6 +204,6 @@ async fn retry(caller: AdminCaller, Path(wanted): Path<String>, Form(form): Form
 }
 
 async fn remove(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let name = caller.store.remove_destination(&wanted).await?;
+    let name = remove_destination(&caller.store, &wanted).await?;
     Ok(Notice::success(format!("Removed the destination {name}.")).redirect(LIST_HREF))
 }

@@ -13,13 +13,14 @@ use axum::extract::Query;
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 
-use crate::console::manage::{FormResult, render};
+use crate::console::pages::{FormResult, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
-use crate::delivery::destinations::{DESTINATION_COLUMNS, DestinationKind, DestinationLine};
-use crate::delivery::log::{DELIVERY_COLUMNS, DeliveryFilter, DeliveryLine, DeliveryState};
-use crate::export::parse_choice;
-use crate::fleet::local_time;
+use crate::delivery::destinations::{self, DESTINATION_COLUMNS, DestinationKind, DestinationLine};
+use crate::delivery::log::{DELIVERY_COLUMNS, DeliveryFilter, DeliveryLine, DeliveryState, deliveries};
+use crate::delivery::relay::mail_relay;
+use crate::model::choice::parse_choice;
+use crate::model::period::local_time;
 
 const LIST_HREF: &str = "/notifications";
 /// The newest lines of the log that its page searches and sorts.
@@ -59,13 +60,13 @@ struct DestinationsPage {
 }
 
 async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let lines = caller.store.destinations(None).await?;
+    let lines = destinations::destinations(&caller.store, None).await?;
     let has_mail = lines.iter().any(|line| line.kind == DestinationKind::Mail);
     let page = DestinationsPage {
         frame: caller.frame(),
         zone: caller.store.zone.clone(),
         table: TableView::new(lines, query, DESTINATION_HEADS),
-        lacks_relay: has_mail && !caller.store.mail_relay().await?.configured,
+        lacks_relay: has_mail && !mail_relay(&caller.store).await?.configured,
     };
     page.table.export("destinations", DESTINATION_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
@@ -103,14 +104,15 @@ async fn log(
     let mut filter =
         DeliveryFilter { state: parse_choice("state", &asked.state)?, ..DeliveryFilter::default() };
     if !asked.destination.is_empty() {
-        filter.destination = Some(store.destination(&asked.destination).await?.id);
+        filter.destination = Some(destinations::destination(store, &asked.destination).await?.id);
     }
-    let lines = store.deliveries(&filter, MAX_LOG_LINES).await?;
+    let lines = deliveries(store, &filter, MAX_LOG_LINES).await?;
     let is_cut = lines.len() >= MAX_LOG_LINES as usize;
     let table = TableView::new(lines, query, LOG_HEADS);
     let table = table.with_filter("destination", &asked.destination).with_filter("state", &asked.state);
     let mut destinations = vec![(String::new(), "All".to_owned())];
-    destinations.extend(store.destinations(None).await?.into_iter().map(|line| (line.id, line.name)));
+    destinations
+        .extend(destinations::destinations(store, None).await?.into_iter().map(|line| (line.id, line.name)));
     let page = DeliveryLogPage {
         frame: caller.frame(),
         zone: store.zone.clone(),

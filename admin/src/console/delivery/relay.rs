@@ -5,11 +5,11 @@ use axum::extract::Form;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use crate::console::manage::{FormResult, render, render_again};
-use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
-use crate::delivery::relay::{RelayChange, RelayLine};
-use crate::export::{parse_choice, word_of};
-use crate::store::ActionError;
+use crate::console::pages::{FormResult, render, render_again};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, delivery};
+use crate::delivery::relay::{RelayChange, RelayLine, mail_relay, remove_mail_relay, set_mail_relay};
+use crate::model::ActionError;
+use crate::model::choice::{parse_choice, word_of};
 
 const HREF: &str = "/notifications/relay";
 const SECURITIES: [(&str, &str); 3] = [
@@ -75,7 +75,7 @@ struct RelayPage {
 }
 
 async fn page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
-    let status = caller.store.mail_relay().await?;
+    let status = mail_relay(&caller.store).await?;
     Ok(RelayPage {
         frame: caller.frame(),
         configured: status.configured,
@@ -90,11 +90,11 @@ async fn show(caller: AdminCaller) -> FormResult {
 }
 
 async fn save(caller: AdminCaller, Form(typed): Form<RelayForm>) -> FormResult {
-    let saved = async { caller.store.set_mail_relay(&typed.change()?).await }.await;
+    let saved = async { set_mail_relay(&caller.store, &typed.change()?).await }.await;
     match saved {
         Ok(()) => {
             let text = "Saved the mail relay. To try it, send a test to a mail destination.";
-            Ok(Notice::success(text).redirect(super::LIST_HREF))
+            Ok(Notice::success(text).redirect(delivery::LIST_HREF))
         }
         Err(error) => {
             let page = page(&caller).await?;
@@ -104,6 +104,6 @@ async fn save(caller: AdminCaller, Form(typed): Form<RelayForm>) -> FormResult {
 }
 
 async fn remove(caller: AdminCaller) -> FormResult {
-    caller.store.remove_mail_relay().await?;
+    remove_mail_relay(&caller.store).await?;
     Ok(Notice::success("Removed the mail relay.").redirect(HREF))
 }

@@ -3,17 +3,21 @@
 use axum::Json;
 use axum::extract::{Path, Query};
 use axum::response::Response;
+use quire_web::api::ApiErrorBody;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::{MAX_IMPORT_BYTES, MAX_SELECTION_BYTES, read_file};
-use crate::console::api::{AdminApiError, ApiErrorBody, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
-use crate::console::pages::percent_encode;
+use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
+use crate::console::equipment::{MAX_IMPORT_BYTES, MAX_SELECTION_BYTES, read_file};
+use crate::console::error::AdminApiError;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::equipment::import::EquipmentImport;
-use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery};
-use crate::store::ActionError;
+use crate::equipment::import::{self, EquipmentImport};
+use crate::equipment::{
+    EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, equipment_of, set_equipment,
+};
+use crate::model::ActionError;
+use crate::model::href::percent_encode;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -62,7 +66,7 @@ async fn list_equipment(
     let (limit, after) =
         (limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE), after.map(cursor).transpose()?);
     let query = EquipmentQuery { site, managed, after, limit: Some(limit), device: None };
-    let lines = caller.store.equipment(&query).await?;
+    let lines = equipment(&caller.store, &query).await?;
     let next = lines.get(limit as usize - 1).map(|last| {
         let site = query.site.map(|site| format!("site={}&", percent_encode(&site))).unwrap_or_default();
         let managed = managed.map(|managed| format!("managed={managed}&")).unwrap_or_default();
@@ -91,11 +95,9 @@ async fn change_equipment(
     Path((site, device)): Path<(String, String)>,
     Json(EquipmentChange { managed, equipment_id }): Json<EquipmentChange>,
 ) -> Result<Json<EquipmentLine>, AdminApiError> {
-    caller
-        .store
-        .set_equipment(&[(site.clone(), device.clone())], &EquipmentEdit { managed, equipment_id })
+    set_equipment(&caller.store, &[(site.clone(), device.clone())], &EquipmentEdit { managed, equipment_id })
         .await?;
-    Ok(Json(caller.store.equipment_of(&site, &device).await?))
+    Ok(Json(equipment_of(&caller.store, &site, &device).await?))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -119,7 +121,7 @@ async fn mark_managed(
 ) -> Result<Json<Vec<EquipmentLine>>, AdminApiError> {
     let devices: Vec<_> = body.devices.into_iter().map(|device| (body.site.clone(), device)).collect();
     let edit = EquipmentEdit { managed: Some(body.managed), equipment_id: None };
-    Ok(Json(caller.store.set_equipment(&devices, &edit).await?))
+    Ok(Json(set_equipment(&caller.store, &devices, &edit).await?))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -143,5 +145,5 @@ async fn import_equipment(
     let file = data_encoding::BASE64.decode(body.file.as_bytes());
     let file = file.map_err(|error| ActionError::Invalid(format!("`file` is not in base64: {error}")))?;
     let rows = read_file(file).await.map_err(ActionError::Invalid)?;
-    Ok(Json(caller.store.import_equipment(&rows, !body.preview).await?))
+    Ok(Json(import::import_equipment(&caller.store, &rows, !body.preview).await?))
 }

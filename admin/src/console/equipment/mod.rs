@@ -13,14 +13,15 @@ use axum::response::{Html, IntoResponse as _, Response};
 use quire_web::{Notice, counted};
 use serde::Deserialize;
 
-use crate::cli::equipment::IMPORTED_ROWS;
-use crate::console::pages::device_href;
 use crate::console::table::csv_download;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
-use crate::equipment::EquipmentEdit;
-use crate::equipment::import::{EquipmentImport, ImportedRow};
+use crate::equipment::import::{EquipmentImport, ImportedRow, import_equipment};
 use crate::equipment::sheet::{self, MAX_SHEET_BYTES, MAX_SHEET_ROWS, SheetRow};
-use crate::store::{ActionError, AdminStore};
+use crate::equipment::{EquipmentEdit, equipment_of, set_equipment};
+use crate::list::columns::IMPORTED_ROWS;
+use crate::model::ActionError;
+use crate::model::href::device_href;
+use crate::store::AdminStore;
 
 const IMPORT_PATH: &str = "/equipment/import";
 /// Room for a file in base64, or for its rows as JSON.
@@ -52,18 +53,16 @@ pub(crate) struct EquipmentForm {
     can_edit: bool,
 }
 
-impl AdminStore {
-    /// The card for a device in scope. It is a form if `can_edit`.
-    pub(crate) async fn equipment_form(
-        &self,
-        site: &str,
-        device: &str,
-        can_edit: bool,
-    ) -> Result<EquipmentForm, ActionError> {
-        let line = self.equipment_of(site, device).await?;
-        let (href, equipment_id) = (device_href(site, device), line.equipment_id.unwrap_or_default());
-        Ok(EquipmentForm { href, managed: line.managed, equipment_id, can_edit })
-    }
+/// The card for a device in scope. It is a form if `can_edit`.
+pub(crate) async fn equipment_form(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+    can_edit: bool,
+) -> Result<EquipmentForm, ActionError> {
+    let line = equipment_of(store, site, device).await?;
+    let (href, equipment_id) = (device_href(site, device), line.equipment_id.unwrap_or_default());
+    Ok(EquipmentForm { href, managed: line.managed, equipment_id, can_edit })
 }
 
 /// The card on a page of its own, with what was typed and why it was refused.
@@ -89,7 +88,7 @@ async fn save(
 ) -> Result<Response, PageError> {
     let href = device_href(&device.0, &device.1);
     let edit = EquipmentEdit { managed: Some(managed), equipment_id: Some(equipment_id.clone()) };
-    match caller.store.set_equipment(&[device], &edit).await {
+    match set_equipment(&caller.store, &[device], &edit).await {
         Ok(lines) => {
             let state = if managed { "managed" } else { "not managed" };
             let id = lines.into_iter().find_map(|line| line.equipment_id);
@@ -132,7 +131,7 @@ async fn mark_selected(
         );
     }
     let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
-    let count = caller.store.set_equipment(&devices, &edit).await?.len() as u64;
+    let count = set_equipment(&caller.store, &devices, &edit).await?.len() as u64;
     let state = if managed { "managed" } else { "not managed" };
     Ok(Notice::success(format!("Marked {} as {state}.", counted(&count, "device"))).redirect(&back))
 }
@@ -199,7 +198,7 @@ async fn import(
         Ok(read) => read,
         Err(why) => return Ok(Notice::error(sentence(&why)).redirect(IMPORT_PATH)),
     };
-    let result = caller.store.import_equipment(&rows, action == "import").await?;
+    let result = import_equipment(&caller.store, &rows, action == "import").await?;
     if action == "download" {
         return csv_download("import", IMPORTED_ROWS, &result.rows);
     }

@@ -4,17 +4,17 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::Response;
+use quire_web::api::ApiErrorBody;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{FileParams, file_response};
-use crate::console::api::{AdminApiError, ApiErrorBody};
 use crate::console::billing::UsageParams;
-use crate::console::manage::ManageResult;
+use crate::console::error::{AdminApiError, ManageResult};
+use crate::console::exports::{FileParams, file_response};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::export::columns;
-use crate::export::layouts::{LayoutChange, LayoutLine};
+use crate::export::layouts::{LayoutChange, LayoutLine, layouts, save_layout};
+use crate::export::{self, columns};
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -79,7 +79,7 @@ async fn list_export_columns() -> Json<Vec<String>> {
 #[utoipa::path(get, path = "/api/v1/layouts", tag = "exports",
     responses((status = 200, description = "Layouts, by name", body = [LayoutLine])))]
 async fn list_layouts(caller: AdminCaller) -> ManageResult<Json<Vec<LayoutLine>>> {
-    Ok(Json(caller.store.layouts().await?))
+    Ok(Json(layouts(&caller.store).await?))
 }
 
 /// Add a layout. A shared one needs access to all customers.
@@ -91,7 +91,7 @@ async fn add_layout(
     caller: AdminCaller,
     Json(body): Json<LayoutChange>,
 ) -> ManageResult<(StatusCode, Json<LayoutLine>)> {
-    Ok((StatusCode::CREATED, Json(caller.store.save_layout(None, &body).await?)))
+    Ok((StatusCode::CREATED, Json(save_layout(&caller.store, None, &body).await?)))
 }
 
 /// Get one layout.
@@ -99,7 +99,7 @@ async fn add_layout(
     params(("layout" = String, Path, description = "Its id or name")),
     responses((status = 200, description = "The layout", body = LayoutLine)))]
 async fn get_layout(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<Json<LayoutLine>> {
-    Ok(Json(caller.store.layout(&wanted).await?))
+    Ok(Json(export::layouts::layout(&caller.store, &wanted).await?))
 }
 
 /// Change a layout.
@@ -112,7 +112,7 @@ async fn change_layout(
     Path(wanted): Path<String>,
     Json(body): Json<LayoutChange>,
 ) -> ManageResult<Json<LayoutLine>> {
-    Ok(Json(caller.store.save_layout(Some(&wanted), &body).await?))
+    Ok(Json(save_layout(&caller.store, Some(&wanted), &body).await?))
 }
 
 /// Remove a layout.
@@ -121,6 +121,6 @@ async fn change_layout(
     responses((status = 204, description = "It is removed"),
               (status = 409, description = "A destination uses it", body = ApiErrorBody)))]
 async fn remove_layout(caller: AdminCaller, Path(wanted): Path<String>) -> ManageResult<StatusCode> {
-    caller.store.remove_layout(&wanted).await?;
+    export::layouts::remove_layout(&caller.store, &wanted).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -5,11 +5,12 @@ use axum::extract::{Form, Path};
 use quire_web::Notice;
 
 use crate::console::manage::rights::{PostedFields, field};
-use crate::console::manage::{FormResult, refuse_at, render, render_again};
+use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::export::CsvDelimiter;
 use crate::export::columns::{self, LayoutColumn};
-use crate::export::layouts::{LayoutChange, LayoutLine};
-use crate::export::{CsvDelimiter, parse_choice, word_of};
+use crate::export::layouts::{LayoutChange, LayoutLine, layout, remove_layout, save_layout};
+use crate::model::choice::{parse_choice, word_of};
 
 /// The columns with which a new layout begins.
 const SUGGESTED: [&str; 8] =
@@ -118,7 +119,7 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
     if !field(fields, "more").is_empty() {
         return render(&page);
     }
-    match caller.store.save_layout(id.as_deref(), &page.typed).await {
+    match save_layout(&caller.store, id.as_deref(), &page.typed).await {
         Ok(line) => {
             let notice = Notice::success(format!("Saved the layout {}.", line.name));
             Ok(notice.redirect(&format!("/exports?layout={}", line.id)))
@@ -138,7 +139,7 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
 }
 
 async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    let line = caller.store.layout(&wanted).await?;
+    let line = layout(&caller.store, &wanted).await?;
     let LayoutLine { name, customer, columns, delimiter, .. } = line.clone();
     let typed =
         LayoutChange { name: Some(name), customer, columns: Some(columns), delimiter: Some(delimiter) };
@@ -150,12 +151,12 @@ async fn change(
     Path(wanted): Path<String>,
     Form(fields): Form<PostedFields>,
 ) -> FormResult {
-    let line = caller.store.layout(&wanted).await?;
+    let line = layout(&caller.store, &wanted).await?;
     save(&caller, Some(line), &fields).await
 }
 
 async fn remove(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
-    match caller.store.remove_layout(&wanted).await {
+    match remove_layout(&caller.store, &wanted).await {
         Ok(name) => Ok(Notice::success(format!("Removed the layout {name}.")).redirect("/exports/layouts")),
         Err(error) => refuse_at("/exports/layouts", error),
     }

@@ -12,14 +12,17 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 
+use crate::billing::report::usage_report;
 use crate::clock;
 use crate::console::billing::UsageParams;
-use crate::console::manage::{FormResult, render};
+use crate::console::error::is_browser;
+use crate::console::pages::{FormResult, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
-use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, is_browser};
-use crate::export::layouts::{LAYOUT_COLUMNS, LayoutLine};
-use crate::export::spool::{file_name, stream_file};
-use crate::export::{CsvDelimiter, ExportFormat, parse_choice};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::export::layouts::{self, LAYOUT_COLUMNS, LayoutLine, export_style};
+use crate::export::spool::{export_usage, file_name, stream_file};
+use crate::export::{CsvDelimiter, ExportFormat};
+use crate::model::choice::parse_choice;
 
 const LAYOUT_HEADS: &[TableColumn] =
     &[("name", "Layout", ""), ("customer", "For", ""), ("", "Columns", "extra")];
@@ -89,7 +92,7 @@ async fn show(
     }
     let mut customers = vec![(String::new(), "All customers".to_owned())];
     customers.extend(store.customers().await?.into_iter().map(|line| (line.name.clone(), line.name)));
-    let (month, layouts) = (usage.month(store)?.short(), layout_choices(&store.layouts().await?));
+    let (month, layouts) = (usage.month(store)?.short(), layout_choices(&layouts::layouts(store).await?));
     render(&ExportPage { frame: caller.frame(), usage, file, month, customers, layouts })
 }
 
@@ -101,7 +104,7 @@ struct LayoutsPage {
 }
 
 async fn list_layouts(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let table = TableView::new(caller.store.layouts().await?, query, LAYOUT_HEADS);
+    let table = TableView::new(layouts::layouts(&caller.store).await?, query, LAYOUT_HEADS);
     let page = LayoutsPage { frame: caller.frame(), table };
     page.table.export("layouts", LAYOUT_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
@@ -133,11 +136,11 @@ async fn file_response(
     let store = &caller.store;
     let format: ExportFormat = parse_choice("format", &file.format)?.unwrap_or_default();
     let delimiter: Option<CsvDelimiter> = parse_choice("delimiter", &file.delimiter)?;
-    let mut style = store.export_style(format, Some(&file.layout), delimiter).await?;
+    let mut style = export_style(store, format, Some(&file.layout), delimiter).await?;
     style.byte_order_mark = byte_order_mark;
     let query = usage.query(store)?;
-    let report = store.usage_report(&query, clock::now()).await?;
-    let export = store.export_usage(&report, style).await?;
+    let report = usage_report(store, &query, clock::now()).await?;
+    let export = export_usage(store, &report, style).await?;
     let is_month = usage.from.is_empty() && usage.to.is_empty();
     let period =
         if is_month { usage.month(store)?.short() } else { format!("{} to {}", usage.from, usage.to) };

@@ -12,14 +12,15 @@ use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::clock;
-use crate::console::api::{AdminApiError, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response, parse_cursor};
-use crate::console::listing::{DeviceLine, DeviceOrder};
-use crate::console::pages::percent_encode;
+use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response, parse_cursor};
+use crate::console::error::AdminApiError;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::fleet::filter::DeviceFilter;
-use crate::fleet::history::{DeviceHistory, period_days};
-use crate::fleet::home::HomeSummary;
-use crate::store::ActionError;
+use crate::fleet::history::{DeviceHistory, device_history_by_name, period_days};
+use crate::fleet::home::{HomeSummary, home};
+use crate::model::href::percent_encode;
+use crate::model::{ActionError, DeviceLine};
+use crate::store::device_query::DeviceOrder;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -36,7 +37,7 @@ fn parameters<T: DeserializeOwned>(uri: &Uri) -> Result<T, ActionError> {
 #[utoipa::path(get, path = "/api/v1/home", tag = "devices",
     responses((status = 200, description = "For each kind of work, a count and the first five", body = HomeSummary)))]
 async fn get_home(caller: AdminCaller) -> Result<Json<HomeSummary>, AdminApiError> {
-    Ok(Json(caller.store.home(clock::now()).await?))
+    Ok(Json(home(&caller.store, clock::now()).await?))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -101,5 +102,5 @@ async fn get_device_history(
     uri: Uri,
 ) -> Result<Json<DeviceHistory>, AdminApiError> {
     let days = period_days(parameters::<HistoryParams>(&uri)?.period.as_deref())?;
-    Ok(Json(caller.store.device_history_by_name((&site, &device), days, clock::now()).await?))
+    Ok(Json(device_history_by_name(&caller.store, (&site, &device), days, clock::now()).await?))
 }

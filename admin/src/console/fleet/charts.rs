@@ -5,8 +5,9 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_web::{Chart, ChartColumn, TimeAxis, grouped};
 
+use crate::console;
 use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, LevelHistory, PagesUsed};
-use crate::fleet::local_time;
+use crate::model::period::local_time;
 
 /// Events on the page. The API and the command list all.
 const EVENTS_SHOWN: usize = 50;
@@ -71,7 +72,7 @@ impl DeviceCharts {
     }
 
     fn pages(&self) -> Vec<PagesChart> {
-        let unit = crate::console::sentence(self.history.unit.as_deref().unwrap_or("pages"));
+        let unit = console::sentence(self.history.unit.as_deref().unwrap_or("pages"));
         let title = |each: &str| format!("{} a {each}", unit.trim_end_matches('.'));
         let day = if self.days > 180 { "%b %Y" } else { "%-d %b" };
         let days = pages_chart(title("day"), &self.history.days, [day, "%a %-d %b %Y"]);

@@ -5,10 +5,12 @@ use axum::response::Html;
 use quire_proto::id::Millis;
 
 use crate::clock;
-use crate::console::listing::SiteLine;
-use crate::console::pages::{DeviceOnPage, PageResult, device_href, site_href};
+use crate::console::alerts::list::TO_DO_HREF;
+use crate::console::pages::{DeviceOnPage, PageResult};
 use crate::console::{AdminCaller, PageFrame};
-use crate::fleet::home::{HOME_ROWS, HomeSummary};
+use crate::fleet::home::{self, HOME_ROWS, HomeSummary};
+use crate::model::SiteLine;
+use crate::model::href::{device_href, site_href};
 
 const SITES_HREF: &str = "/sites?show=problems";
 const SILENT_HREF: &str = "/devices?silent=true&managed=true";
@@ -43,7 +45,7 @@ impl HomePage {
         [
             tile("Sites to check", home.sites.count, SITES_HREF, "bad"),
             tile("Silent printers", home.silent.count, SILENT_HREF, "bad"),
-            tile("Open alerts", home.alerts.count, crate::alerts::TO_DO_HREF, "bad"),
+            tile("Open alerts", home.alerts.count, TO_DO_HREF, "bad"),
             HomeTile {
                 is_capped: home.supplies.capped,
                 ..tile("Supplies to order", home.supplies.count, SUPPLIES_HREF, "warn")
@@ -72,6 +74,6 @@ impl HomePage {
 
 pub(super) async fn show(caller: AdminCaller) -> PageResult {
     let now = clock::now();
-    let (home, conflicts) = (caller.store.home(now).await?, caller.store.count_conflicts().await?);
+    let (home, conflicts) = (home::home(&caller.store, now).await?, caller.store.count_conflicts().await?);
     Ok(Html(HomePage { frame: caller.frame(), now, home, conflicts }.render()?))
 }

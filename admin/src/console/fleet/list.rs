@@ -13,16 +13,17 @@ use quire_proto::reading::Status;
 use quire_web::JsonRow;
 use serde::Deserialize;
 
-use crate::cli::columns::device_columns;
-use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::clock;
-use crate::console::listing::{DeviceLine, DeviceQuery, SiteLine};
-use crate::console::pages::{device_href, site_href};
-use crate::console::table::{TableHead, UTF8_BOM, csv_headers};
+use crate::console::table::{TableHead, csv_headers};
 use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::database::fold_case;
 use crate::export::spool::stream_file;
 use crate::fleet::filter::DeviceFilter;
-use crate::store::database::fold_case;
+use crate::list::columns::device_columns;
+use crate::list::writer::{ListingFormat, ListingWriter, UTF8_BOM};
+use crate::model::href::{device_href, site_href};
+use crate::model::{DeviceLine, SiteLine};
+use crate::store::device_query::DeviceQuery;
 
 const ROWS_PER_PAGE: u32 = 100;
 

@@ -8,12 +8,12 @@ use axum::response::{Html, IntoResponse as _, Response};
 use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::columns::SITES;
 use crate::clock;
-use crate::console::listing::SiteLine;
-use crate::console::pages::{customer_href, percent_encode, site_href};
 use crate::console::table::{TableColumn, TableQuery, TableView, csv_download, natural_key};
 use crate::console::{AdminCaller, PageError, PageFrame};
+use crate::list::columns::SITES;
+use crate::model::SiteLine;
+use crate::model::href::{customer_href, percent_encode, site_href};
 
 const SITE_COLUMNS: &[TableColumn] = &[
     ("site", "Site", ""),

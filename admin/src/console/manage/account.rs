@@ -9,11 +9,11 @@ use quire_proto::id::Millis;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::users::SessionChoice;
-use super::{FormResult, refuse_at, render};
 use crate::clock;
+use crate::console::manage::users::SessionChoice;
+use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, RouteTable};
-use crate::store::ActionError;
+use crate::model::ActionError;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::sessions::SessionLine;
 use crate::store::accounts::users::UserLine;

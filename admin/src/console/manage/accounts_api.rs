@@ -3,15 +3,15 @@
 use axum::Json;
 use axum::extract::Path;
 use axum::http::StatusCode;
+use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::ManageResult;
 use crate::clock;
-use crate::console::api::ApiErrorBody;
+use crate::console::error::ManageResult;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::store::ActionError;
+use crate::model::ActionError;
 use crate::store::accounts::sessions::SessionLine;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, TokenLine, parse_ttl};
 use crate::store::accounts::users::UserLine;

@@ -10,14 +10,15 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{FormResult, ManageResult, render};
-use crate::cli::columns::AUDIT;
-use crate::cli::print::{ListingFormat, ListingWriter};
 use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
-use crate::console::pages::percent_encode;
-use crate::console::table::{UTF8_BOM, csv_headers};
+use crate::console::error::ManageResult;
+use crate::console::pages::{FormResult, render};
+use crate::console::table::csv_headers;
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::export::spool::stream_file;
+use crate::list::columns::AUDIT;
+use crate::list::writer::{ListingFormat, ListingWriter, UTF8_BOM};
+use crate::model::href::percent_encode;
 use crate::store::audit::AuditLine;
 
 const ROWS_PER_PAGE: usize = 100;

@@ -5,13 +5,14 @@ use axum::extract::{Form, Path, Query};
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::{FormResult, customer_href, refuse_at, render, render_again};
-use crate::cli::columns::CUSTOMERS;
 use crate::clock;
-use crate::console::listing::SiteLine;
-use crate::console::pages::{percent_encode, site_href};
+use crate::console::manage::customer_href;
+use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::list::columns::CUSTOMERS;
+use crate::model::SiteLine;
+use crate::model::href::{percent_encode, site_href};
 use crate::store::customers::CustomerLine;
 
 const COLUMNS: &[TableColumn] =

@@ -14,18 +14,8 @@ mod sites_api;
 mod tokens;
 mod users;
 
-use askama::Template;
-use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse as _, Response};
-use quire_web::Notice;
-
-use crate::console::api::AdminApiError;
-use crate::console::pages::customer_href;
-use crate::console::{PageError, RouteTable, sentence};
-use crate::store::ActionError;
-
-pub(super) type FormResult = Result<Response, PageError>;
-pub(super) type ManageResult<T> = Result<T, AdminApiError>;
+use crate::console::RouteTable;
+use crate::model::href::customer_href;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -37,28 +27,4 @@ pub(super) fn routes() -> RouteTable {
         .merge(sites_api::routes())
         .merge(tokens::routes())
         .merge(users::routes())
-}
-
-pub(super) fn render(page: &impl Template) -> FormResult {
-    Ok(Html(page.render()?).into_response())
-}
-
-/// Shows a form again with what was typed, if the user can correct the error there. `page` gets the message.
-pub(super) fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T) -> FormResult {
-    let (status, why) = match error {
-        ActionError::Invalid(why) => (StatusCode::BAD_REQUEST, why),
-        ActionError::Conflict(why) => (StatusCode::CONFLICT, why),
-        error => return Err(error.into()),
-    };
-    Ok((status, render(&page(sentence(&why)))?).into_response())
-}
-
-/// Returns to the page of a button, with the reason why it was refused.
-pub(super) fn refuse_at(href: &str, error: ActionError) -> FormResult {
-    match error {
-        ActionError::Invalid(why) | ActionError::Conflict(why) => {
-            Ok(Notice::error(sentence(&why)).redirect(href))
-        }
-        error => Err(error.into()),
-    }
 }

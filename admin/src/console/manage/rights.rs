@@ -3,8 +3,9 @@
 use clap::ValueEnum as _;
 
 use crate::console::AdminCaller;
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
 use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers};
-use crate::store::{ActionError, AdminStoreError};
 
 /// A posted form, in which a name can repeat.
 pub(crate) type PostedFields = Vec<(String, String)>;

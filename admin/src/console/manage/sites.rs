@@ -7,13 +7,14 @@ use quire_proto::enrollment::EnrollmentString;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::{FormResult, customer_href, refuse_at, render, render_again};
 use crate::clock;
-use crate::console::listing::SiteLine;
-use crate::console::pages::{find_site, site_href};
+use crate::console::manage::customer_href;
+use crate::console::pages::{FormResult, find_site, refuse_at, render, render_again};
 use crate::console::{AdminCaller, AdminConsoleState, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::link::connect_string;
-use crate::store::sites::SiteCode;
+use crate::model::SiteLine;
+use crate::model::href::site_href;
+use crate::sites::{SiteCode, add_site_to, change_site, renew_site_code, revoke_site};
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -87,7 +88,7 @@ async fn add(
     caller: AdminCaller,
     Form(form): Form<SiteForm>,
 ) -> FormResult {
-    match caller.store.add_site_to(&form.name, form.customer(), clock::now()).await {
+    match add_site_to(&caller.store, &form.name, form.customer(), clock::now()).await {
         Ok(code) => show_code(&console, &caller, code),
         Err(error) => {
             let page = add_page(&caller, form).await?;
@@ -140,7 +141,7 @@ async fn show_manage(caller: AdminCaller, Path(name): Path<String>) -> FormResul
 }
 
 async fn change(caller: AdminCaller, Path(name): Path<String>, Form(form): Form<SiteForm>) -> FormResult {
-    match caller.store.change_site(&name, Some(&form.name), form.customer(), clock::now()).await {
+    match change_site(&caller.store, &name, Some(&form.name), form.customer(), clock::now()).await {
         Ok(site) => {
             let saved = format!("Saved. {} belongs to {}.", site.name, site.customer);
             Ok(Notice::success(saved).redirect(&manage_href(&site.name)))
@@ -157,14 +158,14 @@ async fn renew_code(
     caller: AdminCaller,
     Path(name): Path<String>,
 ) -> FormResult {
-    match caller.store.renew_site_code(&name, clock::now()).await {
+    match renew_site_code(&caller.store, &name, clock::now()).await {
         Ok(code) => show_code(&console, &caller, code),
         Err(error) => refuse_at(&manage_href(&name), error),
     }
 }
 
 async fn revoke(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
-    let notice = match caller.store.revoke_site(&name, clock::now()).await? {
+    let notice = match revoke_site(&caller.store, &name, clock::now()).await? {
         true => Notice::success(format!("Revoked {name}. Its readings and bills are kept.")),
         false => Notice::warning(format!("{name} was revoked already.")),
     };

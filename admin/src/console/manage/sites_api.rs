@@ -3,18 +3,18 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::ManageResult;
-use super::sites::connection_string;
 use crate::clock;
-use crate::console::api::{AdminApiError, ApiErrorBody};
-use crate::console::listing::SiteLine;
+use crate::console::error::{AdminApiError, ManageResult};
+use crate::console::manage::sites::connection_string;
 use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable};
+use crate::model::SiteLine;
+use crate::sites::{self, SiteCode, add_site_to};
 use crate::store::customers::CustomerLine;
-use crate::store::sites::SiteCode;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -151,7 +151,7 @@ async fn add_site(
     caller: AdminCaller,
     Json(body): Json<NewSite>,
 ) -> ManageResult<(StatusCode, Json<SiteConnection>)> {
-    let code = caller.store.add_site_to(&body.site, body.customer.as_deref(), clock::now()).await?;
+    let code = add_site_to(&caller.store, &body.site, body.customer.as_deref(), clock::now()).await?;
     Ok((StatusCode::CREATED, Json(SiteConnection::new(&console, &caller, code)?)))
 }
 
@@ -174,7 +174,14 @@ async fn change_site(
     Json(body): Json<SiteChange>,
 ) -> ManageResult<Json<SiteLine>> {
     Ok(Json(
-        caller.store.change_site(&name, body.site.as_deref(), body.customer.as_deref(), clock::now()).await?,
+        sites::change_site(
+            &caller.store,
+            &name,
+            body.site.as_deref(),
+            body.customer.as_deref(),
+            clock::now(),
+        )
+        .await?,
     ))
 }
 
@@ -188,7 +195,7 @@ async fn renew_site_code(
     caller: AdminCaller,
     Path(name): Path<String>,
 ) -> ManageResult<Json<SiteConnection>> {
-    let code = caller.store.renew_site_code(&name, clock::now()).await?;
+    let code = sites::renew_site_code(&caller.store, &name, clock::now()).await?;
     Ok(Json(SiteConnection::new(&console, &caller, code)?))
 }
 
@@ -197,6 +204,6 @@ async fn renew_site_code(
     params(("site" = String, Path, description = "The site's name")),
     responses((status = 200, description = "The revoked site", body = SiteLine)))]
 async fn revoke_site(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<SiteLine>> {
-    caller.store.revoke_site(&name, clock::now()).await?;
+    sites::revoke_site(&caller.store, &name, clock::now()).await?;
     Ok(Json(caller.store.site(&name, clock::now()).await?))
 }

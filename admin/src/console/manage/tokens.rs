@@ -5,12 +5,12 @@ use axum::extract::{Form, Path, Query};
 use quire_proto::id::Millis;
 use quire_web::Notice;
 
-use super::rights::{PostedFields, RightsFields, field};
-use super::{FormResult, render, render_again};
-use crate::cli::columns::TOKENS;
 use crate::clock;
+use crate::console::manage::rights::{PostedFields, RightsFields, field};
+use crate::console::pages::{FormResult, render, render_again};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::list::columns::TOKENS;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, TokenLine, parse_ttl};
 
 const COLUMNS: &[TableColumn] = &[

@@ -6,13 +6,13 @@ use quire_proto::id::Millis;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use super::rights::{PostedFields, RightsFields, field};
-use super::{FormResult, refuse_at, render, render_again};
-use crate::cli::columns::USERS;
 use crate::clock;
-use crate::console::pages::percent_encode;
+use crate::console::manage::rights::{PostedFields, RightsFields, field};
+use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::list::columns::USERS;
+use crate::model::href::percent_encode;
 use crate::store::accounts::sessions::SessionLine;
 use crate::store::accounts::users::UserLine;
 

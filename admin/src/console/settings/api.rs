@@ -4,19 +4,20 @@ use axum::Json;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use quire_coordinator::settings::{self, BadSettings};
+use quire_web::api::ApiErrorBody;
 use quire_web::settings_form::{MAX_FORM_BYTES, unified_diff};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use super::several::send_to_all;
-use super::{SettingsTarget, check_text};
 use crate::clock;
-use crate::console::api::{AdminApiError, ApiErrorBody};
-use crate::console::listing::SiteLine;
+use crate::console::error::AdminApiError;
+use crate::console::settings::several::send_to_all;
+use crate::console::settings::{SettingsTarget, check_text};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::jobs::{JobLine, SettingsUpdate};
-use crate::store::{ActionError, AdminStore};
+use crate::jobs::{self, JobLine, SettingsUpdate};
+use crate::model::{ActionError, SiteLine};
+use crate::store::AdminStore;
 
 /// The most sites in one request.
 const MAX_SITES: usize = 2000;
@@ -187,9 +188,7 @@ async fn change_site_settings(
     }
     target.check(&text, merge).map_err(invalid)?;
     let id = target.send(&caller.store, SettingsUpdate { text, merge, force, base_version }).await?;
-    let job = caller
-        .store
-        .job(&id)
+    let job = jobs::job(&caller.store, &id)
         .await?
         .ok_or_else(|| ActionError::NotFound(format!("there is no job `{id}`")))?;
     Ok((StatusCode::ACCEPTED, Json(job)))

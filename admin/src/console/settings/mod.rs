@@ -23,13 +23,18 @@ use quire_web::settings_form::{
     SettingsEditor,
 };
 
-use super::frame::PageFrame;
-use super::listing::SiteLine;
-use super::pages::{find_site, site_href};
-use super::{AdminCaller, PageError, RouteAccess, RouteTable};
 use crate::clock;
-use crate::jobs::{JobFilter, JobKind, JobLine, SettingsUpdate, SiteStatus, check_settings};
-use crate::store::{ActionError, AdminStore, AdminStoreError};
+use crate::console::frame::PageFrame;
+use crate::console::pages::find_site;
+use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
+use crate::database::AdminStoreError;
+use crate::jobs::{
+    JobFilter, JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, check_settings, recent_jobs,
+    site_status, wait_for_job,
+};
+use crate::model::href::site_href;
+use crate::model::{ActionError, SiteLine};
+use crate::store::AdminStore;
 
 /// How long a page waits for a connected site's answer. After that, the list of changes shows the result.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +59,7 @@ struct SettingsTarget {
 impl SettingsTarget {
     async fn load(store: &AdminStore, site: SiteLine) -> Result<SettingsTarget, ActionError> {
         let gone = || ActionError::NotFound(format!("there is no site `{}`", site.name));
-        let status = store.site_status(site.key).await?.ok_or_else(gone)?;
+        let status = site_status(store, site.key).await?.ok_or_else(gone)?;
         Ok(SettingsTarget { site, status })
     }
 
@@ -90,7 +95,7 @@ impl SettingsTarget {
     /// Creates the job. The text is normalised here, because a site of the earlier release knows fewer spellings.
     async fn send(&self, store: &AdminStore, update: SettingsUpdate) -> Result<String, ActionError> {
         let update = SettingsUpdate { text: settings::normalize(&update.text).to_string(), ..update };
-        store.add_job(self.site.key, &JobKind::Settings(update), clock::now()).await
+        add_job(store, self.site.key, &JobKind::Settings(update), clock::now()).await
     }
 
     fn editor<'a>(&'a self, caller: &'a AdminCaller, action: &'a str) -> SettingsEditor<'a> {
@@ -140,7 +145,7 @@ async fn recent_changes(
     count: usize,
 ) -> Result<Vec<JobLine>, AdminStoreError> {
     let jobs =
-        store.recent_jobs(&JobFilter { site, search: Some("settings"), ..JobFilter::default() }).await?;
+        recent_jobs(store, &JobFilter { site, search: Some("settings"), ..JobFilter::default() }).await?;
     Ok(jobs.into_iter().filter(|job| job.kind == "settings").take(count).collect())
 }
 
@@ -261,7 +266,7 @@ async fn send_and_wait(
     let update = SettingsUpdate { text: draft.text().to_owned(), merge: false, force: true, base_version };
     let id = target.send(store, update).await?;
     let timeout = if target.status.connected { ANSWER_TIMEOUT } else { Duration::ZERO };
-    match store.wait_for_job(&id, timeout).await? {
+    match wait_for_job(store, &id, timeout).await? {
         Some(job) if job.state == "done" => {
             Ok(match job.detail.filter(|detail| detail.contains("warning: ")) {
                 Some(detail) => Notice::warning(format!("The site applied the change: {detail}")),

@@ -14,18 +14,18 @@ use quire_web::settings_form::{
     self, EditorMode, EditorQuery, EditorStep, FormProblem, MAX_FORM_BYTES, ReviewNotes, SettingsEditor,
 };
 
-use super::{
+use crate::clock;
+use crate::console::frame::PageFrame;
+use crate::console::settings::{
     CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_text, form_problems, owner,
     recent_changes,
 };
-use crate::clock;
-use crate::console::frame::PageFrame;
-use crate::console::listing::SiteLine;
-use crate::console::pages::{percent_encode, site_href};
 use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
+use crate::database::{AdminStoreError, fold_case};
 use crate::jobs::{JobLine, SettingsUpdate};
-use crate::store::database::fold_case;
-use crate::store::{ActionError, AdminStore, AdminStoreError};
+use crate::model::href::{percent_encode, site_href};
+use crate::model::{ActionError, SiteLine};
+use crate::store::AdminStore;
 
 const CHOICE_PATH: &str = "/settings";
 const EDITOR_PATH: &str = "/settings/merge";

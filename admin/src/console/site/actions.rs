@@ -6,14 +6,14 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect};
 use quire_web::Notice;
 
-use super::SiteResult;
 use crate::clock;
 use crate::console::jobs::{return_href, with_job};
-use crate::console::listing::SiteLine;
-use crate::console::pages::{find_site, site_href};
+use crate::console::pages::find_site;
+use crate::console::site::SiteResult;
 use crate::console::{AdminCaller, sentence};
-use crate::jobs::{IdentityAction, JobKind, SegmentChoice, SegmentVerb};
-use crate::store::ActionError;
+use crate::jobs::{IdentityAction, JobKind, SegmentChoice, SegmentVerb, add_job, wait_for_job};
+use crate::model::href::site_href;
+use crate::model::{ActionError, SiteLine};
 
 /// How long a button waits for a connected site, so that the next page already has the result. A later result
 /// arrives by live refresh.
@@ -83,7 +83,7 @@ pub(super) async fn submit(
 
 /// Creates a job and leads to the page `back`, which shows its state or why it was not created.
 pub(super) async fn start(caller: &AdminCaller, site: &SiteLine, job: &JobKind, back: &str) -> SiteResult {
-    let id = match caller.store.add_job(site.key, job, clock::now()).await {
+    let id = match add_job(&caller.store, site.key, job, clock::now()).await {
         Ok(id) => id,
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
             return Ok(Notice::error(sentence(&why)).redirect(back));
@@ -91,7 +91,7 @@ pub(super) async fn start(caller: &AdminCaller, site: &SiteLine, job: &JobKind, 
         Err(error) => return Err(error.into()),
     };
     if site.connected {
-        caller.store.wait_for_job(&id, ANSWER_TIMEOUT).await?;
+        wait_for_job(&caller.store, &id, ANSWER_TIMEOUT).await?;
     }
     Ok(Redirect::to(&with_job(back, &id)).into_response())
 }

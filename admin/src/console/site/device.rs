@@ -8,16 +8,20 @@ use quire_proto::id::Millis;
 use quire_web::{Chart, JsonRow, Notice};
 use serde::Deserialize;
 
-use super::{SiteHeader, SiteResult, actions, render};
+use crate::console::alerts::list::device_alerts;
+use crate::console::equipment::equipment_form;
 use crate::console::fleet::charts::DeviceCharts;
 use crate::console::jobs::{self, FollowedJob, JobView, with_job};
-use crate::console::listing::DeviceLine;
-use crate::console::pages::{device_href, find_device};
+use crate::console::pages::find_device;
+use crate::console::site::{SiteHeader, SiteResult, actions, render};
+use crate::console::supplies::cells::supplies_panel;
 use crate::console::{AdminCaller, PageError, PageFrame};
-use crate::fleet::history::period_days;
+use crate::database::fold_case;
+use crate::fleet::history::{device_history, period_days};
 use crate::fleet::silence::why_silent;
-use crate::jobs::{DeviceEdit, JobFilter, JobKind};
-use crate::store::database::fold_case;
+use crate::jobs::{DeviceEdit, JobFilter, JobKind, recent_jobs};
+use crate::model::DeviceLine;
+use crate::model::href::device_href;
 
 /// Readings on the page. The charts show the earlier ones.
 const MAX_HISTORY_ROWS: u32 = 20;
@@ -100,14 +104,14 @@ pub(super) async fn show(
         limit: JOBS_SHOWN,
         ..JobFilter::default()
     };
-    let jobs = jobs::views(&caller, caller.store.recent_jobs(&latest_jobs).await?).await?;
+    let jobs = jobs::views(&caller, recent_jobs(&caller.store, &latest_jobs).await?).await?;
     let (store, site, now) = (&caller.store, head.site.name.as_str(), head.now);
-    let supplies = store.supplies_panel(site, &id, caller.can_operate(), now).await?;
+    let supplies = supplies_panel(store, site, &id, caller.can_operate(), now).await?;
     let days = period_days(chosen.period.as_deref())?;
-    let history = store.device_history(&device, days, &supplies.cartridges, now).await?;
+    let history = device_history(store, &device, days, &supplies.cartridges, now).await?;
     let days_read = history.days.iter().filter(|day| day.total.is_some()).count();
-    let alerts = store.device_alerts(site, &id, now).await?.render()?;
-    let equipment = store.equipment_form(site, &id, caller.can_operate()).await?.render()?;
+    let alerts = device_alerts(store, site, &id, now).await?.render()?;
+    let equipment = equipment_form(store, site, &id, caller.can_operate()).await?.render()?;
     render(&DevicePage {
         frame: caller.frame(),
         now,

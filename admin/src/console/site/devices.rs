@@ -3,9 +3,9 @@
 use askama::Template;
 use axum::extract::{Path, Query};
 
-use super::{SiteHeader, SiteResult, render};
 use crate::console::fleet::list::{self, DeviceList, DeviceListPaging};
 use crate::console::jobs::FollowedJob;
+use crate::console::site::{SiteHeader, SiteResult, render};
 use crate::console::{AdminCaller, PageFrame};
 use crate::fleet::filter::DeviceFilter;
 

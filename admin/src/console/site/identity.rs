@@ -8,13 +8,13 @@ use quire_web::JsonRow;
 use quire_web::columns::Column;
 use serde::Deserialize;
 
-use super::{SiteHeader, SiteResult, device, render};
 use crate::console::jobs::FollowedJob;
-use crate::console::listing::{DeviceOrder, DeviceQuery};
 use crate::console::pages::{DeviceOnPage, find_device};
+use crate::console::site::{SiteHeader, SiteResult, device, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, sentence};
-use crate::jobs::DevicePart;
+use crate::jobs::{DevicePart, device_parts};
+use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
 const CASES_PER_PAGE: usize = 20;
 /// Devices that are shown of one case or decision, and that are offered for a merge.
@@ -135,7 +135,7 @@ pub(super) async fn show_device(
     };
     let mut others = caller.store.devices(&matching).await?;
     others.retain(|other| other.id != device.id);
-    let parts = caller.store.device_parts(device.key, &device.id).await?;
+    let parts = device_parts(&caller.store, device.key, &device.id).await?;
     render(&DeviceIdentityPage {
         frame: caller.frame(),
         head,

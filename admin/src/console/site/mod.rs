@@ -17,13 +17,14 @@ use axum::response::{Html, IntoResponse as _, Response};
 use quire_proto::id::Millis;
 use quire_proto::upstream::SiteReport;
 
-use super::jobs::{self, FollowedJob, JobView};
-use super::listing::SiteLine;
-use super::pages::{find_site, site_href};
-use super::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::clock;
-use crate::jobs::SiteStatus;
-use crate::privacy::SitePrivacy;
+use crate::console::jobs::{self, FollowedJob, JobView};
+use crate::console::pages::find_site;
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::jobs::{SiteStatus, site_status};
+use crate::model::SiteLine;
+use crate::model::href::site_href;
+use crate::privacy::{SitePrivacy, site_privacy_by_name};
 
 type SiteResult = Result<Response, PageError>;
 
@@ -95,8 +96,8 @@ impl SiteHeader {
         Ok(SiteHeader {
             // Loaded first: the page must not show a job as done beside the data from before it.
             followed: jobs::followed(caller, followed).await?.filter(|view| view.job.site == site.name),
-            status: caller.store.site_status(site.key).await?.ok_or(PageError::NotFound)?,
-            privacy: caller.store.site_privacy_by_name(&site.name).await?,
+            status: site_status(&caller.store, site.key).await?.ok_or(PageError::NotFound)?,
+            privacy: site_privacy_by_name(&caller.store, &site.name).await?,
             successor: caller.store.successor(site.key).await?,
             now: clock::now(),
             back: format!("{href}{tab}"),

@@ -8,13 +8,15 @@ use quire_proto::upstream::{ReportedNetwork, ReportedSweep};
 use quire_web::columns::Column;
 use serde::Serialize;
 
-use super::{SiteHeader, SiteResult, render};
+use crate::bundles::bundles;
 use crate::console::jobs::{self, FollowedJob, JobView};
-use crate::console::listing::{DeviceOrder, DeviceQuery};
-use crate::console::pages::{DeviceOnPage, site_href};
+use crate::console::pages::DeviceOnPage;
+use crate::console::site::{SiteHeader, SiteResult, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame};
-use crate::jobs::JobFilter;
+use crate::jobs::{JobFilter, recent_jobs};
+use crate::model::href::site_href;
+use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
 /// Rows of the lists that have a tab of their own.
 const NETWORKS_SHOWN: usize = 10;
@@ -162,8 +164,9 @@ pub(super) async fn show(
     let network_count = networks.len();
     networks.truncate(NETWORKS_SHOWN);
     let devices = caller.store.devices(&first_devices).await?.iter().map(DeviceOnPage::of).collect();
-    let jobs = jobs::views(&caller, caller.store.recent_jobs(&latest_jobs).await?).await?;
-    let bundle = caller.store.bundles(Some(name)).await?.pop().map(|bundle| (bundle.id, bundle.received_at));
+    let jobs = jobs::views(&caller, recent_jobs(&caller.store, &latest_jobs).await?).await?;
+    let bundle =
+        bundles(&caller.store, Some(name)).await?.pop().map(|bundle| (bundle.id, bundle.received_at));
     render(&SiteOverviewPage { frame: caller.frame(), head, networks, network_count, devices, jobs, bundle })
 }
 

@@ -8,8 +8,8 @@ use quire_proto::upstream::ReportedProfile;
 use quire_web::Notice;
 use quire_web::columns::Column;
 
-use super::{SiteHeader, SiteResult, actions, render};
 use crate::console::jobs::FollowedJob;
+use crate::console::site::{SiteHeader, SiteResult, actions, render};
 use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, sentence};
 use crate::jobs::{JobKind, MAX_SCRIPT_BYTES};

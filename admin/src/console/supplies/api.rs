@@ -4,14 +4,19 @@ use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
+use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use crate::clock;
-use crate::console::api::{AdminApiError, ApiErrorBody, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
+use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
+use crate::console::error::AdminApiError;
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::supplies::{CartridgeLine, OrderAction, SupplyFilter, SupplyLine, SupplyName, SupplyStage};
+use crate::supplies::{
+    self, CartridgeLine, OrderAction, SupplyFilter, SupplyLine, SupplyName, SupplyStage, cartridges,
+    change_orders,
+};
 
 type ApiResult<T> = Result<T, AdminApiError>;
 
@@ -46,7 +51,7 @@ fn respond(lines: &[impl Serialize], filter: SupplyFilter, limit: u32) -> Respon
     responses((status = 200, description = "Supplies, the most urgent first", body = [SupplyLine])))]
 async fn list_supplies(caller: AdminCaller, Query(filter): Query<SupplyFilter>) -> ApiResult<Response> {
     let limit = page_size(&filter, ("early", filter.early))?;
-    let (lines, _) = caller.store.supplies(&filter.query(Some(limit))?, clock::now()).await?;
+    let (lines, _) = supplies::supplies(&caller.store, &filter.query(Some(limit))?, clock::now()).await?;
     Ok(respond(&lines, filter, limit))
 }
 
@@ -57,7 +62,7 @@ async fn list_supplies(caller: AdminCaller, Query(filter): Query<SupplyFilter>) 
     responses((status = 200, description = "Cartridges, the latest replacement first", body = [CartridgeLine])))]
 async fn list_cartridges(caller: AdminCaller, Query(filter): Query<SupplyFilter>) -> ApiResult<Response> {
     let limit = page_size(&filter, ("show", filter.show.is_some()))?;
-    let (lines, _) = caller.store.cartridges(&filter.query(Some(limit))?, clock::now()).await?;
+    let (lines, _) = cartridges(&caller.store, &filter.query(Some(limit))?, clock::now()).await?;
     Ok(respond(&lines, filter, limit))
 }
 
@@ -80,7 +85,7 @@ async fn change(
     orders: &SupplyOrders,
 ) -> ApiResult<Json<ChangedOrders>> {
     Ok(Json(ChangedOrders {
-        changed: caller.store.change_orders(action, &orders.supplies, clock::now()).await?,
+        changed: change_orders(&caller.store, action, &orders.supplies, clock::now()).await?,
     }))
 }
 

@@ -5,14 +5,13 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 
-use crate::store::{ActionError, AdminStore};
+use crate::model::ActionError;
+use crate::store::AdminStore;
 use crate::supplies::forecast::DAY_MS;
-use crate::supplies::{CartridgeLine, ManagedChoice, SupplyLine, SupplyQuery, SupplyStage};
+use crate::supplies::{self, CartridgeLine, SupplyLine};
 
 /// A level that is older is shown with its date.
 const STALE_MS: u64 = 3 * DAY_MS;
-/// Rows of each table on a device's page.
-const DEVICE_ROWS: u32 = 200;
 
 /// The time and the time zone of a page.
 pub(super) struct PageClock {
@@ -61,33 +60,22 @@ pub(crate) struct SuppliesPanel {
     can_operate: bool,
     supplies: Vec<SupplyLine>,
     /// The latest first.
-    pub(crate) cartridges: Vec<CartridgeLine>,
+    pub(in crate::console) cartridges: Vec<CartridgeLine>,
 }
 
-impl AdminStore {
-    /// The card for a device in scope.
-    pub(crate) async fn supplies_panel(
-        &self,
-        site: &str,
-        device: &str,
-        can_operate: bool,
-        now: Millis,
-    ) -> Result<SuppliesPanel, ActionError> {
-        let query = SupplyQuery {
-            site: Some(site.to_owned()),
-            device: Some(device.to_owned()),
-            managed: ManagedChoice::All,
-            view: SupplyStage::All,
-            limit: Some(DEVICE_ROWS),
-            ..SupplyQuery::default()
-        };
-        let (supplies, cartridges) =
-            (self.supplies(&query, now).await?.0, self.cartridges(&query, now).await?.0);
-        Ok(SuppliesPanel {
-            clock: PageClock { now, zone: self.zone.clone() },
-            can_operate,
-            supplies,
-            cartridges,
-        })
-    }
+/// The card for a device in scope.
+pub(crate) async fn supplies_panel(
+    store: &AdminStore,
+    site: &str,
+    device: &str,
+    can_operate: bool,
+    now: Millis,
+) -> Result<SuppliesPanel, ActionError> {
+    let (supplies, cartridges) = supplies::device_supplies(store, site, device, now).await?;
+    Ok(SuppliesPanel {
+        clock: PageClock { now, zone: store.zone.clone() },
+        can_operate,
+        supplies,
+        cartridges,
+    })
 }

@@ -2,7 +2,7 @@
 //! what the rows of these pages share with a device's page.
 
 mod api;
-mod cells;
+pub(super) mod cells;
 
 use std::io::{BufWriter, Seek as _, Write as _};
 
@@ -14,18 +14,18 @@ use axum::response::{Html, IntoResponse as _, Response};
 use quire_proto::reading::SupplyKind;
 use quire_web::{JsonRow, Notice, grouped};
 
-use self::cells::PageClock;
-use crate::cli::print::{ListingFormat, ListingWriter};
-use crate::cli::supplies::{CARTRIDGES, SUPPLIES};
 use crate::clock;
-use crate::console::pages::{device_href, percent_encode};
-use crate::console::table::{TableHead, UTF8_BOM, csv_headers};
+use crate::console::supplies::cells::PageClock;
+use crate::console::table::{TableHead, csv_headers};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::export::spool::stream_file;
-use crate::store::ActionError;
+use crate::list::columns::{CARTRIDGES, SUPPLIES};
+use crate::list::writer::{ListingFormat, ListingWriter, UTF8_BOM};
+use crate::model::ActionError;
+use crate::model::href::{device_href, percent_encode};
 use crate::supplies::{
-    CartridgeLine, EARLY_PERCENT, OrderAction, SupplyCount, SupplyFilter, SupplyLine, SupplyName, SupplySort,
-    SupplyStage,
+    self, CartridgeLine, EARLY_PERCENT, OrderAction, SupplyCount, SupplyFilter, SupplyLine, SupplyName,
+    SupplySort, SupplyStage, change_orders, each_cartridge, each_supply, has_uncomputed_supplies,
 };
 
 const ROWS_PER_PAGE: u32 = 100;
@@ -230,8 +230,8 @@ async fn show(
     let (mut supplies, mut cartridges) = (Vec::new(), Vec::new());
     let count;
     match path {
-        CARTRIDGES_PATH => (cartridges, count) = store.cartridges(&query, now).await?,
-        _ => (supplies, count) = store.supplies(&query, now).await?,
+        CARTRIDGES_PATH => (cartridges, count) = supplies::cartridges(store, &query, now).await?,
+        _ => (supplies, count) = supplies::supplies(store, &query, now).await?,
     }
     let page = SuppliesPage {
         frame: caller.frame(),
@@ -242,7 +242,7 @@ async fn show(
         supplies,
         cartridges,
         count,
-        is_computing: store.has_uncomputed_supplies().await?,
+        is_computing: has_uncomputed_supplies(store).await?,
     };
     Ok(Html(page.render()?).into_response())
 }
@@ -256,8 +256,8 @@ async fn download(caller: &AdminCaller, filter: &SupplyFilter, path: &str) -> Su
     file.write_all(UTF8_BOM).context("begin the file")?;
     let mut writer = ListingWriter::new(ListingFormat::Csv, columns.csv, BufWriter::new(&mut file))?;
     let written = match path {
-        CARTRIDGES_PATH => store.each_cartridge(&query, now, |line| writer.line(line)).await,
-        _ => store.each_supply(&query, now, |line| writer.line(line)).await,
+        CARTRIDGES_PATH => each_cartridge(store, &query, now, |line| writer.line(line)).await,
+        _ => each_supply(store, &query, now, |line| writer.line(line)).await,
     };
     written.map_err(|error| error.downcast::<ActionError>().map_or_else(PageError::from, PageError::from))?;
     writer.finish()?;
@@ -284,7 +284,7 @@ async fn change(
         named.collect::<Option<_>>().ok_or(PageError::BadRequest("the form names no supply"))?;
     let device = named.first().filter(|_| fields.iter().any(|field| field.0 == "on_device"));
     let back = device.map_or_else(|| href(SUPPLIES_PATH, &filter), |one| device_href(&one.site, &one.device));
-    let notice = match caller.store.change_orders(action, &named, clock::now()).await {
+    let notice = match change_orders(&caller.store, action, &named, clock::now()).await {
         Ok(count) => Notice::success(action.report(count)),
         Err(_) if named.is_empty() => {
             Notice::error("Nothing is selected. Tick the box of each supply first.")

@@ -5,10 +5,13 @@
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
-use super::password::HashedPassword;
-use super::users::{COUNT_ADMINS_SQL, NewUserRow, UserLine, check_email, count_admins};
-use super::{AdminRole, GrantedCustomers};
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, secret};
+use crate::database::{AdminStoreError, int};
+use crate::model::ActionError;
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::accounts::password::HashedPassword;
+use crate::store::accounts::users::{COUNT_ADMINS_SQL, NewUserRow, UserLine, check_email, count_admins};
+use crate::store::accounts::{AdminRole, GrantedCustomers};
 
 const DAY_MS: u64 = 86_400_000;
 /// Long enough for a colleague who is away for some days.

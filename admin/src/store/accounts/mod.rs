@@ -21,9 +21,11 @@ use serde::{Deserialize, Serialize};
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
-use crate::store::database::strip_nul;
+use crate::database::{AdminStoreError, strip_nul};
+use crate::model::ActionError;
+use crate::secret;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError, secret};
+use crate::store::{AdminStore, customers};
 
 /// What a user or a token may do. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize, ToSchema)]
@@ -127,7 +129,7 @@ impl AdminStore {
         }
         let (known, mut granted) = (self.customers().await?, GrantedCustomers::default());
         for name in names {
-            let customer = crate::store::customers::find(&known, name)?;
+            let customer = customers::find(&known, name)?;
             if granted.keys.insert(customer.key) {
                 granted.customers.push(customer.name.clone());
             }

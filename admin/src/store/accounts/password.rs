@@ -8,7 +8,8 @@ use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use tokio::sync::Semaphore;
 use unicode_normalization::UnicodeNormalization as _;
 
-use crate::store::{ActionError, AdminStoreError};
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
 
 const MIN_CHARS: usize = 8;
 const MAX_CHARS: usize = 256;

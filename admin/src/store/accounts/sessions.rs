@@ -5,12 +5,12 @@ use quire_proto::id::Millis;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::users::UserLine;
-use super::{BearerSecret, Principal};
-use crate::console::listing::format_time;
+use crate::database::{AdminStoreError, int, strip_nul, uint};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
+use crate::store::accounts::users::UserLine;
+use crate::store::accounts::{BearerSecret, Principal};
 use crate::store::audit::AuditEvent;
-use crate::store::database::strip_nul;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
 
 const PREFIX: &str = "qs";
 /// How long a login lasts.

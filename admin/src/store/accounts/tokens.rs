@@ -8,11 +8,13 @@ use quire_proto::id::Millis;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{AccountRights, AdminRole, BearerSecret, GrantedCustomers, Principal, take_grant};
-use crate::console::listing::format_time;
+use crate::database::{AdminStoreError, int, strip_nul, uint};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
+use crate::store::accounts::{
+    AccountRights, AdminRole, BearerSecret, GrantedCustomers, Principal, take_grant,
+};
 use crate::store::audit::AuditEvent;
-use crate::store::database::strip_nul;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int, uint};
 
 const PREFIX: &str = "qa";
 const MAX_NAME_CHARS: usize = 100;

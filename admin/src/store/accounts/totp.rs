@@ -5,9 +5,11 @@
 use quire_proto::id::Millis;
 use totp_rs::Builder;
 
-use super::users::UserLine;
-use crate::console::pages::percent_encode;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int};
+use crate::database::{AdminStoreError, int};
+use crate::model::ActionError;
+use crate::model::href::percent_encode;
+use crate::store::AdminStore;
+use crate::store::accounts::users::UserLine;
 
 /// What an authenticator app needs.
 pub(crate) struct TotpEnrollment {

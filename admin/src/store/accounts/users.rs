@@ -7,13 +7,13 @@ use serde::Serialize;
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
-use super::password::HashedPassword;
-use super::{AccountRights, AdminRole, GrantedCustomers, take_grant};
-use crate::console::listing::format_time;
+use crate::database::{AdminStoreError, fold_case, int};
+use crate::model::{ActionError, format_time};
+use crate::store::AdminStore;
+use crate::store::accounts::password::HashedPassword;
+use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers, take_grant};
 use crate::store::audit::AuditEvent;
-use crate::store::database::fold_case;
 use crate::store::scope::CustomerScope;
-use crate::store::{ActionError, AdminStore, AdminStoreError, int};
 
 /// The limit of RFC 5321.
 const MAX_EMAIL_BYTES: usize = 254;

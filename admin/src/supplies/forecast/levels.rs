@@ -4,7 +4,7 @@
 //! forth. An excursion that returns to the earlier level is therefore removed, and only a rise that remains is a
 //! replacement. Later readings can thus withdraw a replacement.
 
-use super::{DAY_MS, LevelSample};
+use crate::supplies::forecast::{DAY_MS, LevelSample};
 
 /// A change by so many points between two readings is a jump. It exceeds the largest usual step, 25.
 const JUMP: u8 = 30;

@@ -10,9 +10,9 @@
 mod levels;
 mod workload;
 
+use crate::supplies::forecast::levels::{CleanSample, LOW_LEVEL};
+use crate::supplies::forecast::workload::{WeeklyWork, WorkPoint, days};
 pub use levels::{CleanLevels, SMALLEST_REPLACEMENT, UsedCartridge};
-use levels::{CleanSample, LOW_LEVEL};
-use workload::{WeeklyWork, WorkPoint, days};
 
 /// Milliseconds in a day.
 pub const DAY_MS: u64 = 86_400_000;

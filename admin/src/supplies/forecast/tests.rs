@@ -1,6 +1,6 @@
 //! Tests of the forecast on histories whose end is known. `make bench` measures its error on random ones.
 
-use super::*;
+use crate::supplies::forecast::*;
 
 /// Daily readings of these levels, with 100 pages between two.
 fn daily(levels: &[u8]) -> Vec<LevelSample> {

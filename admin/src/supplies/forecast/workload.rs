@@ -2,7 +2,7 @@
 //!
 //! Days are counted back from a recent reading, so that no time zone is needed and daily readings fall on their edges.
 
-use super::DAY_MS;
+use crate::supplies::forecast::DAY_MS;
 
 /// Days from which the weekly pattern and the rate are learned.
 const WINDOW_DAYS: usize = 56;

@@ -3,6 +3,7 @@
 use std::io::Cursor;
 
 use calamine::{Data, Reader as _, Xlsx};
+use quire_admin::billing::bills::finalize_month;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::id::Millis;
 
@@ -109,7 +110,7 @@ async fn a_period_is_delivered_once_when_it_becomes_final() {
     world.root.expect(409, "DELETE /api/v1/layouts/Books", "").await;
     assert!(world.log_when("", |_| true).await.is_empty());
     for _ in 0..4 {
-        world.admin.store.finalize_month(Millis(now().0 + 45 * 86_400_000)).await.unwrap();
+        finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
     }
     let log = world.log_when("", |log| log.iter().all(|line| line["state"] == "sent")).await;
     let (requests, mails) = (world.hook.requests.all(), world.relay.mails.all());

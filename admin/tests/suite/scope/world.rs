@@ -3,8 +3,10 @@
 //! Every name and text of the other customer contains [`MARKER`], so a leak is found by a search in the response.
 
 use prost::Message as _;
-use quire_admin::jobs::JobKind;
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::jobs::{JobKind, add_job};
 use quire_admin::store::accounts::AdminRole;
+use quire_admin::supplies::refresh_supplies;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Facts, Reading};
@@ -58,10 +60,10 @@ impl ScopeWorld {
         world.ours = world.populate("Ours", 2).await;
         world.theirs = world.populate("Zebra", 3).await;
         world.admin.add_user("zebra-and-ours@example.com", AdminRole::Viewer, &["Ours", "Zebra"]).await;
-        world.admin.store.refresh_supplies(now()).await.unwrap();
+        refresh_supplies(&world.admin.store, now()).await.unwrap();
         let later = Millis(now().0 + 45 * 86_400_000);
         for _ in 0..4 {
-            world.admin.store.finalize_month(later).await.unwrap();
+            finalize_month(&world.admin.store, later).await.unwrap();
         }
         world
     }
@@ -79,7 +81,7 @@ impl ScopeWorld {
         cluster.enroll(admin, added["code"].as_str().unwrap()).await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
         let key = admin.store.site_key(site).await.unwrap().unwrap();
-        let bundle = admin.store.add_job(key, &JobKind::Bundle, now()).await.unwrap();
+        let bundle = add_job(&admin.store, key, &JobKind::Bundle, now()).await.unwrap();
         assert!(matches!(link.next().await, Some(to_site::What::Job(_))));
         let (data, sha256) =
             (word.clone().into_bytes().into(), digest(&SHA256, word.as_bytes()).as_ref().to_vec().into());
@@ -124,7 +126,7 @@ impl ScopeWorld {
         let body = format!(r#"{{"site": "{word}-new", "customer": "{customer}"}}"#);
         self.root().expect(201, "POST /api/v1/sites", &body).await;
         let key = self.admin.store.site_key(&format!("{word}-new")).await.unwrap().unwrap();
-        let job = self.admin.store.add_job(key, &JobKind::Read(format!("{word}-1")), now()).await.unwrap();
+        let job = add_job(&self.admin.store, key, &JobKind::Read(format!("{word}-1")), now()).await.unwrap();
         self.admin.add_user(&email, AdminRole::Admin, &[customer]).await;
         self.anonymous.log_in(&email).await;
         let sessions = self.root().expect(200, &format!("GET /api/v1/users/{email}/sessions"), "").await;

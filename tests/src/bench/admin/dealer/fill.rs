@@ -7,9 +7,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::database::DatabaseUrl;
 use quire_admin::sim::EnrolledSite;
 use quire_admin::store::AdminStore;
-use quire_admin::store::database::DatabaseUrl;
+use quire_admin::supplies::refresh_supplies;
 use sqlx::{AnyConnection, AssertSqlSafe, Connection as _};
 
 use super::DealerBenchSizes;
@@ -60,9 +62,9 @@ pub(super) async fn fill(data: &Path, url: Option<&str>, sizes: DealerBenchSizes
         HistorySite { customer: customer(ORIGINAL), name, printers, connected, is_continued: false };
     original.load(&store).await?;
     import_contracts(&store, &original.printers.iter().collect::<Vec<_>>()).await?;
-    while store.finalize_month(now).await? {}
+    while finalize_month(&store, now).await? {}
     let forecasting = Instant::now();
-    store.refresh_supplies(now).await?;
+    refresh_supplies(&store, now).await?;
     let forecast_seconds = forecasting.elapsed().as_secs_f64();
     for site in ORIGINAL + 1..=sizes.dealer_sites {
         let cluster_id = u128::from(site).to_be_bytes();

@@ -1,0 +1,267 @@
+//! A rule as the form, the API and the command describe it, and its translation to and from a condition.
+
+use quire_coordinator::settings::{AlertRule, Settings};
+use quire_proto::input::{format_duration_ms, parse_duration_ms};
+use quire_proto::reading::{Condition, SupplyKind};
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+const TONER_OR_INK: &str = r#"(supply.kind == "toner" || supply.kind == "ink")"#;
+const SUPPLY_EMPTY: &str = r#"supply.state == "empty""#;
+const NODE_DOWN: &str = "!node.alive";
+
+/// Value and label of each choice of `supply`.
+pub(crate) const SUPPLY_CHOICES: [(&str, &str); 10] = [
+    ("toner-or-ink", "Toner or ink"),
+    ("toner", "Toner"),
+    ("ink", "Ink"),
+    ("drum", "Drum"),
+    ("waste-toner", "Waste box"),
+    ("fuser", "Fuser"),
+    ("transfer", "Transfer unit"),
+    ("maintenance-kit", "Maintenance kit"),
+    ("staples", "Staples"),
+    ("any", "Any supply"),
+];
+
+/// What a rule watches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum AlertRuleKind {
+    /// A supply has less than `percent` left
+    SupplyBelow,
+    /// A supply must be replaced
+    SupplyEmpty,
+    /// A printer reports `problem`
+    Problem,
+    /// A printer has not answered for `silent_for`
+    Silent,
+    /// A printer's total has reached `pages`
+    Pages,
+    /// A node does not answer
+    NodeDown,
+    /// The condition `when` holds
+    #[default]
+    Expression,
+}
+
+/// A rule that notifies the Web Admin. Keys that its kind does not use are ignored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AlertRuleDraft {
+    /// The rule's name; it replaces a site's rule of this name
+    pub(crate) name: String,
+    /// What it watches
+    #[arg(long, value_enum, default_value_t)]
+    #[serde(default)]
+    pub(crate) kind: AlertRuleKind,
+    /// A kind of supply such as drum, or any; without it, toner-or-ink
+    #[arg(long, value_name = "KIND")]
+    pub(crate) supply: Option<String>,
+    /// The limit for supply-below, from 1 to 100
+    #[arg(long)]
+    pub(crate) percent: Option<u64>,
+    /// A word of a reading's conditions, such as jammed
+    #[arg(long, value_name = "WORD")]
+    pub(crate) problem: Option<String>,
+    /// The time without an answer, such as 2d
+    #[arg(long, value_name = "TIME")]
+    pub(crate) silent_for: Option<String>,
+    /// The total counter's limit
+    #[arg(long)]
+    pub(crate) pages: Option<u64>,
+    /// A condition as in a settings file
+    #[arg(long, value_name = "CONDITION")]
+    pub(crate) when: Option<String>,
+    /// Only printers whose model contains this text
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) model: Option<String>,
+    /// Only printers whose location contains this text
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) location: Option<String>,
+    /// How long it must hold before the alert opens, such as 10m
+    #[arg(long = "for", value_name = "TIME")]
+    #[serde(rename = "for")]
+    pub(crate) delay: Option<String>,
+}
+
+fn typed(text: &Option<String>) -> Option<&str> {
+    text.as_deref().map(str::trim).filter(|text| !text.is_empty())
+}
+
+impl AlertRuleDraft {
+    /// The `when` of the rule.
+    pub(super) fn condition(&self) -> Result<String, String> {
+        let supply = || match typed(&self.supply).unwrap_or("toner-or-ink") {
+            "any" => Ok(String::new()),
+            "toner-or-ink" => Ok(format!("{TONER_OR_INK} && ")),
+            kind if SupplyKind::from_word(kind).is_some() => Ok(format!("supply.kind == \"{kind}\" && ")),
+            kind => Err(format!(
+                "`{kind}` is no supply: write one of {}",
+                SUPPLY_CHOICES.map(|it| it.0).join(", ")
+            )),
+        };
+        let mut when = match self.kind {
+            AlertRuleKind::SupplyBelow => {
+                let percent = self.percent.filter(|percent| (1..=100).contains(percent));
+                let percent =
+                    percent.ok_or("the percent is missing or wrong: write a number from 1 to 100")?;
+                format!("{}supply.percent < {percent}", supply()?)
+            }
+            AlertRuleKind::SupplyEmpty => format!("{}{SUPPLY_EMPTY}", supply()?),
+            AlertRuleKind::Problem => {
+                let problem = typed(&self.problem).and_then(Condition::from_word).ok_or_else(|| {
+                    let words: Vec<&str> = Condition::ALL.iter().map(|problem| problem.word()).collect();
+                    format!("the problem is missing or unknown: write one of {}", words.join(", "))
+                })?;
+                format!("conditions contains \"{}\"", problem.word())
+            }
+            AlertRuleKind::Silent => {
+                let time = typed(&self.silent_for)
+                    .ok_or("the time without an answer is missing: write one such as 2d")?;
+                let ms =
+                    parse_duration_ms(time).map_err(|why| format!("the time without an answer: {why}"))?;
+                format!("device.silent_for > {}", format_duration_ms(ms))
+            }
+            AlertRuleKind::Pages => {
+                let pages =
+                    self.pages.ok_or("the number of pages is missing or wrong: write one such as 200000")?;
+                format!("counters.total >= {pages}")
+            }
+            AlertRuleKind::NodeDown => return Ok(NODE_DOWN.to_owned()),
+            AlertRuleKind::Expression => {
+                let missing =
+                    "the condition is missing: write one such as supply.percent < 15, or choose another kind";
+                return Ok(typed(&self.when).ok_or(missing)?.to_owned());
+            }
+        };
+        for (field, text) in [("model", &self.model), ("location", &self.location)] {
+            let Some(text) = typed(text) else { continue };
+            if text.contains('"') {
+                return Err(format!("the {field} has a quotation mark: write the part before or after it"));
+            }
+            when += &format!(" && device.{field} contains \"{text}\"");
+        }
+        Ok(when)
+    }
+
+    /// The draft that has this condition. One that [`Self::condition`] did not write is an expression.
+    pub(crate) fn from_condition(name: &str, when: &str, delay: Option<&str>) -> AlertRuleDraft {
+        let base =
+            AlertRuleDraft { name: name.to_owned(), delay: delay.map(str::to_owned), ..Self::default() };
+        let after = |start: &str| when.split(" && ").find_map(|part| part.strip_prefix(start));
+        let text = |start: &str| after(start).map(|text| text.trim_matches('"').to_owned());
+        let any = if after(TONER_OR_INK).is_some() { "toner-or-ink" } else { "any" };
+        let parts = AlertRuleDraft {
+            supply: Some(text("supply.kind == ").unwrap_or_else(|| any.to_owned())),
+            percent: after("supply.percent < ").and_then(|number| number.parse().ok()),
+            problem: text("conditions contains "),
+            silent_for: text("device.silent_for > "),
+            pages: after("counters.total >= ").and_then(|number| number.parse().ok()),
+            model: text("device.model contains "),
+            location: text("device.location contains "),
+            ..base.clone()
+        };
+        let kinds = <AlertRuleKind as clap::ValueEnum>::value_variants().iter();
+        let mut drafts = kinds.map(|kind| AlertRuleDraft { kind: *kind, ..parts.clone() });
+        let found = drafts.find(|draft| draft.condition().is_ok_and(|written| written == when));
+        found.unwrap_or(AlertRuleDraft { when: Some(when.to_owned()), ..base })
+    }
+
+    /// The rule in words.
+    pub(super) fn description(&self) -> String {
+        let supply = typed(&self.supply).unwrap_or("toner-or-ink");
+        let supply =
+            SUPPLY_CHOICES.iter().find(|choice| choice.0 == supply).map_or(supply, |choice| choice.1);
+        let text = |text| typed(text).unwrap_or_default();
+        let mut words = match self.kind {
+            AlertRuleKind::SupplyBelow => {
+                format!("{supply} has less than {} % left", self.percent.unwrap_or(0))
+            }
+            AlertRuleKind::SupplyEmpty => format!("{supply} must be replaced"),
+            AlertRuleKind::Problem => {
+                format!("The printer reports “{}”", text(&self.problem).replace('-', " "))
+            }
+            AlertRuleKind::Silent => format!("No answer for {}", text(&self.silent_for)),
+            AlertRuleKind::Pages => {
+                format!("{} pages are reached", quire_web::grouped(&self.pages.unwrap_or(0)))
+            }
+            AlertRuleKind::NodeDown => "A node does not answer".to_owned(),
+            AlertRuleKind::Expression => text(&self.when).to_owned(),
+        };
+        for (label, value) in [("model has", &self.model), ("location has", &self.location)] {
+            words.extend(typed(value).map(|value| format!(", {label} “{value}”")));
+        }
+        words.extend(typed(&self.delay).map(|delay| format!(", after {delay}")));
+        words
+    }
+
+    /// The `[[alert]]` entry with these targets.
+    pub(super) fn to_toml(&self, notify: &[String]) -> Result<String, String> {
+        let quoted = |text: &str| toml::Value::from(text).to_string();
+        let (name, when) = (quoted(self.name.trim()), quoted(&self.condition()?));
+        let delay = typed(&self.delay).map(|delay| format!("for = {}\n", quoted(delay))).unwrap_or_default();
+        let notify = toml::Value::from(notify.to_vec());
+        Ok(format!("[[alert]]\nname = {name}\nwhen = {when}\n{delay}notify = {notify}\n"))
+    }
+
+    /// The rule as a site would parse it.
+    pub(super) fn parse(&self) -> Result<AlertRule, String> {
+        let mut settings = Settings::parse_new(&self.to_toml(&[])?).map_err(|bad| {
+            let problem =
+                |found: quire_coordinator::settings::SettingsProblem| match found.key.rsplit('.').next() {
+                    Some("name") => format!("the name {}", found.reason),
+                    Some("for") => format!("the delay: {}", found.reason),
+                    _ => format!("the condition: {}", found.reason),
+                };
+            bad.problems.into_iter().map(problem).collect::<Vec<_>>().join("; ")
+        })?;
+        settings.alerts.pop().ok_or_else(|| "the rule is incomplete".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_of_the_form_is_shown_in_the_form_again() {
+        for (when, description) in [
+            (&*format!("{TONER_OR_INK} && supply.percent < 20"), "Toner or ink has less than 20 % left"),
+            (r#"supply.kind == "drum" && supply.state == "empty""#, "Drum must be replaced"),
+            ("supply.percent < 5", "Any supply has less than 5 % left"),
+            (
+                r#"conditions contains "door-open" && device.model contains "M605" && device.location contains "Ann's""#,
+                "The printer reports “door open”, model has “M605”, location has “Ann's”",
+            ),
+            ("device.silent_for > 2d", "No answer for 2d"),
+            ("counters.total >= 500", "500 pages are reached"),
+            ("!node.alive", "A node does not answer"),
+            ("supply.percent < 5 && supply.index == 1", "supply.percent < 5 && supply.index == 1"),
+        ] {
+            let draft = AlertRuleDraft::from_condition("a \"b\"\\", when, None);
+            assert_eq!(
+                (draft.description().as_str(), draft.condition().unwrap().as_str()),
+                (description, when)
+            );
+            assert_eq!(draft.parse().unwrap().name, "a \"b\"\\");
+        }
+    }
+
+    #[test]
+    fn a_mistake_names_its_field() {
+        let draft = AlertRuleDraft::from_condition("low", "supply.percent < 5", None);
+        let some = |text: &str| Some(text.to_owned());
+        for (wrong, wanted) in [
+            (AlertRuleDraft { name: " ".to_owned(), ..draft.clone() }, "the name is empty"),
+            (AlertRuleDraft { percent: Some(101), ..draft.clone() }, "the percent is missing or wrong"),
+            (AlertRuleDraft { supply: some("paper"), ..draft.clone() }, "`paper` is no supply"),
+            (AlertRuleDraft { model: some("\" || true"), ..draft.clone() }, "the model has a quotation mark"),
+            (AlertRuleDraft { delay: some("9d"), ..draft.clone() }, "the delay: `9d` is too long"),
+            (AlertRuleDraft::from_condition("low", "supply.precent < 5", None), "the condition: rule `low`"),
+        ] {
+            let said = wrong.parse().unwrap_err();
+            assert!(said.starts_with(wanted), "{said}");
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! The alert rules of all sites: their list, and changes to them.
+//!
+//! The Web Admin stores no rules. It reads them from the sites' reports, and changes them with settings jobs, so
+//! `[remote] deny` and a site's history apply. `draft` translates the form, and `preview` evaluates a rule here.
+
+pub(crate) mod draft;
+pub(crate) mod preview;
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use quire_coordinator::alert::rules_in_force;
+use quire_coordinator::settings::{self, Settings};
+use quire_proto::id::Millis;
+use quire_proto::upstream::SiteReport;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub(crate) use self::preview::preview_alert_rule;
+use crate::alert_rules::draft::AlertRuleDraft;
+use crate::alerts::overdue::SITE_OVERDUE;
+use crate::database::{AdminStoreError, fold_case};
+use crate::jobs::{JobFilter, JobKind, SettingsUpdate, SiteStatus, add_job, recent_jobs, site_status};
+use crate::model::{ActionError, SiteLine};
+use crate::store::AdminStore;
+
+/// The target of the Web Admin in a rule's `notify`.
+const UPSTREAM: &str = "upstream";
+
+/// The built-in rules in words, in the order of the list.
+const BUILTIN_DESCRIPTIONS: [(&str, &str); 7] = [
+    ("low toner", "Toner or ink is low, by its level or as the printer reports"),
+    ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
+    ("waste box full", "The waste box is full, by its level or as the printer reports"),
+    ("service needed", "The printer asks for service, or its maintenance is overdue"),
+    ("printer silent", "No answer for three days"),
+    ("node down", "A node has not answered for a minute"),
+    (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
+];
+
+/// A rule, and the sites that have it in this form.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct AlertRuleLine {
+    pub(crate) name: String,
+    /// What it watches, in words.
+    pub(crate) description: String,
+    /// Its condition. Absent for a built-in rule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) when: Option<String>,
+    /// How long the condition must hold.
+    #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
+    pub(crate) delay: Option<String>,
+    pub(crate) builtin: bool,
+    /// Whether its alerts reach the Web Admin.
+    pub(crate) upstream: bool,
+    /// The sites' names.
+    pub(crate) sites: Vec<String>,
+    /// How many they are.
+    pub(crate) site_count: u64,
+}
+
+/// What one site got of a change.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct AlertRuleDispatch {
+    /// The site's name.
+    pub(crate) site: String,
+    /// The id of its settings job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<String>,
+    /// Why it got none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+}
+
+/// An `[[alert]]` of reported settings, whose webhooks are masked.
+#[derive(Clone, Debug, Deserialize)]
+struct ReportedRule {
+    name: String,
+    when: String,
+    #[serde(rename = "for")]
+    delay: Option<String>,
+    notify: Vec<String>,
+}
+
+impl ReportedRule {
+    fn draft(&self) -> AlertRuleDraft {
+        AlertRuleDraft::from_condition(self.name.trim(), &self.when, self.delay.as_deref())
+    }
+}
+
+/// The parts of reported settings that are about alerts.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ReportedRules {
+    alert: Vec<ReportedRule>,
+    alerts: BTreeMap<String, bool>,
+}
+
+impl ReportedRules {
+    fn of(report: Option<&SiteReport>) -> ReportedRules {
+        let settings = report.and_then(|report| report.settings.as_ref());
+        settings.and_then(|settings| toml::from_str(&settings.toml).ok()).unwrap_or_default()
+    }
+
+    fn named(self, name: &str) -> Option<ReportedRule> {
+        self.alert.into_iter().find(|rule| rule.name.trim() == name.trim())
+    }
+
+    /// The names of the built-in rules that are in force beside these.
+    fn builtin_names(&self, cluster_version: u32) -> Vec<String> {
+        let alerts = self.alert.iter().filter_map(|rule| rule.draft().parse().ok()).collect();
+        let builtin_alerts = self.alerts.get("builtin") != Some(&false);
+        let rules =
+            rules_in_force(&Settings { alerts, builtin_alerts, ..Settings::default() }, cluster_version);
+        rules.into_iter().filter(|rule| rule.builtin.is_some()).map(|rule| rule.name).collect()
+    }
+}
+
+/// Why a site takes no change of a rule.
+fn why_refused(status: &SiteStatus) -> Option<String> {
+    status.jobs.why_not("settings").or_else(|| status.jobs.why_no_merge())
+}
+
+/// Which sites a change is for.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[group(required = true)]
+pub(crate) struct AlertRuleSites {
+    /// A site's name; repeat it for more
+    #[arg(long = "site", value_name = "NAME")]
+    pub(crate) names: Vec<String>,
+    /// All sites of this customer; repeat it for more
+    #[arg(long = "customer", value_name = "NAME")]
+    pub(crate) customers: Vec<String>,
+    /// All sites
+    #[arg(long = "all-sites")]
+    pub(crate) all: bool,
+}
+
+/// The built-in rules and then the sites' own, by name, as the sites last reported them.
+pub(crate) async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, AdminStoreError> {
+    let reports = sqlx::query_as(store.scoped(
+        "SELECT s.name, r.report FROM sites s LEFT JOIN site_reports r ON r.site = s.key
+         WHERE s.revoked_at_ms IS NULL AND s.enrolled_at_ms IS NOT NULL ORDER BY s.folded",
+    ));
+    let reports: Vec<(String, Option<Vec<u8>>)> = reports.fetch_all(&store.read).await?;
+    let line = |name: &str, description: &str| AlertRuleLine {
+        name: name.to_owned(),
+        description: description.to_owned(),
+        when: None,
+        delay: None,
+        builtin: true,
+        upstream: true,
+        sites: Vec::new(),
+        site_count: 0,
+    };
+    let mut lines = BUILTIN_DESCRIPTIONS.map(|(name, description)| line(name, description)).to_vec();
+    let mut own = BTreeMap::new();
+    for (site, report) in reports {
+        let report = report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
+        let rules = ReportedRules::of(report.as_ref());
+        let in_force = rules.builtin_names(report.map_or(0, |report| report.cluster_version));
+        let has = |name: &str| name == SITE_OVERDUE || in_force.iter().any(|rule| rule.starts_with(name));
+        lines.iter_mut().filter(|line| has(&line.name)).for_each(|line| line.sites.push(site.clone()));
+        for rule in rules.alert {
+            let (draft, upstream) = (rule.draft(), rule.notify.iter().any(|target| target == UPSTREAM));
+            let key =
+                (fold_case(&draft.name), draft.name.clone(), rule.when.clone(), rule.delay.clone(), upstream);
+            let (when, delay) = (Some(rule.when), rule.delay);
+            let new = AlertRuleLine {
+                when,
+                delay,
+                builtin: false,
+                upstream,
+                ..line(&draft.name, &draft.description())
+            };
+            own.entry(key).or_insert(new).sites.push(site.clone());
+        }
+    }
+    lines.extend(own.into_values());
+    lines.iter_mut().for_each(|line| line.site_count = line.sites.len() as u64);
+    Ok(lines)
+}
+
+/// The chosen sites that are not revoked. An unknown name is an error.
+async fn chosen_sites(
+    store: &AdminStore,
+    choice: &AlertRuleSites,
+    now: Millis,
+) -> Result<Vec<SiteLine>, ActionError> {
+    let mut sites = store.sites(now).await?;
+    sites.retain(|site| site.state != "revoked");
+    let is_named = |site: &SiteLine, name: &String| site.folded == fold_case(name);
+    let belongs_to = |site: &SiteLine, name: &String| fold_case(&site.customer) == fold_case(name);
+    if let Some(name) = choice.names.iter().find(|name| !sites.iter().any(|site| is_named(site, name))) {
+        return Err(ActionError::no_site(name));
+    }
+    if let Some(name) = choice.customers.iter().find(|name| !sites.iter().any(|site| belongs_to(site, name)))
+    {
+        return Err(ActionError::NotFound(format!("no customer named `{name}` has a site")));
+    }
+    sites.retain(|site| {
+        choice.all
+            || choice.names.iter().any(|name| is_named(site, name))
+            || choice.customers.iter().any(|name| belongs_to(site, name))
+    });
+    if sites.is_empty() {
+        return Err(ActionError::Invalid("choose at least one site".to_owned()));
+    }
+    Ok(sites)
+}
+
+async fn rule_site_status(store: &AdminStore, site: &SiteLine) -> Result<SiteStatus, ActionError> {
+    site_status(store, site.key).await?.ok_or_else(|| ActionError::no_site(&site.name))
+}
+
+/// Creates one site's settings job, unless `update` says why it gets none.
+async fn dispatch(
+    store: &AdminStore,
+    site: SiteLine,
+    update: Result<SettingsUpdate, String>,
+    now: Millis,
+) -> AlertRuleDispatch {
+    // One site's failure must not hide that the others got their jobs.
+    let sent = match update {
+        Ok(update) => {
+            add_job(store, site.key, &JobKind::Settings(update), now).await.map_err(|error| error.to_string())
+        }
+        Err(why) => Err(why),
+    };
+    AlertRuleDispatch { site: site.name, error: sent.as_ref().err().cloned(), job: sent.ok() }
+}
+
+/// Sends a rule to sites. Where it replaces a rule of its name, it keeps that one's mailboxes and webhooks.
+pub(crate) async fn send_alert_rule(
+    store: &AdminStore,
+    draft: &AlertRuleDraft,
+    choice: &AlertRuleSites,
+    now: Millis,
+) -> Result<Vec<AlertRuleDispatch>, ActionError> {
+    draft.parse().map_err(ActionError::Invalid)?;
+    let mut results = Vec::new();
+    for site in chosen_sites(store, choice, now).await? {
+        let status = rule_site_status(store, &site).await?;
+        let before = ReportedRules::of(status.report.as_ref()).named(&draft.name);
+        let mut notify = before.map(|rule| rule.notify).unwrap_or_default();
+        if !notify.iter().any(|target| target == UPSTREAM) {
+            notify.push(UPSTREAM.to_owned());
+        }
+        let text = why_refused(&status).map_or_else(|| draft.to_toml(&notify), Err);
+        let update = text.map(|text| SettingsUpdate { text, merge: true, ..SettingsUpdate::default() });
+        results.push(dispatch(store, site, update, now).await);
+    }
+    Ok(results)
+}
+
+/// Removes a rule from those of the chosen sites that have it. A merge cannot remove, so each job carries the
+/// reported settings without the rule, and their version.
+pub(crate) async fn remove_alert_rule(
+    store: &AdminStore,
+    name: &str,
+    choice: &AlertRuleSites,
+    now: Millis,
+) -> Result<Vec<AlertRuleDispatch>, ActionError> {
+    let mut results = Vec::new();
+    for site in chosen_sites(store, choice, now).await? {
+        let status = rule_site_status(store, &site).await?;
+        let has_rule = ReportedRules::of(status.report.as_ref()).named(name).is_some();
+        let reported = status.report.as_ref().and_then(|report| report.settings.as_ref());
+        let Some(reported) = reported.filter(|_| has_rule) else { continue };
+        let filter = JobFilter { site: Some(&site.name), search: Some("settings"), ..JobFilter::default() };
+        let is_busy =
+            recent_jobs(store, &filter).await?.iter().any(|job| job.kind == "settings" && job.is_open());
+        let busy = "An earlier change of its settings still waits. Remove the rule when that one is done.";
+        let text = match why_refused(&status).or(is_busy.then(|| busy.to_owned())) {
+            Some(why) => Err(why),
+            None => settings::without_alert_rule(&reported.toml, name.trim()).map_err(|bad| bad.to_string()),
+        };
+        let base_version = Some(reported.version);
+        let update = text.map(|text| SettingsUpdate { text, merge: false, force: true, base_version });
+        results.push(dispatch(store, site, update, now).await);
+    }
+    if results.is_empty() {
+        return Err(ActionError::NotFound(format!(
+            "none of these sites has its own rule `{name}`; the built-in rules are switched off in a site's settings"
+        )));
+    }
+    Ok(results)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_coordinator::alert::BUILTIN_RULE_NAMES;
+
+    use super::*;
+
+    #[test]
+    fn every_built_in_rule_is_described() {
+        assert_eq!(BUILTIN_DESCRIPTIONS.map(|rule| rule.0)[..BUILTIN_RULE_NAMES.len()], BUILTIN_RULE_NAMES);
+    }
+}

@@ -1,0 +1,195 @@
+//! What a rule would open, by the sites' own evaluation code on the latest readings and reports.
+
+use futures::TryStreamExt as _;
+use quire_coordinator::alert::{self, Field, FieldValue, RuleScope};
+use quire_coordinator::settings::AlertRule;
+use quire_proto::id::Millis;
+use quire_proto::input::same_name;
+use quire_proto::store::{DeviceRow, Typed};
+use quire_proto::upstream::ReportedNode;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::alert_rules::draft::AlertRuleDraft;
+use crate::alert_rules::{AlertRuleSites, ReportedRules, chosen_sites, rule_site_status, why_refused};
+use crate::database::uint;
+use crate::model::{ActionError, SiteLine};
+use crate::store::AdminStore;
+
+/// Alerts that a preview lists. It counts all.
+const MAX_LISTED: usize = 100;
+
+/// What a rule would open now, whatever its `for`.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(crate) struct AlertRulePreview {
+    /// The rule's condition.
+    pub(crate) when: String,
+    /// Alerts at the sites that take the rule.
+    pub(crate) count: u64,
+    /// The devices or nodes that were evaluated.
+    pub(crate) checked: u64,
+    /// The first 100 alerts.
+    pub(crate) alerts: Vec<PreviewedAlert>,
+    /// What the sender should know, such as which sites do not take the rule.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// An alert that a rule would open.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(crate) struct PreviewedAlert {
+    pub(crate) site: String,
+    /// The device's id, where it is about one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) device: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) serial: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) location: Option<String>,
+    /// The alert's text.
+    pub(crate) what: String,
+}
+
+impl AlertRulePreview {
+    fn add(&mut self, alert: PreviewedAlert) {
+        self.count += 1;
+        if self.alerts.len() < MAX_LISTED {
+            self.alerts.push(alert);
+        }
+    }
+
+    fn add_node(&mut self, rule: &AlertRule, site: &str, node: &ReportedNode) {
+        let value = |field: Field| match field.name() {
+            "node.name" => FieldValue::Text(node.name.as_str().into()),
+            "node.zone" => FieldValue::Text(node.zone.as_str().into()),
+            "node.version" => FieldValue::Text(node.version.as_str().into()),
+            "node.alive" => FieldValue::Truth(node.alive),
+            "node.draining" => FieldValue::Truth(node.draining),
+            _ => FieldValue::Unknown,
+        };
+        self.checked += 1;
+        if rule.condition.holds(&value) == Some(true) {
+            let what = format!("node {}: {}", node.name, rule.condition.describe_values(&value));
+            self.add(PreviewedAlert { site: site.to_owned(), what, ..PreviewedAlert::default() });
+        }
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct PreviewRow {
+    id: String,
+    zone: String,
+    address: String,
+    status: Option<String>,
+    serial: Option<String>,
+    location: Option<String>,
+    typed_name: Option<String>,
+    typed_asset: Option<String>,
+    node: Option<String>,
+    silent_ms: i64,
+    reading: Vec<u8>,
+}
+
+impl PreviewRow {
+    /// The device as its site stores it, as far as conditions depend on that.
+    fn device(&mut self) -> DeviceRow {
+        let typed = [("name", &self.typed_name), ("location", &self.location), ("asset", &self.typed_asset)];
+        let typed = typed.into_iter().filter_map(|(field, value)| {
+            Some(Typed { field: field.to_owned(), value: value.clone()?, ..Typed::default() })
+        });
+        DeviceRow {
+            id: self.id.clone(),
+            zone: self.zone.clone(),
+            // A masked address must not be empty, which would make the status unknown.
+            address: self
+                .address
+                .parse()
+                .map_or("masked".to_owned(), |ip| std::net::SocketAddr::new(ip, 161).to_string()),
+            misses: if self.status.as_deref() == Some("offline") { u32::MAX } else { 0 },
+            unasked: self.status.as_deref() == Some("unknown"),
+            typed: typed.collect(),
+            reading: std::mem::take(&mut self.reading).into(),
+            ..DeviceRow::default()
+        }
+    }
+}
+
+/// Evaluates a rule for the chosen sites. Nothing is sent.
+pub(crate) async fn preview_alert_rule(
+    store: &AdminStore,
+    draft: &AlertRuleDraft,
+    choice: &AlertRuleSites,
+    now: Millis,
+) -> Result<AlertRulePreview, ActionError> {
+    let (rule, when) =
+        draft.parse().and_then(|rule| Ok((rule, draft.condition()?))).map_err(ActionError::Invalid)?;
+    let mut preview = AlertRulePreview { when, ..AlertRulePreview::default() };
+    let scope = rule.condition.scope();
+    let is_unreported = ["device.hops", "node.lag"].iter().any(|field| preview.when.contains(field));
+    if is_unreported || matches!(scope, RuleScope::Unit | RuleScope::Cluster) {
+        let text = "The Web Admin lacks values that this condition uses, so a site may open more alerts.";
+        preview.warnings.push(text.to_owned());
+    }
+    if alert::BUILTIN_RULE_NAMES.iter().any(|name| same_name(name, &rule.name)) {
+        preview.warnings.push(format!("This replaces the built-in rule “{}”.", rule.name.to_lowercase()));
+    }
+    // Sites with one message share a line.
+    let mut remarks = std::collections::BTreeMap::<String, Vec<String>>::new();
+    for site in chosen_sites(store, choice, now).await? {
+        let status = rule_site_status(store, &site).await?;
+        if let Some(why) = why_refused(&status) {
+            remarks.entry(format!("Not sent. {why}")).or_default().push(site.name);
+            continue;
+        }
+        if let Some(before) = ReportedRules::of(status.report.as_ref()).named(&rule.name) {
+            let remark = format!("Replaces the rule of this name: {}.", before.draft().description());
+            remarks.entry(remark).or_default().push(site.name.clone());
+        }
+        match scope {
+            RuleScope::Device | RuleScope::Supply => {
+                preview_devices(store, &rule, &site, &mut preview).await?
+            }
+            RuleScope::Node => {
+                let nodes = status.report.iter().flat_map(|report| &report.nodes);
+                nodes.for_each(|node| preview.add_node(&rule, &site.name, node));
+            }
+            RuleScope::Unit | RuleScope::Cluster => {}
+        }
+    }
+    let line = |(remark, sites)| format!("{}: {remark}", quire_coordinator::settings::name_list(sites));
+    preview.warnings.extend(remarks.into_iter().map(line));
+    Ok(preview)
+}
+
+async fn preview_devices(
+    store: &AdminStore,
+    rule: &AlertRule,
+    site: &SiteLine,
+    preview: &mut AlertRulePreview,
+) -> Result<(), ActionError> {
+    // A device is not silent for the time in which its site has not reported.
+    let rows = sqlx::query_as::<_, PreviewRow>(store.scoped(
+        "SELECT d.id, d.zone, d.address, d.status, d.serial, coalesce(t.location, d.location) AS location,
+                t.name AS typed_name, t.asset AS typed_asset, n.name AS node,
+                coalesce(s.last_message_ms, 0) - d.metered_at_ms AS silent_ms, d.reading
+         FROM devices d JOIN sites s ON s.key = d.site
+         LEFT JOIN typed t ON t.site = d.site AND t.device = d.id
+         LEFT JOIN nodes n ON n.site = d.site AND n.node = d.node
+         WHERE d.site = $1 AND d.expired_at_ms = 0 ORDER BY d.id",
+    ));
+    let mut rows = rows.bind(site.key).fetch(&store.read);
+    while let Some(mut row) = rows.try_next().await? {
+        preview.checked += 1;
+        let device = row.device();
+        for what in alert::preview_device(rule, &device, row.node.as_deref(), uint(row.silent_ms)) {
+            let (serial, location) = (row.serial.clone(), row.location.clone());
+            preview.add(PreviewedAlert {
+                site: site.name.clone(),
+                device: Some(row.id.clone()),
+                serial,
+                location,
+                what,
+            });
+        }
+    }
+    Ok(())
+}

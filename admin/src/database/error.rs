@@ -1,0 +1,55 @@
+//! Failures of the database.
+
+use sqlx::migrate::MigrateError;
+
+/// A failure of the store itself. The caller can only retry later.
+#[derive(Debug, thiserror::Error)]
+pub enum AdminStoreError {
+    /// The connection, the disk or a damaged file.
+    #[error("the database failed: {0}")]
+    Database(#[from] sqlx::Error),
+    /// `--database` cannot be used as it is.
+    #[error("the address of the database: {0}")]
+    Address(String),
+    /// Nobody there, or nobody who lets us in; with what may help.
+    #[error("connect to PostgreSQL at {0}: {1}{2}")]
+    Unreachable(String, sqlx::Error, &'static str),
+    /// Sites know their Web Admin by its authority.
+    #[error(
+        "this database belongs to the authority {0}: copy ca.pem from the data directory of the server that has it"
+    )]
+    Authority(String),
+    /// A newer version wrote it, or a migration failed.
+    #[error("the database cannot be brought to this version{}", migration_hint(.0))]
+    Migration(#[from] MigrateError),
+    /// A number of the wire that the database cannot hold.
+    #[error("a number is out of range: {0}")]
+    Range(u64),
+    /// The operating system gives no randomness.
+    #[error("draw a random number: {0}")]
+    Random(getrandom::Error),
+    /// Argon2 failed.
+    #[error("hash a password: {0}")]
+    Hash(String),
+}
+
+/// Advice for a database that another release created.
+fn migration_hint(error: &MigrateError) -> &'static str {
+    match error {
+        MigrateError::VersionMissing(_) | MigrateError::VersionMismatch(_) => {
+            ": another release made it. Run that one, or begin with an empty database and enrol the sites anew"
+        }
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_of_another_release_is_refused_with_what_helps() {
+        let text = AdminStoreError::from(MigrateError::VersionMissing(10)).to_string();
+        assert!(text.ends_with("begin with an empty database and enrol the sites anew"), "{text}");
+    }
+}

@@ -1,0 +1,181 @@
+//! Database backends: SQLite in the data directory, or a PostgreSQL server that several Web Admins may share.
+//!
+//! Invariant: a statement is written once, in SQL that both understand: `$1` for parameters, integers for booleans, and
+//! `ON CONFLICT` with explicit columns. Code that differs between the two names [`DatabaseKind`].
+
+mod error;
+mod postgres_driver;
+mod url;
+pub(crate) mod values;
+
+use std::path::Path;
+use std::time::Duration;
+
+use sqlx::any::{AnyConnectOptions, AnyPoolOptions};
+use sqlx::migrate::Migrator;
+use sqlx::sqlite::SqliteConnectOptions;
+use sqlx::{AnyPool, ConnectOptions as _, Connection as _, Executor as _};
+
+pub use self::error::AdminStoreError;
+pub use self::url::DatabaseUrl;
+pub(crate) use self::values::{
+    fold_case, int, like_pattern, search_text, strip_nul, uint, union_all, value_rows,
+};
+
+static SQLITE_MIGRATIONS: Migrator = sqlx::migrate!("migrations/sqlite");
+static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
+
+/// Another process (the command line) may hold the write lock for the length of one transaction. An acknowledged outbox
+/// number is on disk (`synchronous`), and what was blanked is not left in free pages.
+pub(crate) const SQLITE_SESSION: &str =
+    "PRAGMA busy_timeout = 10000; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+    PRAGMA foreign_keys = ON; PRAGMA secure_delete = ON";
+/// Whoever waits for a row sees what was committed meanwhile (`read committed`), so that nothing has to be tried again. A
+/// server that vanished lets go of its rows within a minute. To compile a report's statement takes longer than to answer it.
+const POSTGRES_SESSION: &str =
+    "SET default_transaction_isolation = 'read committed'; SET lock_timeout = '30s'; SET jit = off;
+    SET idle_in_transaction_session_timeout = '60s';
+    SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3";
+
+/// Pool size for console pages and listings.
+const MAX_READ_CONNECTIONS: u32 = 4;
+/// Pool size for the reads of site streams. They have their own pool because reports can take long, and a
+/// site gives up if it has no `Welcome` after a minute.
+const MAX_STREAM_CONNECTIONS: u32 = 2;
+/// Pool size for writes on PostgreSQL, and so the bound on concurrent batches. SQLite has one writer.
+const MAX_WRITE_CONNECTIONS: u32 = 8;
+/// Timeout for a query that costs the database almost nothing.
+pub(crate) const QUICK_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The database backend in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DatabaseKind {
+    Sqlite,
+    Postgres,
+}
+
+/// Connects to a server, or to the file, and brings the tables to this version. Gives who writes, who reads, and who does so for
+/// streams.
+pub(crate) async fn open(
+    file: &Path,
+    server: Option<&DatabaseUrl>,
+) -> Result<(DatabaseKind, [AnyPool; 3]), AdminStoreError> {
+    postgres_driver::install();
+    let (kind, options) = match server {
+        Some(url) => (DatabaseKind::Postgres, url.options()?),
+        None => (DatabaseKind::Sqlite, file_options(file)?),
+    };
+    // Says at once what is wrong, where a pool tries until its time is over.
+    let mut first = options.connect().await.map_err(|error| connect_error(&options, error))?;
+    first.execute(kind.session_sql()).await?;
+    kind.migrations().run(&mut first).await?;
+    first.close().await?;
+    let writers = if kind == DatabaseKind::Sqlite { 1 } else { MAX_WRITE_CONNECTIONS };
+    let write = pool(kind, writers, None).connect_with(options.clone()).await?;
+    let read =
+        pool(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql())).connect_with(options.clone()).await?;
+    // Commands have no streams, and need no connection for them.
+    let streams = pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options);
+    Ok((kind, [write, read, streams]))
+}
+
+impl DatabaseKind {
+    fn migrations(self) -> &'static Migrator {
+        match self {
+            DatabaseKind::Sqlite => &SQLITE_MIGRATIONS,
+            DatabaseKind::Postgres => &POSTGRES_MIGRATIONS,
+        }
+    }
+
+    fn session_sql(self) -> &'static str {
+        match self {
+            DatabaseKind::Sqlite => SQLITE_SESSION,
+            DatabaseKind::Postgres => POSTGRES_SESSION,
+        }
+    }
+
+    fn read_only_sql(self) -> &'static str {
+        match self {
+            DatabaseKind::Sqlite => "PRAGMA query_only = ON",
+            DatabaseKind::Postgres => "SET default_transaction_read_only = ON",
+        }
+    }
+
+    pub(crate) fn change_marker_sql(self) -> &'static str {
+        match self {
+            DatabaseKind::Sqlite => "SELECT CAST(data_version AS TEXT) FROM pragma_data_version",
+            DatabaseKind::Postgres => "SELECT CAST(pg_current_snapshot() AS TEXT)",
+        }
+    }
+}
+
+fn pool(kind: DatabaseKind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
+    AnyPoolOptions::new().max_connections(most).after_connect(move |connection, _| {
+        Box::pin(async move {
+            connection.execute(kind.session_sql()).await?;
+            if let Some(then) = then {
+                connection.execute(then).await?;
+            }
+            Ok(())
+        })
+    })
+}
+
+fn file_options(file: &Path) -> Result<AnyConnectOptions, AdminStoreError> {
+    // A URL has neither `..` nor relative paths, and the driver decodes a `%` that it did not encode.
+    let file = file.canonicalize().map_err(sqlx::Error::Io)?;
+    let file =
+        file.to_str().ok_or_else(|| AdminStoreError::Address(format!("{} is not UTF-8", file.display())))?;
+    let options = SqliteConnectOptions::new().filename(file.replace('%', "%25"));
+    Ok(AnyConnectOptions::from_url(&options.to_url_lossy())?)
+}
+
+/// Builds an error that names the server and a remedy, but never the user or the password.
+fn connect_error(options: &AnyConnectOptions, error: sqlx::Error) -> AdminStoreError {
+    let url = &options.database_url;
+    let Some(host) = url.host_str().filter(|host| !host.is_empty()) else { return error.into() };
+    let about_tls = match &error {
+        sqlx::Error::Tls(_) => true,
+        sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
+        _ => false,
+    };
+    let help = if about_tls {
+        " (in the URL, `sslrootcert=FILE` names the server's authority, `sslmode=disable` does without TLS)"
+    } else {
+        ""
+    };
+    AdminStoreError::Unreachable(format!("{host}:{}", url.port().unwrap_or(5432)), error, help)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::id::Millis;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_site_waits_for_the_reports_of_people() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let mut reports = Vec::new();
+        for _ in 0..MAX_READ_CONNECTIONS {
+            reports.push(store.read.acquire().await.unwrap());
+        }
+        assert!(store.authorized_site("nobody").await.unwrap().is_none());
+        let key =
+            crate::jobs::ServerJobKey::of(&crate::authority::AdminCa::open(dir.path(), Millis(1)).unwrap());
+        assert!(take_jobs(&store, 1, &key, Millis(1)).await.unwrap().is_empty());
+        assert!(store.idle_links().await.unwrap().is_empty());
+        drop(reports);
+        store.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_data_directory_may_have_any_name() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = top.path().join("50%25 of? #ü");
+        std::fs::create_dir(&dir).unwrap();
+        AdminStore::open(&dir, None).await.unwrap().close().await;
+        assert!(dir.join("admin.db").metadata().unwrap().len() > 0);
+    }
+}

@@ -1,0 +1,68 @@
+//! Numbers and texts in the form that both databases store and compare, and the SQL that lists many of them.
+
+use std::fmt::Write as _;
+
+use sqlx::AssertSqlSafe;
+
+use crate::database::error::AdminStoreError;
+
+/// Joins single-row lookups. Unlike `IN`, each uses its index whatever PostgreSQL's statistics say.
+pub(crate) fn union_all(count: usize, lookup: impl Fn(usize) -> String) -> AssertSqlSafe<String> {
+    AssertSqlSafe((0..count).map(lookup).collect::<Vec<_>>().join(" UNION ALL "))
+}
+
+/// Removes NUL, the one character that PostgreSQL cannot store in text, from external input.
+pub(crate) fn strip_nul(text: &str) -> String {
+    text.replace('\0', "")
+}
+
+/// Text in lower case and in NFC, for comparison: SQLite folds only ASCII, and neither database normalises.
+pub(crate) fn fold_case(text: &str) -> String {
+    strip_nul(&quire_proto::input::normalize_name(&text.to_lowercase()))
+}
+
+/// The rows of a `VALUES` list. Each begins with the first `shared` parameters, and has `own` more of its own.
+pub(crate) fn value_rows(rows: usize, shared: usize, own: usize) -> String {
+    let mut sql = String::new();
+    for row in 0..rows {
+        let first = shared + row * own + 1;
+        for (column, parameter) in (1..=shared).chain(first..first + own).enumerate() {
+            let _ = write!(sql, "{}${parameter}", if column == 0 { "(" } else { "," });
+        }
+        sql.push_str(if row + 1 < rows { ")," } else { ")" });
+    }
+    sql
+}
+
+/// Joins and lowercases texts for a `search` column.
+pub(crate) fn search_text<'t>(texts: impl IntoIterator<Item = Option<&'t str>>) -> String {
+    let known: Vec<&str> = texts.into_iter().flatten().collect();
+    fold_case(&known.join(" "))
+}
+
+/// What the database can hold.
+pub(crate) fn int(number: u64) -> Result<i64, AdminStoreError> {
+    i64::try_from(number).map_err(|_| AdminStoreError::Range(number))
+}
+
+/// What [`int`] stored.
+pub(crate) fn uint(number: i64) -> u64 {
+    u64::try_from(number).unwrap_or(0)
+}
+
+/// A `LIKE` pattern that matches the search term anywhere in a text.
+pub(crate) fn like_pattern(text: &str) -> String {
+    escaped_pattern(&fold_case(text))
+}
+
+pub(crate) fn escaped_pattern(term: &str) -> String {
+    let mut pattern = String::from("%");
+    for character in term.chars() {
+        if matches!(character, '%' | '_' | '\\') {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern.push('%');
+    pattern
+}

@@ -1,0 +1,146 @@
+//! Admission of a stream by its epoch, and its check-ins.
+
+use quire_proto::id::Millis;
+use quire_proto::upstream::{CheckIn, Hello, Welcome};
+use sqlx::{Any, Transaction};
+
+use crate::database::{int, uint};
+use crate::intake::alerts;
+use crate::jobs::put_job_support;
+use crate::model::error::malformed;
+use crate::model::{LinkError, LinkRefusal};
+use crate::privacy;
+use crate::store::AdminStore;
+use crate::store::links::{AdmittedLink, load_fence};
+use crate::store::sites::AuthorizedSite;
+
+/// A cluster has at most a few hundred nodes. Potential leaders that are not included ask later, on the link.
+pub(crate) const MAX_CERT_REQUESTS: usize = 512;
+
+/// Marks the known nodes that are no longer among the cluster's members as removed.
+async fn mark_removed_nodes(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    members: &[u64],
+    now: Millis,
+) -> Result<(), LinkError> {
+    // Older versions say none.
+    if members.is_empty() {
+        return Ok(());
+    }
+    if members.len() > MAX_CERT_REQUESTS {
+        return Err(malformed(format!("a cluster of {} members", members.len())));
+    }
+    let known: Vec<i64> =
+        sqlx::query_scalar("SELECT node FROM nodes WHERE site = $1 AND removed_at_ms IS NULL")
+            .bind(site)
+            .fetch_all(&mut **tx)
+            .await?;
+    for node in known.into_iter().filter(|node| !members.contains(&uint(*node))) {
+        sqlx::query("UPDATE nodes SET removed_at_ms = $1 WHERE site = $2 AND node = $3")
+            .bind(int(now.0)?)
+            .bind(site)
+            .bind(node)
+            .execute(&mut **tx)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Admits a stream when no higher epoch was ever accepted, and makes it the site's only one.
+pub(crate) async fn admit(
+    store: &AdminStore,
+    site: &AuthorizedSite,
+    hello: &Hello,
+    epoch: u64,
+    now: Millis,
+) -> Result<(AdmittedLink, Welcome), LinkError> {
+    let mut tx = store.begin().await?;
+    sqlx::query("UPDATE sites SET version = $1, last_message_ms = $2, check_in_ms = $3 WHERE key = $4")
+        .bind(hello.release())
+        .bind(int(now.0)?)
+        .bind(int(hello.check_in_ms)?)
+        .bind(site.key)
+        .execute(&mut *tx)
+        .await?;
+    let fence = load_fence(&mut tx, site.key).await?;
+    let removed: Option<Option<i64>> =
+        sqlx::query_scalar("SELECT removed_at_ms FROM nodes WHERE site = $1 AND node = $2")
+            .bind(site.key)
+            .bind(int(hello.node)?)
+            .fetch_optional(&mut *tx)
+            .await?;
+    if removed.flatten().is_some() {
+        return Err(LinkRefusal::Removed.into());
+    }
+    let (highest, by) = (uint(fence.epoch), uint(fence.epoch_node));
+    if epoch < highest || (epoch == highest && by != hello.node) || epoch == 0 {
+        return Err(LinkRefusal::Epoch { highest }.into());
+    }
+    privacy::record_mask(&mut tx, site.key, hello.mask, now).await?;
+    // After a recovery the cluster numbers from there; what it sends again is known by its reading's id.
+    let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
+    sqlx::query("UPDATE clusters SET epoch = $1, epoch_node = $2, through = $3 WHERE cluster_id = $4")
+        .bind(int(epoch)?)
+        .bind(int(hello.node)?)
+        .bind(through.map(int).transpose()?)
+        .bind(&site.cluster_id)
+        .execute(&mut *tx)
+        .await?;
+    let connection = fence.connection.unwrap_or(0).wrapping_add(1).max(int(now.0)?);
+    // A new row, because it notes by itself which server holds the stream.
+    sqlx::query("DELETE FROM links WHERE site = $1").bind(site.key).execute(&mut *tx).await?;
+    sqlx::query(
+        "INSERT INTO links (site, connection, node, epoch, mode, since_ms, last_message_ms)
+         VALUES ($1, $2, $3, $4, $5, $6, $6)",
+    )
+    .bind(site.key)
+    .bind(connection)
+    .bind(int(hello.node)?)
+    .bind(int(epoch)?)
+    .bind(&hello.mode)
+    .bind(int(now.0)?)
+    .execute(&mut *tx)
+    .await?;
+    let report_sha256 = put_job_support(&mut tx, site.key, hello.jobs.as_ref()).await?.into();
+    let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
+    tx.commit().await?;
+    store.put_nodes(site.key, &[(hello.node, hello.node_name.clone())]).await?;
+    store.notify_changed();
+    let welcome = Welcome {
+        through: through.unwrap_or(0),
+        site: site.name.clone(),
+        open_alerts,
+        accepts_reports: true,
+        accepts_deltas: true,
+        report_sha256,
+    };
+    Ok((AdmittedLink { site: site.key, connection, epoch }, welcome))
+}
+
+/// Notes that the site is alive and what it counts.
+pub(crate) async fn check_in(
+    store: &AdminStore,
+    holder: AdmittedLink,
+    check_in: &CheckIn,
+    now: Millis,
+) -> Result<(), LinkError> {
+    let (mut tx, _) = store.begin_fenced(holder, now).await?;
+    sqlx::query(
+        "UPDATE sites SET members = $1, alive = $2, devices = $3, units = $4, pending = $5, clock_off_ms = $6
+         WHERE key = $7",
+    )
+    .bind(i64::from(check_in.members))
+    .bind(i64::from(check_in.alive))
+    .bind(int(check_in.devices)?)
+    .bind(int(check_in.units)?)
+    .bind(int(check_in.pending)?)
+    .bind(int(check_in.at_ms)?.saturating_sub(int(now.0)?))
+    .bind(holder.site)
+    .execute(&mut *tx)
+    .await?;
+    mark_removed_nodes(&mut tx, holder.site, &check_in.nodes, now).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}

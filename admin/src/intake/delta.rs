@@ -1,0 +1,65 @@
+//! Receiving side of delta batches (`quire_proto::delta`): loads their bases from the site's stored readings.
+
+use std::collections::HashMap;
+
+use quire_proto::delta::{self, MAX_BASE_BYTES, MAX_DELTA_ENTRIES};
+use quire_proto::store::ReadingRow;
+use quire_proto::upstream::DeltaBatch;
+
+use crate::database::{int, uint, union_all};
+use crate::intake::bulk::GROUP_SIZE;
+use crate::intake::entry::MAX_TEXT_BYTES;
+use crate::model::LinkError;
+use crate::model::error::malformed;
+use crate::store::AdminStore;
+
+#[derive(sqlx::FromRow)]
+struct StoredBase {
+    id: String,
+    device: String,
+    unit: String,
+    address: String,
+    face: String,
+    node: i64,
+    epoch: i64,
+    reading: Vec<u8>,
+}
+
+/// The bases of a batch, by device, as far as they are stored.
+pub(crate) async fn delta_bases(
+    store: &AdminStore,
+    site: i64,
+    batch: &DeltaBatch,
+) -> Result<HashMap<String, ReadingRow>, LinkError> {
+    if batch.entries.len() > MAX_DELTA_ENTRIES {
+        return Err(malformed(format!("a delta batch of {} entries", batch.entries.len())));
+    }
+    let wanted = delta::wanted_bases(batch);
+    if wanted.iter().any(|(device, _)| device.len() > MAX_TEXT_BYTES || device.contains('\0')) {
+        return Err(malformed("a delta batch has a device id that is too long or has a NUL"));
+    }
+    let mut connection = store.streams.acquire().await?;
+    let mut bases = HashMap::with_capacity(wanted.len());
+    for group in wanted.chunks(GROUP_SIZE) {
+        let mut query = sqlx::query_as(union_all(group.len(), |n| {
+            let (device, at_ms) = (2 * n + 2, 2 * n + 3);
+            format!(
+                "SELECT id, device, unit, address, face, node, epoch, reading FROM readings
+                 WHERE length(reading) + length(face) <= {MAX_BASE_BYTES} AND key =
+                     (SELECT key FROM readings WHERE site = $1 AND device = ${device} AND at_ms < ${at_ms}
+                      ORDER BY at_ms DESC, key DESC LIMIT 1)"
+            )
+        }))
+        .bind(site);
+        for (device, at_ms) in group {
+            query = query.bind(*device).bind(int(*at_ms)?);
+        }
+        let found: Vec<StoredBase> = query.fetch_all(&mut *connection).await?;
+        for StoredBase { id, device, unit, address, face, node, epoch, reading } in found {
+            let (node, epoch, reading) = (uint(node), uint(epoch), reading.into());
+            let row = ReadingRow { id, unit, address, face, node, epoch, reading, ..ReadingRow::default() };
+            bases.insert(device, row);
+        }
+    }
+    Ok(bases)
+}

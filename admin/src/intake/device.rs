@@ -1,0 +1,89 @@
+//! The `devices` row: a device's latest reading, and the columns by which lists are searched and sorted.
+//!
+//! Triggers copy these columns to `device_list`, from which lists are chosen.
+
+use prost::Message as _;
+use quire_proto::reading;
+use quire_proto::store::{ReadingRow, Tally};
+use sqlx::{Any, Transaction};
+
+use crate::database::{int, strip_nul, value_rows};
+use crate::model::LinkError;
+use crate::model::device::{device_search_text, host_and_sort_key};
+
+/// A reading, with the device data that the site sends along.
+pub(crate) struct SiteReading {
+    pub(crate) row: ReadingRow,
+    pub(crate) zone: String,
+    /// 0 where the reading is the first.
+    pub(crate) first_seen_ms: u64,
+    pub(crate) reading: reading::Reading,
+}
+
+/// Makes this reading the latest of its device, which has these encoded meters with it, and this tally where it is known.
+pub(crate) async fn put_device(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    fact: &SiteReading,
+    (meters, tally): (&[u8], Option<&Tally>),
+) -> Result<(), LinkError> {
+    put_devices(tx, site, &[DeviceUpdate { fact, meters, tally }]).await
+}
+
+/// The arguments of [`put_device`] for one device.
+pub(crate) struct DeviceUpdate<'a> {
+    pub(crate) fact: &'a SiteReading,
+    pub(crate) meters: &'a [u8],
+    pub(crate) tally: Option<&'a Tally>,
+}
+
+/// [`put_device`] for several different devices, in one statement.
+pub(crate) async fn put_devices(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    updates: &[DeviceUpdate<'_>],
+) -> Result<(), LinkError> {
+    let sql = format!(
+        "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location,
+                              asset, status, total, lowest, search, first_seen_ms, metered_at_ms, tally, reading, meters)
+         VALUES {}
+         ON CONFLICT (site, id) DO UPDATE SET
+             zone = excluded.zone, unit = excluded.unit, address = excluded.address, octets = excluded.octets,
+             node = excluded.node, vendor = excluded.vendor, model = excluded.model, serial = excluded.serial,
+             name = excluded.name, location = excluded.location, asset = excluded.asset, status = excluded.status,
+             total = excluded.total, lowest = excluded.lowest, search = excluded.search,
+             metered_at_ms = excluded.metered_at_ms, tally = excluded.tally, reading = excluded.reading,
+             meters = excluded.meters, expired_at_ms = 0",
+        value_rows(updates.len(), 1, 21)
+    );
+    let mut upsert = sqlx::query(sqlx::AssertSqlSafe(sql)).bind(site);
+    for &DeviceUpdate { fact, meters, tally } in updates {
+        let (row, reading, facts) = (&fact.row, &fact.reading, &fact.reading.facts);
+        let total = reading.counters.total.and_then(|total| i64::try_from(total).ok());
+        let (address, bytes) = host_and_sort_key(&row.address);
+        upsert = upsert
+            .bind(&row.device)
+            .bind(&fact.zone)
+            .bind(&row.unit)
+            .bind(address)
+            .bind(bytes)
+            .bind(int(row.node)?)
+            .bind(facts.vendor.as_deref().map(strip_nul))
+            .bind(facts.model.as_deref().map(strip_nul))
+            .bind(facts.serial.as_deref().map(strip_nul))
+            .bind(facts.name.as_deref().map(strip_nul))
+            .bind(facts.location.as_deref().map(strip_nul))
+            .bind(facts.asset.as_deref().map(strip_nul))
+            .bind(reading.status.map(reading::Status::word))
+            .bind(total)
+            .bind(reading.supplies.iter().filter_map(|supply| supply.percent).min().map(i64::from))
+            .bind(device_search_text(&row.device, &fact.zone, reading))
+            .bind(int(if fact.first_seen_ms == 0 { row.at_ms } else { fact.first_seen_ms })?)
+            .bind(int(row.at_ms)?)
+            .bind(tally.map(|tally| tally.encode_to_vec()))
+            .bind(row.reading.as_ref())
+            .bind(meters);
+    }
+    upsert.execute(&mut **tx).await?;
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! Decoding and validation of the entries of a batch.
+
+use prost::Message as _;
+use quire_proto::convert;
+use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry};
+
+use crate::intake::device::SiteReading;
+use crate::intake::{alerts, bulk, identity};
+use crate::model::LinkError;
+use crate::model::error::malformed;
+
+/// Length limit of any name, id or address that a site sends.
+pub(super) const MAX_TEXT_BYTES: usize = 256;
+
+/// A decoded and validated outbox entry.
+pub(super) struct BatchEntry {
+    pub(super) seq: u64,
+    /// The last number that it stands for: its own, or that of a run of which later readings are left alone.
+    pub(super) through: u64,
+    pub(super) what: Payload,
+    pub(super) encoded: bytes::Bytes,
+}
+
+impl BatchEntry {
+    pub(super) fn reading(&self) -> Option<bulk::NumberedReading<'_>> {
+        if let Payload::Reading(fact) = &self.what { Some((self.seq, &**fact)) } else { None }
+    }
+}
+
+/// The content of an entry. An entry with a row is a reading, whatever else it holds.
+pub(super) enum Payload {
+    Reading(Box<SiteReading>),
+    News(DeviceNews),
+    Alert(AlertNews),
+    /// Later readings stand for the numbers through this one.
+    Superseded(u64),
+}
+
+/// Everything is understood before anything is stored.
+pub(super) fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<Vec<BatchEntry>, LinkError> {
+    let mut all = Vec::with_capacity(entries.len());
+    let mut next = Some(first_seq);
+    for bytes in entries {
+        let seq = next.ok_or_else(|| malformed("the numbers of a batch end before its entries"))?;
+        let wire = OutboxEntry::decode(bytes.clone())
+            .map_err(|error| malformed(format!("entry {seq} cannot be decoded: {error}")))?;
+        if wire.seq != seq {
+            return Err(malformed(format!("entry {} stands at {seq}", wire.seq)));
+        }
+        let what = parse_entry(wire)?;
+        let through = if let Payload::Superseded(through) = what { through } else { seq };
+        if i64::try_from(through).is_err() {
+            return Err(malformed(format!("entry {seq} has a number out of range")));
+        }
+        next = through.checked_add(1);
+        all.push(BatchEntry { seq, through, what, encoded: bytes.clone() });
+    }
+    Ok(all)
+}
+
+fn parse_entry(wire: OutboxEntry) -> Result<Payload, LinkError> {
+    let seq = wire.seq;
+    let row = match (wire.row, wire.news, wire.alert) {
+        (Some(row), _, _) => row,
+        (None, Some(news), _) => {
+            identity::validate(seq, &news)?;
+            return Ok(Payload::News(news));
+        }
+        (None, None, Some(alert)) => {
+            alerts::validate(seq, &alert)?;
+            return Ok(Payload::Alert(alert));
+        }
+        (None, None, None) if wire.superseded_through >= seq => {
+            return Ok(Payload::Superseded(wire.superseded_through));
+        }
+        (None, None, None) => return Err(malformed(format!("entry {seq} holds no reading"))),
+    };
+    let texts = [&row.id, &row.device, &row.unit, &row.address, &wire.zone];
+    if texts.iter().any(|text| text.len() > MAX_TEXT_BYTES) || row.id.is_empty() || row.device.is_empty() {
+        return Err(malformed(format!("entry {seq} has a name that is empty or too long")));
+    }
+    if texts.iter().any(|text| text.contains('\0')) || row.face.contains('\0') {
+        return Err(malformed(format!("entry {seq} has a name with a NUL")));
+    }
+    let numbers = [row.at_ms, row.node, row.epoch, wire.first_seen_ms];
+    if numbers.iter().any(|number| i64::try_from(*number).is_err()) {
+        return Err(malformed(format!("entry {seq} has a number out of range")));
+    }
+    let reading = convert::decode(&row.reading)
+        .map_err(|error| malformed(format!("the reading of entry {seq} cannot be decoded: {error}")))?;
+    let (zone, first_seen_ms) = (wire.zone, wire.first_seen_ms);
+    Ok(Payload::Reading(Box::new(SiteReading { row, zone, first_seen_ms, reading })))
+}

@@ -1,0 +1,267 @@
+//! Thinning of old readings. All readings of the last 90 days are kept; of older days, each device's last.
+//!
+//! Old readings also stay if a recount of the device would differ without them: the device's first two, and
+//! those around each reset, jump or change of source. `quire_coordinator::metering::meters` decides this.
+//! Days are those of `serve`'s time zone, as months are.
+//!
+//! Invariant: usage between day boundaries is the same before and after thinning, even if devices are merged
+//! or split later. A thinned-out reading that a site sends again is recognised without its id: it still adds
+//! nothing to its neighbours.
+
+use jiff::tz::TimeZone;
+use quire_coordinator::metering::meters;
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::reading::Reading;
+use sqlx::{Any, Transaction};
+
+use crate::database::{AdminStoreError, int, uint};
+use crate::intake::device::SiteReading;
+use crate::intake::identity;
+use crate::model::LinkError;
+use crate::model::period::{self, DAY_MS, Period};
+use crate::store::AdminStore;
+
+/// How long every reading is kept. At 1.1 KB each, 10,000 devices read hourly need 25 GB for this, plus
+/// 4 GB a year for daily readings. Without thinning, each year would need 100 GB.
+const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
+/// Readings after the compaction mark that one transaction examines, each with its device's whole day. With
+/// hourly reads, about 240 are deleted. A writer waits longer than that behind another site's batch.
+const THINNING_BATCH: i64 = 10;
+/// How far back to look for the two readings before a day. It covers a weekend.
+const LOOKBACK_MS: u64 = 4 * DAY_MS;
+/// Readings of one device and day that are thinned together. The rest of a fuller day follows later: the
+/// last of these stays, and is examined again in its turn.
+const MAX_READINGS_PER_DAY: i64 = 300;
+
+/// The next `$1` readings after the compaction mark.
+const NEXT_BATCH_SQL: &str = "SELECT key, site, device, at_ms, received_at_ms FROM readings
+     WHERE key > (SELECT compacted_through FROM history) ORDER BY key LIMIT $1";
+
+/// The keys of the readings of device `$1` of the cluster of site `$2`.
+macro_rules! of_device {
+    () => {
+        concat!(
+            "SELECT key FROM readings WHERE device = $1 AND site IN (",
+            crate::store::faces::registrations!(),
+            ")"
+        )
+    };
+}
+
+/// Of these, the last two from time `$3` to `$4`, and the first `$6` from there to `$5`. Only the keys are
+/// sorted, not whole readings.
+const DAY_READINGS_SQL: &str = concat!(
+    "SELECT key, at_ms, face, reading FROM readings WHERE key IN (SELECT key FROM (",
+    of_device!(),
+    " AND at_ms > $3 AND at_ms <= $4 ORDER BY at_ms DESC, key DESC LIMIT 2) earlier UNION ALL SELECT key FROM (",
+    of_device!(),
+    " AND at_ms > $4 AND at_ms <= $5 ORDER BY at_ms, key LIMIT $6) later) ORDER BY at_ms, key"
+);
+
+/// Never deletes the highest key: SQLite would reuse it, and a paging client would miss the new reading.
+const DELETE_READING_SQL: &str =
+    "DELETE FROM readings WHERE key = $1 AND key < (SELECT max(key) FROM readings)";
+
+#[derive(sqlx::FromRow)]
+struct ThinningCandidate {
+    key: i64,
+    site: i64,
+    device: String,
+    at_ms: i64,
+    received_at_ms: i64,
+}
+
+impl ThinningCandidate {
+    /// With the rest of its day.
+    fn is_old(&self, now: Millis) -> bool {
+        Millis(uint(self.received_at_ms)).has_lasted(FULL_HISTORY_MS + DAY_MS, now)
+    }
+}
+
+/// A reading loaded from the database.
+struct StoredReading {
+    key: i64,
+    at_ms: u64,
+    face: String,
+    reading: Reading,
+}
+
+/// A device's readings of one day, preceded by the two before that day.
+async fn load_day(
+    tx: &mut Transaction<'_, Any>,
+    (site, device): (i64, &str),
+    day: Period,
+) -> Result<Vec<StoredReading>, AdminStoreError> {
+    let rows: Vec<(i64, i64, String, Vec<u8>)> = sqlx::query_as(DAY_READINGS_SQL)
+        .bind(device)
+        .bind(site)
+        .bind(int(day.from.0.saturating_sub(LOOKBACK_MS))?)
+        .bind(int(day.from.0)?)
+        .bind(int(day.to.0)?)
+        .bind(MAX_READINGS_PER_DAY)
+        .fetch_all(&mut **tx)
+        .await?;
+    let stored = |(key, at_ms, face, reading): (i64, i64, String, Vec<u8>)| StoredReading {
+        key,
+        at_ms: uint(at_ms),
+        face,
+        reading: convert::decode(&reading).unwrap_or_default(),
+    };
+    Ok(rows.into_iter().map(stored).collect())
+}
+
+/// The keys of the day's readings that can be deleted. The last one stays.
+fn redundant_keys(stored: &[StoredReading], day: Period) -> Vec<i64> {
+    let (mut kept, mut gone): (Vec<&StoredReading>, Vec<i64>) = (Vec::new(), Vec::new());
+    for (n, row) in stored.iter().enumerate() {
+        let can_go = match (&kept[..], stored.get(n + 1)) {
+            (&[.., first, before], Some(after)) => {
+                day.from.0 < row.at_ms && adds_nothing(&row.face, &row.reading, [first, before, after])
+            }
+            _ => false,
+        };
+        if can_go { gone.push(row.key) } else { kept.push(row) }
+    }
+    gone
+}
+
+/// Whether a reading that a face made can go from between two before it and one after it.
+fn adds_nothing(face: &str, reading: &Reading, others: [&StoredReading; 3]) -> bool {
+    let [first, before, after] = others.map(|other| &other.reading);
+    others.iter().all(|other| other.face == face) && meters::is_redundant([first, before, reading, after])
+}
+
+/// Whether a reading is older than the history that is kept in full.
+pub(crate) fn may_be_thinned_out(fact: &SiteReading, now: Millis) -> bool {
+    Millis(fact.row.at_ms).has_lasted(FULL_HISTORY_MS, now)
+}
+
+/// Whether a reading that comes now is one that was thinned out, or would be.
+pub(crate) async fn is_thinned_out(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    fact: &SiteReading,
+    (now, zone): (Millis, &TimeZone),
+) -> Result<bool, LinkError> {
+    let (row, at) = (&fact.row, Millis(fact.row.at_ms));
+    if !may_be_thinned_out(fact, now) {
+        return Ok(false);
+    }
+    let mark: i64 = sqlx::query_scalar("SELECT compacted_through FROM history").fetch_one(&mut **tx).await?;
+    if mark == 0 {
+        return Ok(false);
+    }
+    let device = identity::face_owner(tx, site, row).await?;
+    let stored = load_day(tx, (site, &device), period::day_of(at, zone)).await?;
+    let (earlier, later) = stored.split_at(stored.partition_point(|other| other.at_ms <= at.0));
+    let ([.., first, before], [after, ..]) = (earlier, later) else { return Ok(false) };
+    Ok(adds_nothing(&row.face, &fact.reading, [first, before, after]))
+}
+
+/// Thins out a few days of devices of one site; false where none is old enough. Readings are looked at
+/// in the order of
+/// their arrival, each once.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
+    let next: Vec<ThinningCandidate> =
+        sqlx::query_as(NEXT_BATCH_SQL).bind(THINNING_BATCH).fetch_all(&store.read).await?;
+    let Some(site) = next.first().map(|first| first.site) else { return Ok(false) };
+    let old: Vec<ThinningCandidate> =
+        next.into_iter().take_while(|row| row.site == site && row.is_old(now)).collect();
+    let Some(last) = old.last() else { return Ok(false) };
+    let mut tx = store.begin().await?;
+    let mark =
+        sqlx::query("UPDATE history SET compacted_through = $1 WHERE compacted_through < $1").bind(last.key);
+    if mark.execute(&mut *tx).await?.rows_affected() == 0 {
+        // Another server was quicker.
+        return Ok(true);
+    }
+    // Whoever writes for a site is alone with it.
+    sqlx::query(
+        "UPDATE sites SET reading_count = reading_count
+         WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
+    )
+    .bind(site)
+    .execute(&mut *tx)
+    .await?;
+    for row in &old {
+        let day = period::day_of(Millis(uint(row.at_ms)), &store.zone);
+        let stored = load_day(&mut tx, (site, &row.device), day).await?;
+        for key in redundant_keys(&stored, day) {
+            sqlx::query(DELETE_READING_SQL).bind(key).execute(&mut *tx).await?;
+        }
+    }
+    tx.commit().await?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::reading::Counters;
+    use quire_proto::store::Tally;
+
+    use super::*;
+    use crate::model::tally;
+
+    /// Readings of a device, one an hour.
+    fn hourly(totals: &[u64]) -> Vec<StoredReading> {
+        let stored = |(hour, total): (i64, &u64)| {
+            let counters = Counters { total: Some(*total), ..Counters::default() };
+            let reading = Reading { counters, ..Reading::default() };
+            StoredReading { key: hour, at_ms: uint(hour) * 3_600_000, face: String::new(), reading }
+        };
+        (1..).zip(totals).map(stored).collect()
+    }
+
+    /// What the device had counted by each of these.
+    fn tallies<'s>(stored: impl IntoIterator<Item = &'s StoredReading>) -> Vec<Tally> {
+        let mut meters = Vec::new();
+        stored
+            .into_iter()
+            .map(|one| tally::advance(&mut meters, &Tally::default(), &one.reading, one.at_ms))
+            .collect()
+    }
+
+    #[test]
+    fn a_device_that_is_counted_again_comes_to_the_same() {
+        for (totals, left) in [
+            (vec![5_000, 5_010, 5_020, 5_030, 5_040], vec![5_000, 5_010, 5_040]),
+            // Another board.
+            (vec![5_000, 5_010, 5_020, 5_030, 40, 50, 60, 70], vec![5_000, 5_010, 5_030, 40, 50, 70]),
+            // Without the second reading since, the first would pass for a wrong one.
+            (vec![100, 110, 120, 40, 60, 130, 140], vec![100, 110, 120, 40, 60, 140]),
+            // It was starting.
+            (vec![700, 710, 720, 0, 730, 740, 750, 760], vec![700, 710, 720, 0, 730, 740, 760]),
+            // A press.
+            (vec![1_000, 2_000, 8_000, 14_000, 20_000, 21_000], vec![1_000, 2_000, 8_000, 14_000, 21_000]),
+        ] {
+            let all = hourly(&totals);
+            let gone = redundant_keys(&all, Period { from: Millis(0), to: Millis(DAY_MS) });
+            let kept: Vec<&StoredReading> = all.iter().filter(|one| !gone.contains(&one.key)).collect();
+            let shown: Vec<u64> = kept.iter().filter_map(|one| one.reading.counters.total).collect();
+            assert_eq!(shown, left);
+            let mut whole = tallies(&all);
+            whole.retain(|tally| kept.iter().any(|one| one.at_ms == tally.at_ms));
+            assert_eq!(tallies(kept), whole);
+        }
+    }
+
+    #[tokio::test]
+    async fn nobody_walks_the_readings_to_thin_them_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        for (statement, index) in
+            [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(site=? AND device=? AND at_ms>?")]
+        {
+            let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
+            let plan: Vec<(i64, i64, i64, String)> =
+                sqlx::query_as(sql).fetch_all(&store.write).await.unwrap();
+            assert!(plan.iter().any(|step| step.3.contains(index)), "{plan:?}");
+            assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
+        }
+        store.close().await;
+    }
+}

@@ -1,0 +1,377 @@
+//! Device identity updates (`DeviceNews`) from a site: readings follow their face to its current device.
+//!
+//! Invariant: this module adds and removes no reading. Only a reading's device and its tally change. An
+//! update names all faces of a device, so applying it twice is harmless.
+//!
+//! That also repairs a rollback of either side: the site then sends an update for every device, after which
+//! both list the same devices.
+
+use std::collections::BTreeSet;
+
+use quire_coordinator::identity::controller::is_controller;
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::reading::Status;
+use quire_proto::store::{DeviceNews, ReadingRow};
+use sqlx::{Any, Transaction};
+
+use crate::billing::bills;
+use crate::database::{int, search_text, uint};
+use crate::intake::device::{SiteReading, put_device};
+use crate::intake::tallies;
+use crate::model::device::host_and_sort_key;
+use crate::model::error::malformed;
+use crate::model::{LinkError, tally};
+use crate::privacy::faces;
+use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, REASSIGN_FACE_SQL, registrations};
+use crate::{equipment, supplies};
+
+/// Limit on the faces of one device. A site links at most 512.
+const MAX_FACES: usize = 512;
+/// Limit on the anchors of one update. A site sends three for a face.
+const MAX_ANCHORS: usize = 8 * MAX_FACES;
+/// Length limit of a device's id or address.
+const MAX_ID_BYTES: usize = 255;
+/// The reading with key `$3`, and the time of the first one of device `$1` in the cluster of site `$2`.
+const LATEST_READING_SQL: &str = concat!(
+    "SELECT id, unit, address, at_ms, node, epoch, reading,
+            (SELECT min(at_ms) FROM readings WHERE device = $1 AND site IN (",
+    registrations!(),
+    ")) AS first_ms
+     FROM readings WHERE key = $3"
+);
+
+/// Rejects an update that no honest site sends. A face's length is not limited: it comes from the device.
+pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
+    let is_wrong = |text: &String| text.len() > MAX_ID_BYTES || text.contains('\0');
+    if news.device.is_empty()
+        || [&news.device, &news.address].into_iter().any(is_wrong)
+        || news.faces.len() > MAX_FACES
+        || news.anchors.len() > MAX_ANCHORS
+    {
+        return Err(malformed(format!(
+            "entry {seq} holds news with a name that is empty, too long or no text"
+        )));
+    }
+    if i64::try_from(news.expired_at_ms).is_err() {
+        return Err(malformed(format!("entry {seq} has a number out of range")));
+    }
+    Ok(())
+}
+
+/// The device that now holds the readings of this reading's face. It may have changed since the read.
+pub(crate) async fn face_owner(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    row: &ReadingRow,
+) -> Result<String, LinkError> {
+    let owner = sqlx::query_scalar(FACE_OWNER_SQL).bind(&row.device).bind(site).bind(&row.face);
+    Ok(owner.fetch_one(&mut **tx).await?)
+}
+
+/// Moves readings to the device of their face and updates the affected devices. Returns the change in the
+/// number of listed devices.
+pub(crate) async fn apply_news(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    news: &DeviceNews,
+    now: Millis,
+) -> Result<i64, LinkError> {
+    let before = listed_count(tx, site, &news.device).await?;
+    if news.gone {
+        retire_device(tx, site, &news.device, now).await?;
+        return Ok(listed_count(tx, site, &news.device).await? - before);
+    }
+    faces::apply_anchors(tx, site, news).await?;
+    let mut others: BTreeSet<String> = BTreeSet::new();
+    for face in &news.faces {
+        let found: Vec<String> = sqlx::query_scalar(OTHER_OWNERS_SQL)
+            .bind(&news.device)
+            .bind(site)
+            .bind(face)
+            .fetch_all(&mut **tx)
+            .await?;
+        others.extend(found);
+    }
+    let more = if others.is_empty() { 0 } else { reassign_faces(tx, site, news, &others).await? };
+    let typed = |field: &str| news.typed.iter().find(|typed| typed.field == field).map(|typed| &typed.value);
+    sqlx::query(
+        "INSERT INTO typed (site, device, name, location, asset, search) VALUES ($1, $2, $3, $4, $5, $6)
+         ON CONFLICT (site, device) DO UPDATE SET name = excluded.name, location = excluded.location,
+             asset = excluded.asset, search = excluded.search",
+    )
+    .bind(site)
+    .bind(&news.device)
+    .bind(typed("name"))
+    .bind(typed("location"))
+    .bind(typed("asset"))
+    .bind(search_text(news.typed.iter().map(|typed| Some(typed.value.as_str()))))
+    .execute(&mut **tx)
+    .await?;
+    // A site that says nothing of it takes back what it said before.
+    let status = match Status::from_word(&news.status) {
+        Some(status) => Some(status),
+        None => last_read_status(tx, site, &news.device).await?,
+    };
+    let (address, bytes) = host_and_sort_key(&news.address);
+    sqlx::query(
+        "UPDATE devices SET expired_at_ms = $1, status = $2, address = $3, octets = $4 WHERE site = $5 AND id = $6",
+    )
+    .bind(int(news.expired_at_ms)?)
+    .bind(status.map(Status::word))
+    .bind(address)
+    .bind(bytes)
+    .bind(site)
+    .bind(&news.device)
+    .execute(&mut **tx)
+    .await?;
+    Ok(more + listed_count(tx, site, &news.device).await? - before)
+}
+
+/// Moves the readings of a device's faces from `others` to it, and rebuilds the rows of all of them.
+/// Returns the change in how many of `others` are listed.
+async fn reassign_faces(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    news: &DeviceNews,
+    others: &BTreeSet<String>,
+) -> Result<i64, LinkError> {
+    let device = news.device.as_str();
+    let all: Vec<&str> = others.iter().map(String::as_str).chain([device]).collect();
+    let billed = bills::take_billed(tx, site, &all).await?;
+    // All faces first, because what is left to a device is counted again.
+    for face in &news.faces {
+        sqlx::query(REASSIGN_FACE_SQL).bind(device).bind(site).bind(face).execute(&mut **tx).await?;
+    }
+    let mut more = 0;
+    for other in others {
+        let known = listed_count(tx, site, other).await?;
+        rebuild_device(tx, site, other).await?;
+        equipment::follow_readings(tx, site, other, device).await?;
+        supplies::move_orders(tx, site, (other, device)).await?;
+        more += listed_count(tx, site, other).await? - known;
+        sqlx::query(
+            "INSERT INTO became (site, id, device) VALUES ($1, $2, $3)
+             ON CONFLICT (site, id) DO UPDATE SET device = excluded.device",
+        )
+        .bind(site)
+        .bind(other)
+        .bind(device)
+        .execute(&mut **tx)
+        .await?;
+    }
+    rebuild_device(tx, site, device).await?;
+    bills::redistribute_billed(tx, site, &all, billed).await?;
+    // It has readings of its own again: two devices that lead to each other would send a browser around for ever.
+    sqlx::query("DELETE FROM became WHERE site = $1 AND id = $2")
+        .bind(site)
+        .bind(device)
+        .execute(&mut **tx)
+        .await?;
+    Ok(more)
+}
+
+/// Whether only one of a device's `last` reading and its next one comes from a print controller.
+pub(crate) fn is_other_agent(last: &[u8], fact: &SiteReading) -> bool {
+    let was_controller = is_controller(&convert::facts_of(last).unwrap_or_default());
+    !last.is_empty() && was_controller != is_controller(&fact.reading.facts)
+}
+
+/// Recounts a device if the reading just stored [`is_other_agent`], so that one agent of the press is billed.
+/// What final months billed stays billed.
+pub(crate) async fn recount_if_other_agent(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    last: &[u8],
+    fact: &SiteReading,
+) -> Result<(), LinkError> {
+    if !is_other_agent(last, fact) {
+        return Ok(());
+    }
+    let device = fact.row.device.as_str();
+    let billed = bills::take_billed(tx, site, &[device]).await?;
+    rebuild_device(tx, site, device).await?;
+    bills::redistribute_billed(tx, site, &[device], billed).await
+}
+
+/// Handles a device that its site no longer reports. If it still has readings, because it was hidden, it is
+/// marked as expired. Its open alerts are cleared, since the site would never report their end.
+async fn retire_device(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+    now: Millis,
+) -> Result<(), LinkError> {
+    for statement in [
+        "UPDATE devices SET expired_at_ms = $1 WHERE site = $2 AND id = $3 AND expired_at_ms = 0",
+        "UPDATE alerts SET open = 0, cleared_at_ms = $1, why = 'the site reports nothing more of its device'
+         WHERE site = $2 AND device = $3 AND open = 1",
+    ] {
+        let statement = sqlx::query(statement).bind(int(now.0)?).bind(site).bind(device);
+        statement.execute(&mut **tx).await?;
+    }
+    sqlx::query(
+        "DELETE FROM typed WHERE site = $1 AND device = $2
+             AND NOT EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $2)",
+    )
+    .bind(site)
+    .bind(device)
+    .execute(&mut **tx)
+    .await?;
+    Ok(())
+}
+
+/// 1 if the device is listed (it exists and has not expired), otherwise 0.
+async fn listed_count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<i64, LinkError> {
+    let count =
+        sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2 AND expired_at_ms = 0");
+    Ok(count.bind(site).bind(device).fetch_one(&mut **tx).await?)
+}
+
+/// The status in a device's latest reading.
+async fn last_read_status(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    device: &str,
+) -> Result<Option<Status>, LinkError> {
+    let reading: Option<Vec<u8>> =
+        sqlx::query_scalar("SELECT reading FROM devices WHERE site = $1 AND id = $2")
+            .bind(site)
+            .bind(device)
+            .fetch_optional(&mut **tx)
+            .await?;
+    Ok(reading.and_then(|stored| convert::decode(&stored).ok()?.status))
+}
+
+#[derive(sqlx::FromRow)]
+struct LatestReadingRow {
+    id: String,
+    unit: String,
+    address: String,
+    at_ms: i64,
+    node: i64,
+    epoch: i64,
+    reading: Vec<u8>,
+    first_ms: i64,
+}
+
+/// Rebuilds a device's row after it gained or lost readings. A device without readings is deleted.
+async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
+    let expired: Option<i64> =
+        sqlx::query_scalar("SELECT expired_at_ms FROM devices WHERE site = $1 AND id = $2")
+            .bind(site)
+            .bind(device)
+            .fetch_optional(&mut **tx)
+            .await?;
+    sqlx::query("DELETE FROM devices WHERE site = $1 AND id = $2")
+        .bind(site)
+        .bind(device)
+        .execute(&mut **tx)
+        .await?;
+    supplies::request_rebuild(tx, site, device).await?;
+    let (meters, tally, latest) = tallies::recount(tx, site, device).await?;
+    let Some(key) = latest else { return Ok(()) };
+    let latest: LatestReadingRow =
+        sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).bind(key).fetch_one(&mut **tx).await?;
+    let zone = latest.unit.split_once(':').map_or("", |(zone, _)| zone).to_owned();
+    let row = ReadingRow {
+        id: latest.id,
+        device: device.to_owned(),
+        unit: latest.unit,
+        at_ms: uint(latest.at_ms),
+        node: uint(latest.node),
+        epoch: uint(latest.epoch),
+        reading: latest.reading.into(),
+        address: latest.address,
+        ..ReadingRow::default()
+    };
+    // What was stored was understood before it was stored.
+    let reading = convert::decode(&row.reading).unwrap_or_default();
+    let first_seen_ms = uint(latest.first_ms);
+    let fact = SiteReading { row, zone, first_seen_ms, reading };
+    put_device(tx, site, &fact, (&tally::encode_meters(meters), Some(&tally))).await?;
+    sqlx::query("UPDATE devices SET expired_at_ms = $1 WHERE site = $2 AND id = $3")
+        .bind(expired.unwrap_or(0))
+        .bind(site)
+        .bind(device)
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_device_lives_where_the_site_says_or_nowhere() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        add_site(&store, "acme", quire_proto::id::Millis(1)).await.unwrap();
+        let site = store.site_key("acme").await.unwrap().unwrap();
+        let row = ReadingRow { id: "r".into(), device: "d".into(), at_ms: 1, ..ReadingRow::default() };
+        let reading = convert::decode(&row.reading).unwrap_or_default();
+        let mut tx = store.begin().await.unwrap();
+        let fact = SiteReading { row, zone: "hq".into(), first_seen_ms: 1, reading };
+        put_device(&mut tx, site, &fact, (&[], None)).await.unwrap();
+        for (told, address) in [("10.0.0.5:161", "10.0.0.5"), ("", "")] {
+            let news = DeviceNews { device: "d".into(), address: told.into(), ..DeviceNews::default() };
+            apply_news(&mut tx, site, &news, Millis(2)).await.unwrap();
+            let shown: String =
+                sqlx::query_scalar("SELECT address FROM devices WHERE site = $1 AND id = 'd'")
+                    .bind(site)
+                    .fetch_one(&mut *tx)
+                    .await
+                    .unwrap();
+            assert_eq!(shown, address);
+        }
+        tx.commit().await.unwrap();
+        store.close().await;
+    }
+
+    #[tokio::test]
+    async fn devices_that_are_parted_again_do_not_lead_to_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        add_site(&store, "acme", Millis(1)).await.unwrap();
+        for statement in [
+            "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
+            "INSERT INTO readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
+                                   received_at_ms, face, tally)
+             SELECT x'01', column1, key, 1, column1, '', '', 1, 1, 1, 0, x'', 1, column1, x''
+             FROM sites, (VALUES ('a'), ('b'))",
+        ] {
+            store.execute(sqlx::query(statement)).await.unwrap();
+        }
+        let site = store.site_key("acme").await.unwrap().unwrap();
+        for (device, faces, leads) in [("a", vec!["a", "b"], Some("a")), ("b", vec!["b"], None)] {
+            let faces = faces.into_iter().map(str::to_owned).collect();
+            let news = DeviceNews { device: device.into(), faces, ..DeviceNews::default() };
+            let mut tx = store.begin().await.unwrap();
+            apply_news(&mut tx, site, &news, Millis(2)).await.unwrap();
+            tx.commit().await.unwrap();
+            assert_eq!(store.merged_into("acme", "b").await.unwrap().as_deref(), leads);
+        }
+        store.close().await;
+    }
+
+    #[tokio::test]
+    async fn the_readings_of_a_face_are_looked_up_by_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        for (statement, index) in [
+            (OTHER_OWNERS_SQL, "(site=? AND face=? AND device<?)"),
+            (OTHER_OWNERS_SQL, "(site=? AND face=? AND device>?)"),
+            (REASSIGN_FACE_SQL, "(site=? AND face=?)"),
+            (FACE_OWNER_SQL, "(site=? AND face=?)"),
+            (LATEST_READING_SQL, "(site=? AND device=?)"),
+        ] {
+            let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
+            let plan: Vec<(i64, i64, i64, String)> =
+                sqlx::query_as(sql).fetch_all(&store.write).await.unwrap();
+            assert!(plan.iter().any(|step| step.3.contains(index)), "{plan:?}");
+            assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
+        }
+        store.close().await;
+    }
+}

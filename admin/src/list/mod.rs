@@ -1,0 +1,6 @@
+//! What all lists share, on pages, in the API and on the command line.
+//!
+//! `filter` has the common filters and the page sizes, `columns` the columns of each listing, and `writer` the output formats.
+
+pub(crate) mod columns;
+pub(crate) mod writer;

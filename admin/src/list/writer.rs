@@ -1,0 +1,172 @@
+//! Output of listings: a table for terminals, one JSON object per line for programs, CSV for spreadsheets.
+
+use std::io::{self, Write};
+
+use anyhow::Context as _;
+use clap::ValueEnum;
+use comfy_table::{ContentArrangement, Table, presets};
+use quire_proto::input::csv_text;
+use quire_web::columns::Column;
+use serde::Serialize;
+use serde_json::Value;
+
+/// Writes a line and ignores errors: the stream's reader may be gone.
+pub(crate) fn print_line(mut stream: impl io::Write, text: &str) {
+    let _ = writeln!(stream, "{text}");
+}
+
+/// How a list is printed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ListingFormat {
+    /// For people.
+    #[default]
+    Table,
+    /// One object a line.
+    Json,
+    /// With a head line.
+    Csv,
+}
+
+/// Writes one listing. A table is buffered until the end; JSON and CSV lines are written as they come.
+pub(crate) struct ListingWriter<W: Write> {
+    /// Where the value of each column stands in a line (RFC 6901).
+    pointers: Vec<String>,
+    out: Sink<W>,
+}
+
+enum Sink<W: Write> {
+    Table(Table, W),
+    Json(W),
+    Csv(csv::Writer<W>),
+}
+
+impl<W: Write> ListingWriter<W> {
+    pub(crate) fn new(format: ListingFormat, columns: &[Column], mut out: W) -> anyhow::Result<Self> {
+        let heads = columns.iter().map(|(head, _)| *head);
+        let out = match format {
+            ListingFormat::Table => {
+                let mut table = Table::new();
+                table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+                table.set_header(heads);
+                Sink::Table(table, out)
+            }
+            ListingFormat::Json => {
+                out.flush()?;
+                Sink::Json(out)
+            }
+            ListingFormat::Csv => {
+                let mut writer = csv::Writer::from_writer(out);
+                writer.write_record(heads.map(str::to_lowercase))?;
+                Sink::Csv(writer)
+            }
+        };
+        let pointers = columns.iter().map(|(_, path)| format!("/{}", path.replace('.', "/"))).collect();
+        Ok(ListingWriter { pointers, out })
+    }
+
+    pub(crate) fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
+        if let Sink::Json(out) = &mut self.out {
+            serde_json::to_writer(&mut *out, line)?;
+            return Ok(out.write_all(b"\n")?);
+        }
+        let value = serde_json::to_value(line).context("write a line")?;
+        let cells = self.pointers.iter().map(|at| value.pointer(at).map_or_else(String::new, cell));
+        match &mut self.out {
+            Sink::Table(table, _) => {
+                table.add_row(cells.map(|text| sanitize_cell(&text)));
+            }
+            Sink::Csv(writer) => writer.write_record(cells.map(|cell| csv_text(&cell).into_owned()))?,
+            Sink::Json(_) => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
+        match self.out {
+            Sink::Table(table, mut out) => {
+                for line in table.lines() {
+                    writeln!(out, "{}", line.trim_end())?;
+                }
+                out.flush()?;
+            }
+            Sink::Json(mut out) => out.flush()?,
+            Sink::Csv(mut writer) => writer.flush()?,
+        }
+        Ok(())
+    }
+}
+
+/// A value as a table or a file shows it.
+pub(crate) fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => String::new(),
+        Value::Array(values) if values.iter().all(Value::is_string) => {
+            values.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+        }
+        Value::Object(amounts) if amounts.values().all(Value::is_u64) => {
+            amounts.iter().map(|(unit, amount)| format!("{amount} {unit}")).collect::<Vec<_>>().join(", ")
+        }
+        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+/// Replaces control characters, so that a device's text cannot steer the terminal, and joins lines.
+fn sanitize_cell(text: &str) -> String {
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    lines.join("; ").chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+}
+
+/// True when the reader of stdout went away, as `head` does: no failure of ours.
+pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        let io = cause.downcast_ref::<io::Error>();
+        let json = cause.downcast_ref::<serde_json::Error>().and_then(serde_json::Error::io_error_kind);
+        let csv = cause.downcast_ref::<csv::Error>().map(csv::Error::kind);
+        io.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+            || json == Some(io::ErrorKind::BrokenPipe)
+            || matches!(csv, Some(csv::ErrorKind::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe)
+    })
+}
+/// By which spreadsheets know that a file is in UTF-8.
+pub(crate) const UTF8_BOM: &[u8] = "\u{feff}".as_bytes();
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COLUMNS: &[Column] = &[("NAME", "name"), ("TOTAL", "counters.total"), ("SUPPLIES", "supplies")];
+
+    fn printed(format: ListingFormat) -> String {
+        let mut out = Vec::new();
+        let mut printer = ListingWriter::new(format, COLUMNS, &mut out).unwrap();
+        let line =
+            serde_json::json!({"name": "a,\u{1b}[31m", "counters": {"total": 7}, "supplies": [{"x": 1}]});
+        printer.line(&line).unwrap();
+        printer.finish().unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn every_format_shows_the_line() {
+        assert!(printed(ListingFormat::Json).contains(r#""total":7"#));
+        let csv = printed(ListingFormat::Csv);
+        let lines: Vec<&str> = csv.lines().collect();
+        assert_eq!(lines, ["name,total,supplies", "\"a,\u{1b}[31m\",7,\"[{\"\"x\"\":1}]\""]);
+        assert!(printed(ListingFormat::Table).contains('7'));
+    }
+
+    #[test]
+    fn amounts_are_written_with_their_units() {
+        assert_eq!(cell(&serde_json::json!({"feet": 900, "hours": 12})), "900 feet, 12 hours");
+    }
+
+    #[test]
+    fn tables_hold_no_escape_sequences() {
+        assert!(!printed(ListingFormat::Table).contains('\u{1b}'));
+        assert_eq!(
+            sanitize_cell("line 3: no such key\nline 7: not a prefix\n"),
+            "line 3: no such key; line 7: not a prefix"
+        );
+    }
+}

@@ -1,0 +1,187 @@
+//! A device and a reading, as listings show and search them. The JSON keys are those of `docs/api.md`.
+//!
+//! An unknown value is left out, never guessed or set to zero.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use quire_proto::id::{ANY_ZONE, Millis};
+use quire_proto::reading::{self, AlternativeValue, Condition, Counters, Reading, Status, Supply, Via};
+use quire_proto::{address, convert};
+use quire_web::api::MeterSchema;
+use quire_web::search::DeviceSearchText;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use crate::model::period::DAY_MS;
+
+/// A device with its latest reading.
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[allow(missing_docs, reason = "docs/api.md describes the keys")]
+pub struct DeviceLine {
+    pub id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub address: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
+    pub zone: String,
+    pub node: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub via: Vec<Via>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vendor: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mac: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firmware: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asset: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<Status>,
+    pub conditions: Vec<Condition>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub display: Option<String>,
+    pub counters: Counters,
+    pub supplies: Vec<Supply>,
+    /// Of `meters` those that started over.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = BTreeMap<String, MeterSchema>)]
+    pub counter_epochs: Map<String, Value>,
+    #[schema(value_type = BTreeMap<String, MeterSchema>)]
+    pub meters: Map<String, Value>,
+    pub sources: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<AlternativeValue>,
+    #[schema(format = DateTime)]
+    pub first_seen: String,
+    #[schema(format = DateTime)]
+    pub last_seen: String,
+    #[schema(format = DateTime)]
+    pub metered_at: String,
+    /// Lists have none that left the reports, unless they are asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub expired_at: Option<String>,
+    pub site: String,
+    pub customer: String,
+    pub managed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    /// Offline, or not read for three days, at a site that is not revoked.
+    pub silent: bool,
+    /// First seen in the last seven days.
+    pub new: bool,
+    /// Whether its site, and not the device itself, gives the status as unknown.
+    #[serde(skip)]
+    pub(crate) is_unpolled: bool,
+    /// Of the site's registration: with the id, where the next page starts.
+    #[serde(skip)]
+    pub key: i64,
+}
+
+/// One reading.
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[allow(missing_docs, reason = "docs/api.md describes the keys")]
+pub struct ReadingLine {
+    pub id: String,
+    pub device: String,
+    pub unit: String,
+    #[schema(format = DateTime)]
+    pub at: String,
+    pub node: String,
+    pub epoch: u64,
+    /// Its number in the site's outbox: each once, later ones are higher.
+    pub seq: u64,
+    pub counters: Counters,
+    pub supplies: Vec<Supply>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<Status>,
+    /// From a node that no longer owned the unit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
+    pub site: String,
+    /// Where it stands in the table: the next page starts behind it.
+    #[serde(skip)]
+    pub key: i64,
+}
+
+/// Decodes a stored reading. It was validated before it was stored; if the disk corrupted it, it is empty.
+pub(crate) fn decode_reading(bytes: &[u8]) -> Reading {
+    convert::decode(bytes).unwrap_or_default()
+}
+
+/// A device's address without the port, and the key by which addresses are sorted.
+pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
+    let host = address::socket(address).map_or_else(|| address.to_owned(), |at| at.ip().to_string());
+    let bytes = host.parse().ok().map(|ip: IpAddr| match ip.to_canonical() {
+        IpAddr::V4(ip) => format!("4{:08x}", ip.to_bits()),
+        IpAddr::V6(ip) => format!("6{:032x}", ip.to_bits()),
+    });
+    (host, bytes)
+}
+
+/// The `search` column of a device: what its pages show of a reading.
+pub(crate) fn device_search_text(id: &str, zone: &str, reading: &reading::Reading) -> String {
+    let (facts, mut text) = (&reading.facts, DeviceSearchText::default());
+    let mac = facts.mac.map(|mac| mac.to_string());
+    let values = [
+        &facts.vendor,
+        &facts.model,
+        &facts.serial,
+        &mac,
+        &facts.name,
+        &facts.location,
+        &facts.asset,
+        &facts.firmware,
+    ];
+    let zone = Some(zone).filter(|zone| *zone != ANY_ZONE);
+    values
+        .into_iter()
+        .map(Option::as_deref)
+        .chain([Some(id), zone])
+        .flatten()
+        .for_each(|value| text.add(value));
+    reading.conditions.iter().for_each(|condition| text.add(condition.word()));
+    for supply in &reading.supplies {
+        text.add_supply(&supply.name, supply.kind.word(), supply.state.word());
+    }
+    text.finish()
+}
+
+/// A device that was not read for this long is silent, as is one that its site reports as offline.
+pub(crate) const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
+/// A device is new for this long after it was first seen.
+const NEW_FOR_MS: u64 = 7 * DAY_MS;
+
+/// Devices whose `heard_ms` is lower than this are silent.
+pub(crate) fn silent_before(now: Millis) -> i64 {
+    i64::try_from(now.0.saturating_sub(SILENT_AFTER_MS).max(1)).unwrap_or(i64::MAX)
+}
+
+/// Devices whose `first_seen_ms` is higher than this are new.
+pub(crate) fn new_after(now: Millis) -> i64 {
+    i64::try_from(now.0.saturating_sub(NEW_FOR_MS)).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_sorted_by_their_octets() {
+        let homes =
+            ["10.1.10.2:161", "10.1.10.100:161", "10.1.9.3", "[fd00::1]:161", ""].map(host_and_sort_key);
+        let hosts = homes.each_ref().map(|home| home.0.as_str());
+        assert_eq!(hosts, ["10.1.10.2", "10.1.10.100", "10.1.9.3", "fd00::1", ""]);
+        assert!(homes[2].1 < homes[0].1 && homes[0].1 < homes[1].1 && homes[1].1 < homes[3].1);
+        assert_eq!(homes[4].1, None);
+    }
+}

@@ -1,0 +1,161 @@
+//! Reasons for refusing a user, an enrolment or a link.
+
+use crate::database::AdminStoreError;
+
+pub(crate) fn malformed(what: impl Into<String>) -> LinkError {
+    LinkRefusal::Malformed(what.into()).into()
+}
+
+/// Why a request of a user, a token or a command is refused. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum ActionError {
+    /// The request itself is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The caller's role or scope does not allow it.
+    #[error("{0}")]
+    Forbidden(String),
+    /// Also for what exists outside the caller's scope.
+    #[error("{0}")]
+    NotFound(String),
+    /// The current state does not allow it.
+    #[error("{0}")]
+    Conflict(String),
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] AdminStoreError),
+}
+
+impl ActionError {
+    pub(crate) fn no_site(name: &str) -> Self {
+        ActionError::NotFound(format!("no site named `{name}`"))
+    }
+
+    /// Converts the violation of a unique index into a conflict with this message.
+    pub(crate) fn if_duplicate(message: String) -> impl FnOnce(sqlx::Error) -> Self {
+        move |error| match error {
+            sqlx::Error::Database(error) if error.is_unique_violation() => ActionError::Conflict(message),
+            error => error.into(),
+        }
+    }
+}
+
+impl From<sqlx::Error> for ActionError {
+    fn from(error: sqlx::Error) -> Self {
+        ActionError::Store(error.into())
+    }
+}
+
+/// Why a registration is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum RegisterError {
+    /// Also what an expired code of long ago gets.
+    #[error("the code is wrong")]
+    Wrong,
+    /// It was right once.
+    #[error(
+        "the code has expired: the site's Manage page in the Web Admin, or `quire-admin site code`, makes a new one"
+    )]
+    Expired,
+    /// By another cluster, or by this one with other keys.
+    #[error("the code has been used already")]
+    Used,
+    /// One cluster is one site.
+    #[error("this cluster already belongs to the site `{0}`")]
+    Enrolled(String),
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] AdminStoreError),
+}
+
+/// Why a link or one of its messages is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkRefusal {
+    /// A higher epoch was accepted before.
+    #[error("epoch: lower than {highest}, which was accepted before")]
+    Epoch {
+        /// The highest that was ever accepted for the cluster.
+        highest: u64,
+    },
+    /// A newer stream of the site took this one's place.
+    #[error("replaced: another stream of the site is newer")]
+    Replaced {
+        /// The highest that was ever accepted for the cluster.
+        highest: u64,
+    },
+    /// A batch does not continue where the last one ended.
+    #[error("gap: expected {expected}, got {got}")]
+    Gap {
+        /// The number after the mark.
+        expected: u64,
+        /// The batch's first.
+        got: u64,
+    },
+    /// The site's certificate in the hands of another cluster.
+    #[error("cluster: the site is enrolled by another cluster")]
+    Cluster,
+    /// A node speaks with another node's certificate.
+    #[error("node: the certificate is another node's")]
+    Node,
+    /// Its cluster has no such member any more.
+    #[error("removed: the node was removed from its cluster")]
+    Removed,
+    /// `site revoke`, or a site that this server does not know.
+    #[error("revoked: the site is no longer welcome")]
+    Revoked,
+    /// The site speaks a newer language.
+    #[error("version: this server speaks wire version {}", quire_proto::WIRE_VERSION)]
+    Version,
+    /// What no honest site sends.
+    #[error("malformed: {0}")]
+    Malformed(String),
+}
+
+impl LinkRefusal {
+    /// The epoch that stands against the caller's; 0 where epochs are not the matter.
+    pub(crate) fn highest(&self) -> u64 {
+        if let LinkRefusal::Epoch { highest } | LinkRefusal::Replaced { highest } = self {
+            *highest
+        } else {
+            0
+        }
+    }
+
+    /// The word before the colon, for metrics.
+    pub(crate) fn word(&self) -> &'static str {
+        match self {
+            LinkRefusal::Epoch { .. } => "epoch",
+            LinkRefusal::Replaced { .. } => "replaced",
+            LinkRefusal::Gap { .. } => "gap",
+            LinkRefusal::Cluster => "cluster",
+            LinkRefusal::Node => "node",
+            LinkRefusal::Removed => "removed",
+            LinkRefusal::Revoked => "revoked",
+            LinkRefusal::Version => "version",
+            LinkRefusal::Malformed(_) => "malformed",
+        }
+    }
+}
+
+/// Either the store failed, or the caller is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum LinkError {
+    /// Not the caller's fault: it may come again.
+    #[error(transparent)]
+    Store(#[from] AdminStoreError),
+    /// The caller's fault.
+    #[error(transparent)]
+    Refused(#[from] LinkRefusal),
+}
+
+impl From<sqlx::Error> for LinkError {
+    fn from(error: sqlx::Error) -> Self {
+        LinkError::Store(error.into())
+    }
+}
+
+impl From<sqlx::Error> for RegisterError {
+    fn from(error: sqlx::Error) -> Self {
+        RegisterError::Store(error.into())
+    }
+}

@@ -1,0 +1,18 @@
+//! The types that all features share. Nothing here does I/O.
+//!
+//! `site` and `device` have the lines of listings, `period` the calendar, `tally` and `units` the arithmetic of meters, `href` the
+//! addresses of pages, `choice` the words for enums, and `error` the reasons for refusing a user or a site.
+
+pub(crate) mod choice;
+pub mod device;
+pub mod error;
+pub(crate) mod href;
+pub mod period;
+pub mod site;
+pub(crate) mod tally;
+pub mod units;
+
+pub use self::device::{DeviceLine, ReadingLine};
+pub use self::error::{ActionError, LinkError, LinkRefusal, RegisterError};
+pub(crate) use self::period::format_time;
+pub use self::site::{LinkLine, SiteLine};

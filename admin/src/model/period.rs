@@ -1,0 +1,291 @@
+//! Billing periods and calendar months in a time zone, and the parsing of their bounds from user input.
+
+use std::str::FromStr;
+
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan as _, Zoned};
+use quire_proto::id::Millis;
+use quire_proto::input::{DateInput, parse_date};
+
+use crate::database::uint;
+
+pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// A time range. A reading exactly at a boundary belongs to the earlier period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Period {
+    /// Its beginning.
+    pub from: Millis,
+    /// Its end.
+    pub to: Millis,
+}
+
+/// A bound of a period as the user types it. A day or a month stands for its first midnight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PeriodBound(DateInput);
+
+impl FromStr for PeriodBound {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        parse_date(text).map(PeriodBound)
+    }
+}
+
+/// Looks up a time zone by name: `Europe/Berlin`.
+pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
+    // Also on a machine that knows no other.
+    if name.eq_ignore_ascii_case("UTC") {
+        return Ok(TimeZone::UTC);
+    }
+    TimeZone::get(name).map_err(|error| format!("{error} (expected a name as in /usr/share/zoneinfo)"))
+}
+
+pub(crate) fn midnight(day: Date, zone: &TimeZone) -> Millis {
+    day.to_zoned(zone.clone()).map_or(Millis(0), |midnight| millis(&midnight))
+}
+
+fn millis(at: &Zoned) -> Millis {
+    Millis(u64::try_from(at.timestamp().as_millisecond()).unwrap_or(0))
+}
+
+pub(crate) fn local(at: Millis, zone: &TimeZone) -> Zoned {
+    let at = i64::try_from(at.0).ok().and_then(|at| Timestamp::from_millisecond(at).ok());
+    at.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
+}
+
+/// The day whose midnight is nearest to `at`, which may be the midnight of another time zone.
+fn nearest_day(at: Millis, zone: &TimeZone) -> Date {
+    local(Millis(at.0.saturating_add(DAY_MS / 2)), zone).date()
+}
+
+/// The beginning of that day.
+pub(crate) fn nearest_midnight(at: Millis, zone: &TimeZone) -> Millis {
+    midnight(nearest_day(at, zone), zone)
+}
+
+/// The start of the month that contains `at`. A boundary belongs to the month before, as in a [`Period`].
+pub(crate) fn month_start(at: Millis, zone: &TimeZone) -> Millis {
+    let just_before = Millis(at.0.saturating_sub(1));
+    midnight(local(just_before, zone).date().first_of_month(), zone)
+}
+
+/// The day in which something happened, by the same rule.
+pub(crate) fn day_of(at: Millis, zone: &TimeZone) -> Period {
+    let day = local(Millis(at.0.saturating_sub(1)), zone).date();
+    Period { from: midnight(day, zone), to: midnight(day.saturating_add(1.days()), zone) }
+}
+
+impl Period {
+    /// Between two moments. Where one is not given, it lies a month from the other; without both it is the last whole month. One
+    /// that has not begun is refused: in its report every device would pass for one that could not be read.
+    pub(crate) fn between(
+        from: Option<PeriodBound>,
+        to: Option<PeriodBound>,
+        zone: &TimeZone,
+        now: Millis,
+    ) -> Result<Period, String> {
+        let (from, to) = (from.map(|from| from.0.start(zone, now)), to.map(|to| to.0.start(zone, now)));
+        let later = |at: Millis, months: i32| {
+            local(at, zone).checked_add(months.months()).map_or(at, |later| millis(&later))
+        };
+        let period = match (from, to) {
+            (None, None) => Month::last_complete(zone, now).period(zone),
+            (Some(from), None) => Period { from, to: later(from, 1) },
+            (None, Some(to)) => Period { from: later(to, -1), to },
+            (Some(from), Some(to)) => Period { from, to },
+        };
+        let (from, to) = (period.from.rfc3339(), period.to.rfc3339());
+        if period.from >= period.to {
+            return Err(format!("the end of the period, {to}, must be later than its beginning, {from}"));
+        }
+        if !period.has_begun(now) {
+            return Err(format!(
+                "the period has not begun: it begins at {from}, and now it is {}",
+                now.rfc3339()
+            ));
+        }
+        Ok(period)
+    }
+
+    /// Whether there can be readings of it.
+    pub(crate) fn has_begun(self, now: Millis) -> bool {
+        self.from < now
+    }
+
+    /// When a billing period becomes final: four days after its end. By then, sites have reported nearly all
+    /// readings, even after a weekend and a holiday.
+    pub(crate) fn final_at(self, zone: &TimeZone) -> Millis {
+        midnight(nearest_day(self.to, zone).saturating_add(4.days()), zone)
+    }
+
+    /// The day of [`Self::final_at`]: `5 January 2027`.
+    pub(crate) fn final_on(self, zone: &TimeZone) -> String {
+        local(self.final_at(zone), zone).strftime("%-d %B %Y").to_string()
+    }
+
+    pub(crate) fn last_day(self, zone: &TimeZone) -> Date {
+        local(Millis(self.to.0.saturating_sub(1)), zone).date()
+    }
+
+    /// `1 to 31 December 2026`, or `15 November to 14 December 2026`.
+    pub(crate) fn days(self, zone: &TimeZone) -> String {
+        let (first, last) = (local(self.from, zone).date(), self.last_day(zone));
+        let format = match (first.year() == last.year(), first.month() == last.month()) {
+            (true, true) => "%-d",
+            (true, false) => "%-d %B",
+            (false, _) => "%-d %B %Y",
+        };
+        format!("{} to {}", first.strftime(format), last.strftime("%-d %B %Y"))
+    }
+}
+
+/// A calendar month, by its first day.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Month(Date);
+
+impl FromStr for Month {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match parse_date(text) {
+            Ok(DateInput::Month(first)) => Ok(Month(first)),
+            Ok(_) | Err(_) => Err(format!("`{text}` is no month: expected 2026-12")),
+        }
+    }
+}
+
+impl Month {
+    /// The last month that has ended.
+    pub(crate) fn last_complete(zone: &TimeZone, now: Millis) -> Month {
+        Month(local(now, zone).date().first_of_month()).add_months(-1)
+    }
+
+    /// The month that is `months` later.
+    pub(crate) fn add_months(self, months: i32) -> Month {
+        Month(self.0.saturating_add(months.months()))
+    }
+
+    /// The name of a period that ends at `end`, even if that is the midnight of another time zone: the month of
+    /// its last day.
+    pub(crate) fn of_period_end(end: Millis, zone: &TimeZone) -> Month {
+        Month(nearest_day(end, zone).saturating_sub(1.days()).first_of_month())
+    }
+
+    /// 1 for January.
+    pub(crate) fn number(self) -> i8 {
+        self.0.month()
+    }
+
+    /// This day of it, or its last one if it is shorter.
+    pub(crate) fn day_or_last(self, day: i8) -> Date {
+        self.0.with().day(day).build().unwrap_or_else(|_| self.0.last_of_month())
+    }
+
+    pub(crate) fn period(self, zone: &TimeZone) -> Period {
+        Period { from: midnight(self.0, zone), to: midnight(self.add_months(1).0, zone) }
+    }
+
+    /// `2026-12`, as forms and addresses have it.
+    pub(crate) fn short(self) -> String {
+        self.0.strftime("%Y-%m").to_string()
+    }
+
+    /// `December 2026`.
+    pub(crate) fn long(self) -> String {
+        self.0.strftime("%B %Y").to_string()
+    }
+}
+
+pub(crate) fn format_time(at_ms: i64) -> String {
+    Millis(uint(at_ms)).rfc3339()
+}
+
+/// An RFC 3339 time as pages show it: `30 Nov 2026, 23:58`.
+pub(crate) fn local_time(at: &str, zone: &TimeZone) -> String {
+    at.parse().map(|at| local(at, zone).strftime("%-d %b %Y, %H:%M").to_string()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Central Europe, whatever this machine knows.
+    fn berlin() -> TimeZone {
+        TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()
+    }
+
+    fn period(from: Option<&str>, to: Option<&str>) -> Result<(String, String), String> {
+        let parsed =
+            |text: Option<&str>| -> Result<Option<PeriodBound>, String> { text.map(str::parse).transpose() };
+        let now = "2026-12-18T08:30:00Z".parse().unwrap();
+        let period = Period::between(parsed(from)?, parsed(to)?, &berlin(), now)?;
+        Ok((period.from.rfc3339(), period.to.rfc3339()))
+    }
+
+    #[test]
+    fn a_period_is_a_month_unless_both_ends_are_given() {
+        let november = ("2026-10-31T23:00:00.000Z".to_owned(), "2026-11-30T23:00:00.000Z".to_owned());
+        assert_eq!(period(None, None), Ok(november.clone()));
+        assert_eq!(period(Some("2026-11-01"), None), Ok(november.clone()));
+        assert_eq!(period(Some("2026-11"), Some("2026-12-01 00:00")), Ok(november.clone()));
+        assert_eq!(period(None, Some("2026-12-01")), Ok(november.clone()));
+        assert_eq!(period(None, Some("2026-12-01T00:00:00+01:00")), Ok(november));
+        // Summer time begins in it: the month has an hour less.
+        let march = ("2026-02-28T23:00:00.000Z".to_owned(), "2026-03-31T22:00:00.000Z".to_owned());
+        assert_eq!(period(Some("2026-03-01"), Some("2026-04-01")), Ok(march));
+    }
+
+    #[test]
+    fn what_is_no_period_is_refused() {
+        assert!(period(Some("2026-12-01"), Some("2026-12-01")).unwrap_err().contains("must be later"));
+        assert!(period(Some("2026-12-19"), None).unwrap_err().contains("has not begun"));
+        assert!(period(Some("2026-12-18"), None).is_ok(), "it is still running");
+        for text in ["", "soon", "2026-13-01", "2026-12-01T25:00:00"] {
+            assert!(period(Some(text), None).unwrap_err().contains("is no time: expected"), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_happens_at_midnight_belongs_to_the_month_before() {
+        let began = |at: &str| month_start(at.parse().unwrap(), &berlin()).rfc3339();
+        assert_eq!(began("2026-10-31T23:00:00Z"), "2026-09-30T22:00:00.000Z");
+        assert_eq!(began("2026-10-31T23:00:00.001Z"), "2026-10-31T23:00:00.000Z");
+        assert_eq!(month_start(Millis(0), &TimeZone::UTC), Millis(0), "nothing is older");
+        let day = |at: &str| {
+            let day = day_of(at.parse().unwrap(), &berlin());
+            [day.from, day.to].map(Millis::rfc3339)
+        };
+        // It has 25 hours.
+        let longest = ["2026-10-24T22:00:00.000Z", "2026-10-25T23:00:00.000Z"];
+        assert_eq!([day("2026-10-24T22:00:00.001Z"), day("2026-10-25T23:00:00Z")], [longest; 2]);
+    }
+
+    #[test]
+    fn a_month_is_final_when_the_fifth_day_of_the_next_one_begins() {
+        let month: Month = "2026-12".parse().unwrap();
+        let period = month.period(&berlin());
+        assert_eq!(period.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");
+        assert_eq!(period.final_on(&berlin()), "5 January 2027");
+        // A server whose zone was changed bills the same months on.
+        for zone in [berlin(), TimeZone::UTC, TimeZone::posix("<-11>11").unwrap()] {
+            assert_eq!(Month::of_period_end(period.to, &zone), month);
+            assert_eq!(nearest_midnight(period.to, &zone), month.period(&zone).to);
+        }
+    }
+
+    #[test]
+    fn months_have_names_and_neighbours() {
+        let month: Month = "2026-12".parse().unwrap();
+        assert_eq!((month.short().as_str(), month.long().as_str()), ("2026-12", "December 2026"));
+        assert_eq!(
+            [month, month.add_months(2)].map(|month| month.period(&berlin()).days(&berlin())),
+            ["1 to 31 December 2026", "1 to 28 February 2027"]
+        );
+        assert_eq!([month.add_months(1).short(), month.add_months(-12).short()], ["2027-01", "2025-12"]);
+        assert_eq!(month.period(&berlin()).from.rfc3339(), "2026-11-30T23:00:00.000Z");
+        assert!(["2026", "2026-13", "2026-12-01", ""].iter().all(|text| text.parse::<Month>().is_err()));
+        assert!(parse_time_zone("utc").is_ok() && parse_time_zone("Nowhere/At_All").is_err());
+    }
+}

@@ -1,0 +1,156 @@
+//! A site and its link, as listings show them. The JSON keys are those of `docs/api.md`.
+
+use std::collections::BTreeMap;
+
+use quire_web::{counted, grouped};
+use serde::Serialize;
+
+/// A site.
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+pub struct SiteLine {
+    /// In certificates.
+    pub id: String,
+    /// For people.
+    #[serde(rename = "site")]
+    pub name: String,
+    /// `waiting` for its cluster to use the code, `enrolled` or `revoked`.
+    pub state: &'static str,
+    /// What the cluster calls itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// True while its one stream is open.
+    pub connected: bool,
+    /// `service`: it stays connected; `normal`: it only checks in. As its cluster said last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<&'static str>,
+    /// It should have come, and did not, so its state is unknown.
+    pub overdue: bool,
+    /// RFC 3339.
+    #[schema(format = DateTime)]
+    pub created_at: String,
+    /// Until when the code may be used, where the site waits for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub code_expires_at: Option<String>,
+    /// When its cluster used the code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub enrolled_at: Option<String>,
+    /// Of whatever stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub last_message: Option<String>,
+    /// Of the node that spoke last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Highest epoch ever accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
+    /// The high-water mark.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub through: Option<u64>,
+    /// Cluster members at the last check-in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<u64>,
+    /// Of these alive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alive: Option<u64>,
+    /// Entries of the outbox that waited on site at the last check-in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending: Option<u64>,
+    /// How far the time by which it dates its readings is off ours: `2 h behind`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock: Option<String>,
+    /// Devices that are listed here: not those that left the reports.
+    pub devices: u64,
+    /// Readings that came; old ones are thinned out since.
+    pub readings: u64,
+    /// The name of the customer that owns it.
+    pub customer: String,
+    /// Managed devices that are offline or were not read for three days.
+    pub silent: u64,
+    /// The number of nodes that run each version, where the site reports that.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_versions: BTreeMap<String, u64>,
+    /// Whether its leader runs the first release.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub earlier_release: bool,
+    /// What needs attention, in words. Empty if nothing does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
+    /// Of the registration.
+    #[serde(skip)]
+    pub(crate) key: i64,
+    /// The name in lower case.
+    #[serde(skip)]
+    pub(crate) folded: String,
+}
+
+impl SiteLine {
+    /// Whether what it said last still holds.
+    pub(crate) fn is_alive(&self) -> bool {
+        self.state == "enrolled" && !self.overdue
+    }
+
+    /// How many of its nodes were offline at the last check-in; 0 if that is out of date.
+    pub(crate) fn nodes_down(&self) -> u64 {
+        let down = self.members.zip(self.alive).map_or(0, |(members, alive)| members.saturating_sub(alive));
+        if self.is_alive() { down } else { 0 }
+    }
+
+    /// Its connection in the words of pages, and the CSS class for them. A site with a problem is never green.
+    pub(crate) fn connection(&self) -> (&'static str, &'static str) {
+        let tone = if self.problems.is_empty() { "good" } else { "warn" };
+        match self.state {
+            "revoked" => ("revoked", "off"),
+            "waiting" if self.problems.is_empty() => ("not yet connected", "warn"),
+            "waiting" => ("connection string expired", "bad"),
+            _ if self.connected => ("connected", tone),
+            _ if self.overdue => ("overdue", "bad"),
+            _ if self.checks_in() => ("checked in", tone),
+            _ => ("not connected", "off"),
+        }
+    }
+
+    /// Its problems other than the one that [`Self::connection`] names.
+    pub(crate) fn other_problems(&self) -> Vec<&str> {
+        self.problems.iter().map(String::as_str).filter(|problem| *problem != self.connection().0).collect()
+    }
+
+    pub(crate) fn find_problems(&self, is_code_expired: bool) -> Vec<String> {
+        let of = |part: u64, whole: u64, thing| format!("{} of {}", grouped(&part), counted(&whole, thing));
+        let (down, members) = (self.nodes_down(), self.members.unwrap_or(0));
+        let problems = [
+            (self.state == "waiting" && is_code_expired).then(|| "connection string expired".to_owned()),
+            self.overdue.then(|| "overdue".to_owned()),
+            (down > 0).then(|| format!("{} offline", of(down, members, "node"))),
+            (self.silent > 0).then(|| format!("{} silent", of(self.silent, self.devices, "printer"))),
+            self.clock.as_ref().map(|off| format!("clock {off}")),
+        ];
+        problems.into_iter().flatten().filter(|_| self.state != "revoked").collect()
+    }
+
+    /// Whether it comes now and then, and has nothing to say in between.
+    pub(crate) fn checks_in(&self) -> bool {
+        self.mode == Some("normal")
+    }
+}
+
+/// A live stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
+pub struct LinkLine {
+    /// The site's name.
+    pub site: String,
+    /// The name of the node that holds it.
+    pub node: String,
+    /// Of the claim.
+    pub epoch: u64,
+    /// `normal` or `service`.
+    pub mode: String,
+    /// RFC 3339.
+    #[schema(format = DateTime)]
+    pub since: String,
+    /// RFC 3339.
+    #[schema(format = DateTime)]
+    pub last_message: String,
+}

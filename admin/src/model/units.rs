@@ -1,0 +1,270 @@
+//! Usage by unit: how much of a device's total was counted in impressions, in sheets or in something else.
+//!
+//! A total's meter counts on when its unit changes. So a tally also has an entry for each unit other than
+//! impressions, with the part of the total's usage that was counted in it. The rest is impressions.
+//!
+//! The mono count of a black-only printer is its total. One more entry has the part of mono that is sheets.
+//!
+//! Invariant: the units of a period add up to the total's usage, and the months of a year add up to the year
+//! in each unit.
+
+use std::collections::BTreeMap;
+
+use quire_proto::reading::Reading;
+use quire_proto::store::{Stand, Tally};
+use serde::Serialize;
+
+use crate::model::tally::{MONO, TOTAL, stand_of, stand_or_insert};
+
+const SHEETS: &str = "sheets";
+
+/// The units by their stored numbers, from [`FIRST_UNIT`] on. New ones go to the end. The first one stands for
+/// every unit that a profile names and this list lacks.
+const UNITS: [&str; 12] = [
+    "other units",
+    SHEETS,
+    "labels",
+    "items",
+    "feet",
+    "meters",
+    "inches/10000",
+    "micrometers",
+    "lines",
+    "characters",
+    "dot-rows",
+    "hours",
+];
+
+/// `Stand::counter` of the first unit, well above that of any counter.
+const FIRST_UNIT: u32 = 100;
+/// `Stand::counter` of the part of mono that was counted in sheets.
+const MONO_SHEETS: u32 = 99;
+
+/// The usage of a total, or of several, by what was counted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
+pub struct UsageByUnit {
+    /// Printed sides.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impressions: Option<u64>,
+    /// Sheets, printed on one side or on both.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sheets: Option<u64>,
+    /// What is no page, by unit: `feet`, `lines`, `hours`...
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub other: BTreeMap<&'static str, u64>,
+}
+
+impl UsageByUnit {
+    /// The usage from one tally of a device to a later one.
+    pub(crate) fn between(from: &Tally, to: &Tally) -> UsageByUnit {
+        let mut used = UsageByUnit::default();
+        let Some(total) = stand_of(to, TOTAL) else { return used };
+        let mut left = increase(from, total);
+        for (counter, unit) in (FIRST_UNIT..).zip(UNITS) {
+            let amount = stand_of(to, counter).map_or(0, |stand| increase(from, stand)).min(left);
+            left -= amount;
+            if amount == 0 && counter_of(&total.unit) != Some(counter) {
+                continue;
+            }
+            match unit {
+                SHEETS => used.sheets = Some(amount),
+                _ => used.other.extend([(unit, amount)]),
+            }
+        }
+        used.impressions = (0 < left || total.unit.is_empty()).then_some(left);
+        used
+    }
+
+    /// The amount that a total in this unit shows. Sheets and impressions are both pages, so a device that
+    /// changes between them keeps the pages of the whole period. No other units are added up.
+    pub(crate) fn total_in(&self, unit: Option<&str>) -> Option<u64> {
+        match unit {
+            None | Some(SHEETS) => sum(self.impressions, self.sheets),
+            Some(unit) => self.other.get(unit).or_else(|| self.other.get(UNITS[0])).copied(),
+        }
+    }
+
+    /// Adds what another device used.
+    pub(crate) fn add(&mut self, more: &UsageByUnit) {
+        self.impressions = sum(self.impressions, more.impressions);
+        self.sheets = sum(self.sheets, more.sheets);
+        for (unit, more) in &more.other {
+            let amount = self.other.entry(*unit).or_default();
+            *amount = amount.saturating_add(*more);
+        }
+    }
+}
+
+pub(crate) fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).reduce(u64::saturating_add)
+}
+
+/// The stored number of a total's unit; `None` for impressions.
+fn counter_of(unit: &str) -> Option<u32> {
+    let known = (FIRST_UNIT..).zip(UNITS).find(|(_, known)| *known == unit);
+    (!unit.is_empty()).then(|| known.map_or(FIRST_UNIT, |(counter, _)| counter))
+}
+
+fn is_unit(stand: &Stand) -> bool {
+    FIRST_UNIT <= stand.counter
+}
+
+/// The usage that an entry has beyond the same entry of an earlier tally.
+fn increase(earlier: &Tally, stand: &Stand) -> u64 {
+    stand.used.saturating_sub(stand_of(earlier, stand.counter).map_or(0, |earlier| earlier.used))
+}
+
+fn add_to_unit(tally: &mut Tally, counter: u32, more: u64) {
+    let stand = stand_or_insert(tally, &Stand { counter, ..Stand::default() });
+    stand.used = stand.used.saturating_add(more);
+}
+
+/// Completes a tally of the first release, which has no entries for units: all of its total's usage counts as
+/// being in the total's unit.
+pub(crate) fn complete(tally: &mut Tally) {
+    let Some(total) = stand_of(tally, TOTAL).filter(|_| !tally.stands.iter().any(is_unit)) else { return };
+    if let Some((counter, used)) = counter_of(&total.unit).zip(Some(total.used)) {
+        add_to_unit(tally, counter, used);
+    }
+}
+
+/// Gives a new tally the units of the one before it. Returns the unit of its total, and the usage since.
+fn copy_units(tally: &mut Tally, before: &Tally) -> (Option<u32>, u64) {
+    tally.stands.retain(|stand| !is_unit(stand));
+    tally.stands.extend(before.stands.iter().filter(|stand| is_unit(stand)).cloned());
+    stand_of(tally, TOTAL).map_or((None, 0), |total| (counter_of(&total.unit), increase(before, total)))
+}
+
+/// Books the usage since the tally `before` in the unit that the total has now.
+pub(crate) fn book(tally: &mut Tally, before: &Tally) {
+    if let (Some(counter), more) = copy_units(tally, before) {
+        add_to_unit(tally, counter, more);
+    }
+}
+
+/// Like [`book`] for the tally of a late reading. No unit gets beyond what the tally `after` it has.
+pub(crate) fn book_between(tally: &mut Tally, before: &Tally, after: &Tally) {
+    let (own, mut left) = copy_units(tally, before);
+    for stand in after.stands.iter().filter(|stand| is_unit(stand)) {
+        let more = increase(before, stand).min(left);
+        left -= more;
+        add_to_unit(tally, stand.counter, more);
+    }
+    // Else it would pass for a tally of the first release.
+    own.into_iter().for_each(|counter| add_to_unit(tally, counter, 0));
+    carry_mono_sheets(tally, before, stand_of(after, MONO_SHEETS).map(|after| increase(before, after)));
+}
+
+/// Books mono's usage since the tally `before` as sheets, if the reading's mono is its total in sheets. A mono
+/// count from another source counts impressions, whatever the total does.
+pub(crate) fn book_mono(tally: &mut Tally, before: &Tally, reading: &Reading) {
+    let [mono, total] = ["counters.mono", "counters.total"].map(|field| reading.sources.get(field));
+    let is_sheets = reading.counters.unit.as_deref() == Some(SHEETS) && mono.is_some() && mono == total;
+    carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
+}
+
+/// Books the usage of a typed tally in the units of the tally `before` it.
+pub(crate) fn book_typed(tally: &mut Tally, before: &Tally) {
+    book(tally, before);
+    let is_sheets =
+        stand_of(before, MONO_SHEETS).and(stand_of(before, TOTAL)).is_some_and(|it| it.unit == SHEETS);
+    carry_mono_sheets(tally, before, is_sheets.then_some(u64::MAX));
+}
+
+/// Gives a tally the mono sheets of the one before it, plus at `most` so much of mono's usage since.
+fn carry_mono_sheets(tally: &mut Tally, before: &Tally, most: Option<u64>) {
+    tally.stands.retain(|stand| stand.counter != MONO_SHEETS);
+    tally.stands.extend(stand_of(before, MONO_SHEETS).cloned());
+    if let Some((mono, most)) = stand_of(tally, MONO).zip(most) {
+        let more = increase(before, mono).min(most);
+        add_to_unit(tally, MONO_SHEETS, more);
+    }
+}
+
+/// The part of mono's usage from one tally to a later one that was counted in sheets.
+pub(crate) fn mono_sheets(from: &Tally, to: &Tally) -> Option<u64> {
+    let sheets = increase(from, stand_of(to, MONO_SHEETS)?).min(increase(from, stand_of(to, MONO)?));
+    (0 < sheets || stand_of(to, TOTAL).is_some_and(|total| total.unit == SHEETS)).then_some(sheets)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use quire_proto::reading::Counters;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::model::tally;
+
+    /// The stored tallies of totals with their units, one an hour.
+    fn tallies(totals: &[(u64, &str)]) -> Vec<Tally> {
+        let (mut meters, mut last) = (Vec::new(), Tally::default());
+        let next = |(hour, (total, unit)): (u64, &(u64, &str))| {
+            let unit = Some((*unit).to_owned()).filter(|unit| !unit.is_empty());
+            let counters = Counters { total: Some(*total), unit, ..Counters::default() };
+            let reading = Reading { counters, ..Reading::default() };
+            let next = tally::advance(&mut meters, &last, &reading, hour * 3_600_000);
+            last = tally::decode(&next.encode_to_vec());
+            last.clone()
+        };
+        (1..).zip(totals).map(next).collect()
+    }
+
+    /// `used.total` and `by_unit` of a line.
+    fn line(from: &Tally, to: &Tally) -> (Option<u64>, Value) {
+        (tally::used(from, to).total, json!(UsageByUnit::between(from, to)))
+    }
+
+    #[test]
+    fn a_period_in_which_sheets_become_impressions_has_both() {
+        let all =
+            tallies(&[(500, SHEETS), (540, SHEETS), (600, SHEETS), (9_000, ""), (9_150, ""), (9_200, "")]);
+        assert_eq!(line(&all[0], &all[1]), (Some(40), json!({"sheets": 40})));
+        assert_eq!(line(&all[1], &all[4]), (Some(210), json!({"impressions": 150, "sheets": 60})));
+        assert_eq!(line(&all[4], &all[5]), (Some(50), json!({"impressions": 50})));
+        assert_eq!(line(&all[0], &all[5]), (Some(300), json!({"impressions": 200, "sheets": 100})));
+    }
+
+    #[test]
+    fn lines_are_not_billed_as_pages_when_the_unit_changes() {
+        let all = tallies(&[(1_000, "lines"), (61_000, "lines"), (700, ""), (730, "")]);
+        assert_eq!(
+            line(&all[0], &all[3]),
+            (Some(30), json!({"impressions": 30, "other": {"lines": 60_000}}))
+        );
+        let all = tallies(&[(700, ""), (730, ""), (10, "tickets"), (15, "tickets")]);
+        assert_eq!(
+            line(&all[0], &all[3]),
+            (Some(5), json!({"impressions": 30, "other": {"other units": 5}}))
+        );
+    }
+
+    #[test]
+    fn tallies_of_the_first_release_give_the_totals_that_it_billed() {
+        let stored = |used, unit: &str| {
+            let stands = vec![Stand { used, unit: unit.to_owned(), ..Stand::default() }];
+            tally::decode(&Tally { at_ms: 1, stands }.encode_to_vec())
+        };
+        for (from, to, by_unit) in [
+            ("", "", json!({"impressions": 150})),
+            (SHEETS, SHEETS, json!({"sheets": 150})),
+            (SHEETS, "", json!({"impressions": 150})),
+            ("", SHEETS, json!({"sheets": 150})),
+            (SHEETS, "feet", json!({"other": {"feet": 150}})),
+        ] {
+            assert_eq!(line(&stored(100, from), &stored(250, to)), (Some(150), by_unit), "{from} to {to}");
+        }
+        let mut next = Tally { at_ms: 2, stands: vec![Stand { used: 130, ..Stand::default() }] };
+        book(&mut next, &stored(100, SHEETS));
+        assert_eq!(line(&stored(40, SHEETS), &next), (Some(90), json!({"impressions": 30, "sheets": 60})));
+    }
+
+    #[test]
+    fn a_late_tally_divides_each_unit_between_its_neighbours() {
+        let all = tallies(&[(500, SHEETS), (600, SHEETS), (9_000, ""), (9_150, "")]);
+        let mut late = Tally { at_ms: 2, stands: vec![Stand { used: 120, ..Stand::default() }] };
+        book_between(&mut late, &all[0], &all[3]);
+        assert_eq!(line(&all[0], &late).1, json!({"impressions": 20, "sheets": 100}));
+        assert_eq!(line(&late, &all[3]).1, json!({"impressions": 130}));
+    }
+}

@@ -1,0 +1,271 @@
+//! Management of sites: adding, new one-time codes, renaming, moving to another customer, and revoking.
+//!
+//! A row of `sites` is one registration. A site that was enrolled again has several, which share its name or its
+//! cluster. Renaming and moving take them all along, so that readings and bills stay with the site.
+
+pub(crate) mod enrolment;
+
+use quire_proto::id::Millis;
+use sqlx::{Any, AssertSqlSafe, Transaction};
+
+use crate::billing::schedule;
+use crate::database::{AdminStoreError, fold_case, int};
+use crate::model::{ActionError, SiteLine};
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::audit::AuditEvent;
+use crate::store::customers::{CustomerLine, checked_name};
+use crate::store::scope::CustomerScope;
+
+pub(crate) use self::enrolment::register;
+
+/// How long a one-time code of `site add` may be used.
+pub(crate) const CODE_TTL_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// A site's new one-time code, of which only a hash is stored.
+pub(crate) struct SiteCode {
+    pub(crate) site: String,
+    pub(crate) customer: String,
+    /// In groups, for typing.
+    pub(crate) code: String,
+    pub(crate) expires_at: Millis,
+}
+
+/// 120 bits: not to be guessed within a day, whatever the rate.
+const CODE_CHARS: usize = 24;
+const SITE_ID_CHARS: usize = 16;
+
+fn random_word(length: usize) -> Result<String, AdminStoreError> {
+    secret::random_word(length).map_err(AdminStoreError::Random)
+}
+
+fn name_taken(name: &str) -> String {
+    format!("a site named `{name}` exists already: choose another name")
+}
+
+/// Renames the registrations of a site. The name of a revoked site is refused too: listings would join the two.
+async fn rename(
+    tx: &mut Transaction<'_, Any>,
+    site: &SiteLine,
+    customer: i64,
+    new_name: &str,
+) -> Result<(), ActionError> {
+    let folded = fold_case(new_name);
+    let others = sqlx::query_scalar("SELECT count(*) FROM sites WHERE folded = $1 AND folded <> $2");
+    let others: i64 = others.bind(&folded).bind(&site.folded).fetch_one(&mut **tx).await?;
+    if others > 0 {
+        return Err(ActionError::Conflict(name_taken(new_name)));
+    }
+    let update = sqlx::query("UPDATE sites SET name = $1, folded = $2 WHERE folded = $3 AND customer = $4");
+    update.bind(new_name).bind(&folded).bind(&site.folded).bind(customer).execute(&mut **tx).await?;
+    Ok(())
+}
+
+/// Gives the registrations of a site, which is now called `name`, from one customer to another. Those of one
+/// cluster stay together, and belong to the site under whose name it was enrolled last.
+async fn move_registrations(
+    tx: &mut Transaction<'_, Any>,
+    site: &SiteLine,
+    name: &str,
+    (from, to): (i64, i64),
+    now: Millis,
+) -> Result<(), ActionError> {
+    let last = "FROM sites l WHERE l.cluster_id = sites.cluster_id AND l.customer = sites.customer
+                ORDER BY l.enrolled_at_ms DESC, l.key DESC LIMIT 1";
+    let owner = format!("SELECT coalesce((SELECT l.name {last}), name) FROM sites WHERE key = $1");
+    let owner: String = sqlx::query_scalar(AssertSqlSafe(owner)).bind(site.key).fetch_one(&mut **tx).await?;
+    if fold_case(&owner) != fold_case(name) {
+        return Err(ActionError::Conflict(format!(
+            "the cluster of `{name}` was enrolled again as `{owner}`: move that site, and this one goes with it"
+        )));
+    }
+    let update = format!(
+        "UPDATE sites SET customer = $1, rescheduled_ms = coalesce($4, rescheduled_ms) WHERE key IN
+             (SELECT key FROM sites WHERE customer = $2 AND coalesce((SELECT l.folded {last}), folded) = $3)"
+    );
+    let rescheduled_ms = schedule::rescheduled_by_move(tx, (from, to), now).await?;
+    let update = sqlx::query(AssertSqlSafe(update)).bind(to).bind(from).bind(fold_case(name));
+    update.bind(rescheduled_ms).execute(&mut **tx).await?;
+    Ok(())
+}
+
+/// If the site whose code is being used has a cluster already, revokes that registration and adds its successor,
+/// whose key and id are returned. Certificates name the id, so those of the earlier cluster become invalid.
+pub(super) async fn replace_if_enrolled(
+    tx: &mut Transaction<'_, Any>,
+    key: i64,
+    now: Millis,
+) -> Result<Option<(i64, String)>, AdminStoreError> {
+    // The update locks the row. It matches nothing if another cluster has just used the same code.
+    let enrolled = sqlx::query(
+        "UPDATE sites SET request_sha256 = NULL
+         WHERE key = $1 AND cluster_id IS NOT NULL AND request_sha256 IS NULL AND revoked_at_ms IS NULL",
+    );
+    if enrolled.bind(key).execute(&mut **tx).await?.rows_affected() == 0 {
+        return Ok(None);
+    }
+    end_registration(tx, key, now).await?;
+    let successor = sqlx::query_as(
+        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
+         SELECT $1, name, folded, $2, code_sha256, code_expires_ms, customer FROM sites WHERE key = $3
+         RETURNING key, id",
+    );
+    let successor = successor.bind(random_word(SITE_ID_CHARS)?).bind(int(now.0)?).bind(key);
+    Ok(Some(successor.fetch_one(&mut **tx).await?))
+}
+
+/// Marks a registration as revoked, and closes its jobs and alerts.
+async fn end_registration(
+    tx: &mut Transaction<'_, Any>,
+    key: i64,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let revoke = sqlx::query("UPDATE sites SET revoked_at_ms = $1 WHERE key = $2 AND revoked_at_ms IS NULL");
+    revoke.bind(int(now.0)?).bind(key).execute(&mut **tx).await?;
+    // What was never handed over is not kept: settings can carry passwords.
+    sqlx::query(
+            "UPDATE jobs SET state = 'failed', argument = '', encrypted = NULL, detail = 'the site was revoked', closed_at_ms = $1
+             WHERE closed_at_ms IS NULL AND site = $2",
+        )
+        .bind(int(now.0)?)
+        .bind(key)
+        .execute(&mut **tx)
+        .await?;
+    // Nobody tells their end any more.
+    sqlx::query(
+            "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",
+        )
+        .bind(int(now.0)?)
+        .bind(key)
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
+}
+
+/// Adds a site without naming its customer, and returns its one-time code.
+///
+/// # Errors
+/// [`ActionError::Conflict`] for a name in use.
+pub async fn add_site(store: &AdminStore, name: &str, now: Millis) -> Result<String, ActionError> {
+    Ok(add_site_to(store, name, None, now).await?.code)
+}
+
+/// Adds a site to a customer in scope.
+pub(crate) async fn add_site_to(
+    store: &AdminStore,
+    name: &str,
+    customer: Option<&str>,
+    now: Millis,
+) -> Result<SiteCode, ActionError> {
+    let site = checked_name("site", name)?;
+    let customer = match customer {
+        Some(customer) => store.customer(customer).await?,
+        None => implied_customer(store, &site, now).await?,
+    };
+    let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
+    let mut tx = store.begin_account_change().await?;
+    let key: i64 = sqlx::query_scalar(
+        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
+         VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING key",
+    )
+    .bind(random_word(SITE_ID_CHARS)?)
+    .bind(&site)
+    .bind(fold_case(&site))
+    .bind(int(now.0)?)
+    .bind(secret::sha256(code.as_bytes()))
+    .bind(int(expires_at.0)?)
+    .bind(customer.key)
+    .fetch_one(&mut *tx)
+    .await
+    .map_err(ActionError::if_duplicate(name_taken(&site)))?;
+    store.audit_site_in(&mut tx, key, "site.add", &format!("of {}", customer.name)).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(SiteCode { site, customer: customer.name, code: secret::grouped(&code), expires_at })
+}
+
+/// The customer of a new site for which none is named: that of a revoked site of this name, else the default
+/// customer, else the only one in scope.
+async fn implied_customer(store: &AdminStore, site: &str, now: Millis) -> Result<CustomerLine, ActionError> {
+    if let Some(former) = store.sites_named(Some(site), now).await?.into_iter().max_by_key(|site| site.key) {
+        return store.customer(&former.customer).await;
+    }
+    let customers = store.customers().await?;
+    let is_only = customers.len() == 1;
+    let implied = customers.into_iter().find(|customer| customer.default || is_only);
+    implied.ok_or_else(|| ActionError::Invalid("name the site's customer".to_owned()))
+}
+
+/// Makes a new one-time code for a site, in place of any earlier one. A cluster that is enrolled keeps
+/// reporting until the code is used. A revoked site is added again.
+pub(crate) async fn renew_site_code(
+    store: &AdminStore,
+    name: &str,
+    now: Millis,
+) -> Result<SiteCode, ActionError> {
+    let site = store.site(name, now).await?;
+    let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
+    let mut tx = store.begin().await?;
+    let renewed = sqlx::query(
+        "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2, request_sha256 = NULL
+         WHERE key = $3 AND revoked_at_ms IS NULL",
+    );
+    let renewed = renewed.bind(secret::sha256(code.as_bytes())).bind(int(expires_at.0)?).bind(site.key);
+    if renewed.execute(&mut *tx).await?.rows_affected() == 0 {
+        tx.rollback().await?;
+        return add_site_to(store, &site.name, Some(&site.customer), now).await;
+    }
+    store.audit_site_in(&mut tx, site.key, "site.code", "").await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(SiteCode { site: site.name, customer: site.customer, code: secret::grouped(&code), expires_at })
+}
+
+/// Renames a site, moves it to another customer in scope, or both. Its link and certificates stay valid.
+///
+/// # Errors
+/// [`ActionError`] for an unknown site or customer, and for a name that is invalid or in use.
+pub async fn change_site(
+    store: &AdminStore,
+    name: &str,
+    new_name: Option<&str>,
+    new_customer: Option<&str>,
+    now: Millis,
+) -> Result<SiteLine, ActionError> {
+    let site = store.site(name, now).await?;
+    let new_name = new_name.map_or_else(|| Ok(site.name.clone()), |name| checked_name("site", name))?;
+    let from = store.customer(&site.customer).await?;
+    let to = store.customer(new_customer.unwrap_or(&site.customer)).await?;
+    let mut tx = store.begin_account_change().await?;
+    if new_name != site.name {
+        rename(&mut tx, &site, from.key, &new_name).await?;
+        store.audit_site_in(&mut tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
+    }
+    if to.key != from.key {
+        move_registrations(&mut tx, &site, &new_name, (from.key, to.key), now).await?;
+        // One entry for each side, because neither may learn the other's name.
+        for (customer, way) in [(&from, "from"), (&to, "to")] {
+            let (detail, concerns) = (&format!("{way} {}", customer.name), &CustomerScope::one(customer.key));
+            store
+                .audit_in(&mut tx, AuditEvent { action: "site.move", target: &new_name, detail, concerns })
+                .await?;
+        }
+    }
+    tx.commit().await?;
+    store.notify_changed();
+    store.site(&new_name, now).await
+}
+
+/// Revokes a site by name; its stream is cut within a second. False when there is no such site in scope.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
+    let Some(key) = store.site_key(name).await? else { return Ok(false) };
+    let mut tx = store.begin().await?;
+    end_registration(&mut tx, key, now).await?;
+    store.audit_site_in(&mut tx, key, "site.revoke", "").await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(true)
+}

@@ -1,0 +1,64 @@
+//! Queueing of messages, as part of the transaction that causes them.
+
+use sqlx::{Any, Transaction};
+
+use crate::clock;
+use crate::database::{AdminStoreError, int};
+use crate::model::period::Period;
+
+/// The condition that destination `d` is for the customer in the SQL expression `$customer`.
+macro_rules! covers_sql {
+    ($customer:literal) => {
+        concat!(
+            "(d.all_customers = 1 OR EXISTS
+                 (SELECT 1 FROM destination_customers g WHERE g.owner = d.id AND g.customer = ",
+            $customer,
+            "))"
+        )
+    };
+}
+pub(crate) use covers_sql;
+
+/// The wall clock as the database holds it.
+pub(crate) fn now_ms() -> i64 {
+    i64::try_from(clock::now().0).unwrap_or(i64::MAX)
+}
+
+/// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. `raises` counts its
+/// openings, of which two may arrive in one millisecond. A repeated call queues nothing.
+pub(crate) async fn queue_alert(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    (alert, raises): (&str, i64),
+    open: bool,
+    at_ms: i64,
+) -> Result<(), sqlx::Error> {
+    let kind = if open { "open" } else { "cleared" };
+    let insert = sqlx::query(concat!(
+        "INSERT INTO deliveries (destination, event, kind, site, alert, at_ms, queued_at_ms, due_ms)
+         SELECT d.id, $1, $2, $3, $4, $5, $6, CASE WHEN d.digest_hour IS NULL THEN $6 END FROM destinations d
+         WHERE d.sends = 'alerts' AND ($2 = 'open' OR d.send_cleared = 1) AND ",
+        covers_sql!("(SELECT customer FROM sites WHERE key = $3)"),
+        " ON CONFLICT (destination, event) DO NOTHING"
+    ));
+    let insert = insert.bind(format!("{kind} {site} {at_ms} {raises} {alert}")).bind(kind).bind(site);
+    insert.bind(alert.to_owned()).bind(at_ms).bind(now_ms()).execute(&mut **tx).await.map(drop)
+}
+
+/// Queues a customer's final period for the destinations that receive its bills. A repeated call queues nothing.
+pub(crate) async fn queue_bill(
+    tx: &mut Transaction<'_, Any>,
+    customer: i64,
+    period: Period,
+) -> Result<(), AdminStoreError> {
+    let (from_ms, to_ms) = (int(period.from.0)?, int(period.to.0)?);
+    let insert = sqlx::query(concat!(
+        "INSERT INTO deliveries (destination, event, kind, customer, from_ms, at_ms, queued_at_ms, due_ms)
+         SELECT d.id, $1, 'bill', $2, $3, $4, $5, $5 FROM destinations d WHERE d.sends = 'bills' AND ",
+        covers_sql!("$2"),
+        " ON CONFLICT (destination, event) DO NOTHING"
+    ));
+    let insert = insert.bind(format!("bill {customer} {to_ms}")).bind(customer).bind(from_ms).bind(to_ms);
+    insert.bind(now_ms()).execute(&mut **tx).await?;
+    Ok(())
+}

@@ -1,0 +1,344 @@
+//! SQL for device lists: filters, search and sort order.
+//!
+//! Rows are chosen in the narrow table `device_list`, and only those of one page are read from `devices`. Live pages
+//! are rendered again on every change. So one site's page must not scan the devices of all sites, and the next page
+//! of a listing by id must not scan the earlier ones. A statement has only the conditions that are set, because
+//! neither database uses an index for one of the form `$1 IS NULL OR …`.
+
+use quire_proto::id::Millis;
+use quire_proto::reading::Status;
+use quire_web::search;
+use sqlx::Arguments as _;
+use sqlx::any::AnyArguments;
+
+use crate::database::values::escaped_pattern;
+use crate::database::{DatabaseKind, fold_case, strip_nul};
+use crate::model::device::{new_after, silent_before};
+use crate::store::AdminStore;
+use crate::store::sites::CURRENT_SITES_SQL;
+
+/// What a list of devices is narrowed to and how it is ordered.
+#[derive(Clone, Debug, Default)]
+pub struct DeviceQuery {
+    /// A site's name.
+    pub site: Option<String>,
+    /// A customer's name.
+    pub customer: Option<String>,
+    /// One device, whether or not it is in the reports.
+    pub id: Option<String>,
+    /// Also those that left the reports.
+    pub all: bool,
+    /// Words that must all occur in what the pages show of a device, in any order and case.
+    pub text: Option<String>,
+    /// Only those with this status.
+    pub status: Option<Status>,
+    /// A vendor's name, in any case.
+    pub make: Option<String>,
+    /// Only the managed ones, or only the others.
+    pub managed: Option<bool>,
+    /// Only those that are offline or were not read for three days.
+    pub silent: bool,
+    /// Only those that were first seen in the last seven days.
+    pub new: bool,
+    /// By what.
+    pub order: DeviceOrder,
+    /// The other way round.
+    pub descending: bool,
+    /// How many at most.
+    pub limit: u32,
+    /// How many to leave out first.
+    pub offset: u32,
+    /// Behind the device with this id and `DeviceLine::key`; makes sense by id alone, upwards.
+    pub after: Option<(String, i64)>,
+}
+
+/// By what a list of devices is ordered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names say it")]
+pub enum DeviceOrder {
+    #[default]
+    Id,
+    Model,
+    Address,
+    Serial,
+    Location,
+    Status,
+    Total,
+    Supplies,
+    Metered,
+    Site,
+    Customer,
+    Equipment,
+    FirstSeen,
+}
+
+impl DeviceOrder {
+    /// With the word that pages, the API and the command use.
+    pub const ALL: [(&'static str, DeviceOrder); 13] = [
+        ("id", DeviceOrder::Id),
+        ("model", DeviceOrder::Model),
+        ("address", DeviceOrder::Address),
+        ("serial", DeviceOrder::Serial),
+        ("location", DeviceOrder::Location),
+        ("status", DeviceOrder::Status),
+        ("total", DeviceOrder::Total),
+        ("supplies", DeviceOrder::Supplies),
+        ("metered", DeviceOrder::Metered),
+        ("site", DeviceOrder::Site),
+        ("customer", DeviceOrder::Customer),
+        ("equipment_id", DeviceOrder::Equipment),
+        ("first_seen", DeviceOrder::FirstSeen),
+    ];
+
+    /// What is compared before the title; `None` where nothing is.
+    fn column(self) -> Option<&'static str> {
+        Some(match self {
+            DeviceOrder::Id | DeviceOrder::Model => return None,
+            DeviceOrder::Address => "x.octets",
+            DeviceOrder::Serial => "x.serial",
+            DeviceOrder::Location => "x.location",
+            DeviceOrder::Status => "coalesce(x.status, 'not reported')",
+            DeviceOrder::Total => "x.total",
+            DeviceOrder::Supplies => "x.lowest",
+            DeviceOrder::Metered => "x.metered_at_ms",
+            DeviceOrder::Site => "s.folded",
+            DeviceOrder::Customer => "c.folded || ' ' || s.folded",
+            DeviceOrder::Equipment => "x.equipment_id",
+            DeviceOrder::FirstSeen => "x.first_seen_ms",
+        })
+    }
+}
+
+const SITE_KEYS_SQL: &str = "SELECT s.key FROM sites s JOIN customers c ON c.key = s.customer";
+
+/// The columns of a device, with the values that an operator on site has overridden.
+const DEVICES_SELECT: &str = "SELECT s.key, s.name AS site, c.name AS customer, d.id, d.zone, d.address,
+    coalesce(n.name, CAST(d.node AS TEXT)) AS node, d.first_seen_ms, d.metered_at_ms, d.expired_at_ms, d.status,
+    d.reading, d.meters, t.name AS typed_name, t.location AS typed_location, t.asset AS typed_asset,
+    coalesce(e.managed, 1) AS managed, e.equipment_id, s.revoked_at_ms";
+
+/// Where these columns are for the chosen rows `x`. SQLite keeps the order of a `CROSS JOIN`.
+const DEVICES_JOIN: &str = "CROSS JOIN devices d CROSS JOIN sites s CROSS JOIN customers c
+    LEFT JOIN nodes n ON n.site = d.site AND n.node = d.node
+    LEFT JOIN typed t ON t.site = d.site AND t.device = d.id
+    LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
+    WHERE d.site = x.site AND d.id = x.id AND s.key = x.site AND c.key = s.customer";
+
+/// The statements of a [`DeviceQuery`]. They are made of literals alone: what people type is bound.
+pub(crate) struct DeviceSql<'q> {
+    query: &'q DeviceQuery,
+    kind: DatabaseKind,
+    /// On the rows `x` of `device_list`.
+    conditions: Vec<String>,
+    arguments: AnyArguments,
+}
+
+impl<'q> DeviceSql<'q> {
+    pub(crate) fn new(query: &'q DeviceQuery, store: &AdminStore, now: Millis) -> Result<Self, sqlx::Error> {
+        let mut sql =
+            DeviceSql { query, kind: store.kind, conditions: Vec::new(), arguments: AnyArguments::default() };
+        for term in search::device_terms(query.text.as_deref().unwrap_or_default()) {
+            sql.search(&term, now)?;
+        }
+        if sql.conditions.is_empty() && !query.silent {
+            // Always true. If the first conditions are on indexed columns, SQLite scans that index and looks up every
+            // row, which takes three times as long as a scan of the table.
+            sql.conditions.push("x.search <> ''".to_owned());
+        }
+        if let Some(id) = &query.id {
+            sql.require("x.id =", strip_nul(id))?;
+        } else if !query.all {
+            sql.conditions.push("x.expired_at_ms = 0".to_owned());
+        }
+        if let Some((id, site)) = &query.after {
+            let (site, id) = (sql.bind(*site)?, sql.bind(id.clone())?);
+            sql.conditions.push(format!("(x.site, x.id) > ({site}, {id})"));
+        }
+        if let Some(status) = query.status {
+            sql.require("x.status =", status.word().to_owned())?;
+        }
+        if let Some(make) = &query.make {
+            sql.require("lower(x.make) =", strip_nul(make).to_ascii_lowercase())?;
+        }
+        if let Some(managed) = query.managed {
+            sql.require("x.managed =", i64::from(managed))?;
+        }
+        if query.silent {
+            sql.require("x.heard_ms <", silent_before(now))?;
+        }
+        if query.new {
+            sql.require("x.first_seen_ms >", new_after(now))?;
+        }
+        sql.choose_sites(store.is_unrestricted())?;
+        Ok(sql)
+    }
+
+    /// Adds an argument, and returns its placeholder.
+    fn bind<T>(&mut self, value: T) -> Result<String, sqlx::Error>
+    where
+        T: for<'e> sqlx::Encode<'e, sqlx::Any> + sqlx::Type<sqlx::Any>,
+    {
+        self.arguments.add(value).map_err(sqlx::Error::Encode)?;
+        Ok(format!("${}", self.arguments.len()))
+    }
+
+    fn require<T>(&mut self, comparison: &str, value: T) -> Result<(), sqlx::Error>
+    where
+        T: for<'e> sqlx::Encode<'e, sqlx::Any> + sqlx::Type<sqlx::Any>,
+    {
+        let value = self.bind(value)?;
+        self.conditions.push(format!("{comparison} {value}"));
+        Ok(())
+    }
+
+    /// The condition that a text contains a term, in the form that the database evaluates fastest.
+    fn contains(&mut self, text: &str, term: &str) -> Result<String, sqlx::Error> {
+        Ok(match self.kind {
+            DatabaseKind::Sqlite => format!("{text} LIKE {} ESCAPE '\\'", self.bind(escaped_pattern(term))?),
+            DatabaseKind::Postgres => format!("strpos({text}, {}) > 0", self.bind(term.to_owned())?),
+        })
+    }
+
+    fn choose_sites(&mut self, is_unrestricted: bool) -> Result<(), sqlx::Error> {
+        let query = self.query;
+        let mut sites = format!("{SITE_KEYS_SQL} WHERE {CURRENT_SITES_SQL}");
+        if query.silent {
+            sites += " AND s.revoked_at_ms IS NULL";
+        }
+        if let Some(customer) = &query.customer {
+            sites += &format!(" AND c.folded = {}", self.bind(fold_case(customer))?);
+        }
+        if let Some(site) = &query.site {
+            let name = self.bind(fold_case(site))?;
+            sites += &format!(" AND s.folded = {name}");
+            // With `=`, an index has the site's devices in order. A list that goes on has its place already.
+            if query.after.is_none() {
+                self.conditions.push(format!(
+                    "x.site = (SELECT max(key) FROM sites WHERE folded = {name} AND enrolled_at_ms IS NOT NULL)"
+                ));
+            }
+        }
+        // `+ 0` keeps SQLite from going site by site where that narrows nothing.
+        let narrows = query.customer.is_some() || query.id.is_some() || query.silent || !is_unrestricted;
+        let by_site =
+            self.kind == DatabaseKind::Postgres || (narrows && query.site.is_none() && query.after.is_none());
+        self.conditions.push(format!("x.site{} IN ({sites})", if by_site { "" } else { " + 0" }));
+        Ok(())
+    }
+
+    /// Requires a term in the device's own text, in the names of its site and customer, or in its state.
+    fn search(&mut self, term: &str, now: Millis) -> Result<(), sqlx::Error> {
+        let names = self.contains("' ' || s.folded || ' ' || c.folded", term)?;
+        let mut any =
+            vec![self.contains("x.search", term)?, format!("x.site IN ({SITE_KEYS_SQL} WHERE {names})")];
+        let statuses = Status::ALL.iter().map(|status| status.word()).filter(|word| word.contains(term));
+        any.extend(statuses.map(|word| format!("x.status = '{word}'")));
+        match term {
+            "silent" => any.push(format!("x.heard_ms < {}", self.bind(silent_before(now))?)),
+            "new" => any.push(format!("x.first_seen_ms > {}", self.bind(new_after(now))?)),
+            search::NOT_MANAGED => any.push("x.managed = 0".to_owned()),
+            search::NOT_REPORTED => any.push("x.status IS NULL".to_owned()),
+            _ => {}
+        }
+        if let Some(mac) = search::as_mac(term) {
+            any.push(self.contains("x.search", &mac)?);
+        }
+        self.conditions.push(format!("({})", any.join(" OR ")));
+        Ok(())
+    }
+
+    /// Asks for one page of the devices, or with `is_whole` for all.
+    pub(crate) fn list(mut self, is_whole: bool) -> Result<(String, AnyArguments), sqlx::Error> {
+        let (query, conditions) = (self.query, self.conditions.join(" AND "));
+        let (limit, offset) = (if is_whole { i64::MAX } else { query.limit.into() }, i64::from(query.offset));
+        let page = format!("LIMIT {} OFFSET {}", self.bind(limit)?, self.bind(offset)?);
+        let way = if query.descending { "DESC" } else { "ASC" };
+        let ties = format!("x.site {way}, x.id {way}");
+        if query.order == DeviceOrder::Id {
+            let chosen =
+                format!("SELECT x.site, x.id FROM device_list x WHERE {conditions} ORDER BY {ties} {page}");
+            return Ok((
+                format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} ORDER BY {ties}"),
+                self.arguments,
+            ));
+        }
+        // A filter may match few rows. To look for them along the index of titles takes much longer than a scan.
+        let title = if query.is_narrowed() { "x.title || ''" } else { "x.title" };
+        let (rank, first) = match query.order.column() {
+            Some(column) => (column, format!("place {way} NULLS LAST, ")),
+            None => ("0", String::new()),
+        };
+        let names = match query.order {
+            DeviceOrder::Site | DeviceOrder::Customer => {
+                "JOIN sites s ON s.key = x.site JOIN customers c ON c.key = s.customer"
+            }
+            _ => "",
+        };
+        let order = format!("ORDER BY {first}shown {way}, {ties}");
+        let chosen = format!(
+            "SELECT x.site, x.id, {rank} AS place, {title} AS shown FROM device_list x {names}
+             WHERE {conditions} {order} {page}"
+        );
+        Ok((format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} {order}"), self.arguments))
+    }
+
+    /// Asks how many there are without the limit.
+    pub(crate) fn count(self) -> (String, AnyArguments) {
+        (
+            format!("SELECT count(*) FROM device_list x WHERE {}", self.conditions.join(" AND ")),
+            self.arguments,
+        )
+    }
+}
+
+impl DeviceQuery {
+    /// Whether it leaves out devices of the chosen sites that are in the reports.
+    pub(crate) fn is_narrowed(&self) -> bool {
+        let chosen = [self.id.is_some(), self.text.is_some(), self.status.is_some(), self.make.is_some()];
+        chosen.contains(&true) || self.managed.is_some() || self.silent || self.new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How SQLite carries out the statement for a page.
+    async fn steps(store: &AdminStore, query: &DeviceQuery) -> String {
+        let (sql, arguments) = DeviceSql::new(query, store, Millis(1)).unwrap().list(false).unwrap();
+        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {sql}"));
+        let plan: Vec<(i64, i64, i64, String)> =
+            sqlx::query_as_with(sql, arguments).fetch_all(&store.read).await.unwrap();
+        plan.into_iter().map(|step| step.3 + "\n").collect()
+    }
+
+    #[tokio::test]
+    async fn each_list_uses_its_index_and_reads_only_its_own_page_of_wide_rows() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let all = DeviceQuery { order: DeviceOrder::Model, ..DeviceQuery::default() };
+        let site = DeviceQuery { site: Some("acme".to_owned()), ..all.clone() };
+        let (text, after) = (Some("hp m605".to_owned()), Some(("d".to_owned(), 1)));
+        for (query, step) in [
+            (all.clone(), "SCAN x USING INDEX device_list_by_title"),
+            (DeviceQuery { text: text.clone(), ..all.clone() }, "CO-ROUTINE x\nSCAN x\n"),
+            (DeviceQuery { order: DeviceOrder::Total, ..all.clone() }, "CO-ROUTINE x\nSCAN x\n"),
+            (DeviceQuery { silent: true, ..all.clone() }, "device_list_by_heard"),
+            (DeviceQuery { new: true, ..all.clone() }, "device_list_by_first_seen"),
+            (DeviceQuery { customer: Some("acme".to_owned()), ..all }, "(site=?)"),
+            (site.clone(), "device_list_by_site_and_title (site=?)"),
+            (DeviceQuery { descending: true, ..site.clone() }, "device_list_by_site_and_title (site=?)"),
+            (DeviceQuery { text, ..site.clone() }, "SEARCH x USING PRIMARY KEY (site=?)"),
+            (
+                DeviceQuery { id: Some("d".to_owned()), ..site },
+                "SEARCH x USING PRIMARY KEY (site=? AND id=?)",
+            ),
+            (DeviceQuery { after, ..DeviceQuery::default() }, "SEARCH x USING PRIMARY KEY ((site,id)>(?,?))"),
+        ] {
+            let steps = steps(&store, &query).await;
+            assert!(steps.contains(step), "{query:?}: {steps}");
+            assert!(steps.contains("SEARCH d USING PRIMARY KEY (site=? AND id=?)"), "{query:?}: {steps}");
+        }
+        store.close().await;
+    }
+}

@@ -1,0 +1,207 @@
+//! Queries for devices with their latest reading.
+
+use anyhow::Context as _;
+use futures::TryStreamExt as _;
+use quire_coordinator::metering::meters;
+use quire_proto::id::Millis;
+use quire_proto::reading::Status;
+use quire_proto::store::Meter;
+use serde_json::{Map, Value, json};
+
+use crate::clock;
+use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
+use crate::model::device::{decode_reading, new_after, silent_before};
+use crate::model::{DeviceLine, format_time, tally};
+use crate::store::AdminStore;
+use crate::store::device_query::{DeviceQuery, DeviceSql};
+use crate::store::sites::CURRENT_SITES_SQL;
+
+#[derive(sqlx::FromRow)]
+struct DeviceDbRow {
+    key: i64,
+    site: String,
+    id: String,
+    zone: String,
+    address: String,
+    node: String,
+    first_seen_ms: i64,
+    metered_at_ms: i64,
+    /// 0 while it is in the reports.
+    expired_at_ms: i64,
+    /// Of the reading, unless its site knows better since.
+    status: Option<String>,
+    reading: Vec<u8>,
+    meters: Vec<u8>,
+    typed_name: Option<String>,
+    typed_location: Option<String>,
+    typed_asset: Option<String>,
+    customer: String,
+    managed: i64,
+    revoked_at_ms: Option<i64>,
+    equipment_id: Option<String>,
+}
+
+/// Counters through resets, as the nodes print them.
+fn meters_json<'m>(meters: impl Iterator<Item = &'m Meter>) -> Map<String, Value> {
+    let one = |meter: &Meter| {
+        let (since, used) = (Millis(meter.since_ms).rfc3339(), meters::usage(meter));
+        json!({ "epoch": meter.epoch, "since": since, "wraps": meter.wraps, "used": used })
+    };
+    meters.map(|meter| (meter.field.clone(), one(meter))).collect()
+}
+
+fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
+    let meters = tally::decode_meters(&row.meters);
+    let started_over = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
+    let mut reading = decode_reading(&row.reading);
+    let facts = &mut *reading.facts;
+    let typed = [
+        ("name", row.typed_name, &mut facts.name),
+        ("location", row.typed_location, &mut facts.location),
+        ("asset", row.typed_asset, &mut facts.asset),
+    ];
+    for (field, value, place) in typed {
+        if value.is_some() {
+            *place = value;
+            reading.sources.insert(field.to_owned(), "operator".to_owned());
+        }
+    }
+    let facts = reading.facts.into_inner();
+    DeviceLine {
+        id: row.id,
+        addresses: Some(row.address.clone()).filter(|address| !address.is_empty()).into_iter().collect(),
+        address: row.address,
+        zone: row.zone,
+        node: row.node,
+        via: reading.via,
+        vendor: facts.vendor,
+        model: facts.model,
+        serial: facts.serial,
+        mac: facts.mac.map(|mac| mac.to_string()),
+        name: facts.name,
+        location: facts.location,
+        firmware: facts.firmware,
+        asset: facts.asset,
+        status: row.status.as_deref().and_then(Status::from_word),
+        conditions: reading.conditions,
+        display: reading.display,
+        counters: reading.counters,
+        supplies: reading.supplies,
+        counter_epochs: meters_json(started_over),
+        meters: meters_json(meters.iter()),
+        sources: reading.sources.into_inner(),
+        others: reading.others,
+        first_seen: format_time(row.first_seen_ms),
+        last_seen: format_time(row.metered_at_ms),
+        metered_at: format_time(row.metered_at_ms),
+        expired_at: (row.expired_at_ms > 0).then(|| format_time(row.expired_at_ms)),
+        customer: row.customer,
+        managed: row.managed != 0,
+        equipment_id: row.equipment_id,
+        silent: row.revoked_at_ms.is_none()
+            && (row.status.as_deref() == Some(Status::Offline.word())
+                || row.metered_at_ms < silent_before(now)),
+        is_unpolled: row.status.as_deref() == Some(Status::Unknown.word())
+            && reading.status != Some(Status::Unknown),
+        new: row.first_seen_ms > new_after(now),
+        site: row.site,
+        key: row.key,
+    }
+}
+
+/// Makes that the filter offers, at most.
+const MAX_MAKES: i64 = 200;
+
+/// The makes in scope. It goes from one make to the next in the index, and so does not read every device.
+const MAKES_SQL: &str = "SELECT m.make FROM (
+        WITH RECURSIVE makes (make) AS (
+            SELECT min(make) FROM device_list
+            UNION ALL
+            SELECT (SELECT min(x.make) FROM device_list x WHERE x.make > makes.make) FROM makes WHERE make IS NOT NULL)
+        SELECT make FROM makes WHERE make IS NOT NULL) m
+    WHERE (SELECT x.site FROM device_list x WHERE x.make = m.make
+           AND x.site IN (SELECT key FROM sites WHERE $1 IS NULL OR key = $1) ORDER BY x.site LIMIT 1) IS NOT NULL
+    ORDER BY lower(m.make) LIMIT $2";
+
+impl AdminStore {
+    /// Devices with their latest reading.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
+        let now = clock::now();
+        let (sql, arguments) = DeviceSql::new(query, self, now)?.list(false)?;
+        let rows: Vec<DeviceDbRow> =
+            sqlx::query_as_with(self.scoped(sql), arguments).fetch_all(&self.read).await?;
+        Ok(rows.into_iter().map(|row| device_line(row, now)).collect())
+    }
+
+    /// The page of a query, and how many devices it matches in all. An offset behind the last device moves to the
+    /// last page: devices may have left the list since a link was made.
+    pub(crate) async fn device_page(
+        &self,
+        query: &mut DeviceQuery,
+    ) -> Result<(Vec<DeviceLine>, u64), AdminStoreError> {
+        let (lines, total) = tokio::try_join!(self.devices(query), self.count_devices(query))?;
+        if !lines.is_empty() || query.offset == 0 {
+            return Ok((lines, total));
+        }
+        let last = u32::try_from(total.saturating_sub(1)).unwrap_or(u32::MAX);
+        query.offset = last - last % query.limit.max(1);
+        Ok((self.devices(query).await?, total))
+    }
+
+    /// How many devices a query matches, without its limit.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, AdminStoreError> {
+        let count = if query.all || query.is_narrowed() {
+            let (sql, arguments) = DeviceSql::new(query, self, clock::now())?.count();
+            sqlx::query_scalar_with(self.scoped(sql), arguments).fetch_one(&self.read).await?
+        } else {
+            let sum = sqlx::query_scalar(self.scoped(format!(
+                "SELECT CAST(coalesce(sum(s.device_count), 0) AS BIGINT) FROM sites s JOIN customers c ON c.key = s.customer
+                 WHERE {CURRENT_SITES_SQL} AND ($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR c.folded = $2)"
+            )));
+            let [site, customer] = [&query.site, &query.customer].map(|name| name.as_deref().map(fold_case));
+            sum.bind(site).bind(customer).fetch_one(&self.read).await?
+        };
+        Ok(uint(count))
+    }
+
+    /// Hands every device of a query to `each`, whatever its limit, from one snapshot and without holding them all.
+    pub(crate) async fn each_device(
+        &self,
+        query: &DeviceQuery,
+        mut each: impl FnMut(&DeviceLine) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let now = clock::now();
+        let (sql, arguments) = DeviceSql::new(query, self, now)?.list(true)?;
+        let mut rows = sqlx::query_as_with(self.scoped(sql), arguments).fetch(&self.read);
+        while let Some(row) = rows.try_next().await.context("read devices")? {
+            each(&device_line(row, now))?;
+        }
+        Ok(())
+    }
+
+    /// The makes of the devices in scope, or of one site's.
+    pub(crate) async fn device_makes(&self, site: Option<i64>) -> Result<Vec<String>, AdminStoreError> {
+        let makes = sqlx::query_scalar(self.scoped(MAKES_SQL)).bind(site).bind(MAX_MAKES);
+        let mut makes: Vec<String> = makes.fetch_all(&self.read).await?;
+        makes.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
+        Ok(makes)
+    }
+
+    /// The device of a site that took over the readings of the one that had this id.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub(crate) async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
+        let device = sqlx::query_scalar(self.scoped(
+            "SELECT b.device FROM became b JOIN sites s ON s.key = b.site
+             WHERE s.folded = $1 AND b.id = $2 ORDER BY b.site DESC LIMIT 1",
+        ));
+        Ok(device.bind(fold_case(site)).bind(strip_nul(id)).fetch_optional(&self.read).await?)
+    }
+}

@@ -1,0 +1,36 @@
+//! SQL for the readings of one face, across all registrations of a cluster.
+
+/// All registrations of the cluster of site `$2`: one that was enrolled anew goes on with its devices.
+macro_rules! registrations {
+    () => {
+        "SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2)"
+    };
+}
+pub(crate) use registrations;
+
+/// The readings of the cluster of site `$2` and of face `$3`. PostgreSQL's index has the beginning of a face.
+macro_rules! of_face {
+    () => {
+        concat!(
+            "site IN (",
+            registrations!(),
+            ") AND face = $3 AND substr(face, 1, 200) = substr($3, 1, 200) AND face <> ''"
+        )
+    };
+}
+/// The devices other than `$1` that hold these readings: nearly always none. Two index ranges answer this;
+/// with `<>`, each update would scan all readings of its faces.
+pub(crate) const OTHER_OWNERS_SQL: &str = concat!(
+    "SELECT device FROM readings WHERE device < $1 AND ",
+    of_face!(),
+    " UNION SELECT device FROM readings WHERE device > $1 AND ",
+    of_face!()
+);
+/// Moves these readings to device `$1`.
+pub(crate) const REASSIGN_FACE_SQL: &str =
+    concat!("UPDATE readings SET device = $1 WHERE device <> $1 AND ", of_face!());
+/// Gives these readings the face `$1`.
+pub(crate) const RENAME_FACE_SQL: &str = concat!("UPDATE readings SET face = $1 WHERE ", of_face!());
+/// The device that holds these readings; `$1` if there are none.
+pub(crate) const FACE_OWNER_SQL: &str =
+    concat!("SELECT coalesce((SELECT device FROM readings WHERE ", of_face!(), " LIMIT 1), $1)");

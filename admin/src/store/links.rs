@@ -1,0 +1,133 @@
+//! The live streams of sites, and the fence that each of their writes passes.
+//!
+//! Each message's own transaction checks that its [`AdmittedLink`] is still the site's current stream, so
+//! an old leader's last batch loses against a newer leader's `Hello`, never the reverse.
+
+use std::collections::HashSet;
+
+use quire_proto::id::Millis;
+use sqlx::{Any, Transaction};
+
+use crate::database::{AdminStoreError, fold_case, int, uint};
+use crate::model::{LinkError, LinkLine, LinkRefusal, format_time};
+use crate::store::AdminStore;
+
+/// Identifies a stream that was admitted. It is the fencing token of the stream's writes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AdmittedLink {
+    pub(crate) site: i64,
+    pub(crate) connection: i64,
+    pub(crate) epoch: u64,
+}
+
+#[derive(sqlx::FromRow)]
+pub(crate) struct LinkFence {
+    pub(crate) cluster_id: Vec<u8>,
+    pub(crate) revoked_at_ms: Option<i64>,
+    pub(crate) connection: Option<i64>,
+    pub(crate) epoch: i64,
+    pub(crate) epoch_node: i64,
+    pub(crate) through: Option<i64>,
+}
+
+pub(crate) async fn load_fence(tx: &mut Transaction<'_, Any>, site: i64) -> Result<LinkFence, LinkError> {
+    let fence: Option<LinkFence> = sqlx::query_as(
+        "SELECT c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through
+         FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
+         WHERE s.key = $1",
+    )
+    .bind(site)
+    .fetch_optional(&mut **tx)
+    .await?;
+    match fence {
+        Some(fence) if fence.revoked_at_ms.is_none() => Ok(fence),
+        _ => Err(LinkRefusal::Revoked.into()),
+    }
+}
+
+async fn check_fence(tx: &mut Transaction<'_, Any>, holder: AdmittedLink) -> Result<LinkFence, LinkError> {
+    let fence = load_fence(tx, holder.site).await?;
+    let highest = uint(fence.epoch);
+    if highest != holder.epoch || fence.connection != Some(holder.connection) {
+        return Err(LinkRefusal::Replaced { highest }.into());
+    }
+    Ok(fence)
+}
+
+impl AdminStore {
+    /// The live streams, as the server last wrote them.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
+        let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(
+            self.scoped("SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms, l.last_message_ms
+             FROM live_links l JOIN sites s ON s.key = l.site
+             LEFT JOIN nodes n ON n.site = l.site AND n.node = l.node
+             WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded"),
+        )
+        .bind(site.map(fold_case))
+        .fetch_all(&self.read)
+        .await?;
+        let line = |(site, node, epoch, mode, since, last)| LinkLine {
+            site,
+            node,
+            epoch: uint(epoch),
+            mode,
+            since: format_time(since),
+            last_message: format_time(last),
+        };
+        Ok(rows.into_iter().map(line).collect())
+    }
+
+    /// Begins the transaction for a message, and fails if its stream is no longer current. It first records
+    /// the time in the site's row, which locks out other writers for that site.
+    pub(crate) async fn begin_fenced(
+        &self,
+        holder: AdmittedLink,
+        now: Millis,
+    ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
+        let mut tx = self.begin().await?;
+        for sql in [
+            "UPDATE sites SET last_message_ms = $1 WHERE key = $2",
+            "UPDATE links SET last_message_ms = $1 WHERE site = $2",
+        ] {
+            sqlx::query(sql).bind(int(now.0)?).bind(holder.site).execute(&mut *tx).await?;
+        }
+        let fence = check_fence(&mut tx, holder).await?;
+        Ok((tx, fence))
+    }
+
+    /// Checks, without a message, that a stream may continue.
+    pub(crate) async fn check_link(&self, holder: AdmittedLink) -> Result<(), LinkError> {
+        let mut tx = self.streams.begin().await?;
+        check_fence(&mut tx, holder).await.map(|_| ())
+    }
+
+    /// Deletes the row of a stream that ended, unless a newer stream has replaced it.
+    pub(crate) async fn remove_link(&self, holder: AdmittedLink) -> Result<(), AdminStoreError> {
+        let ended = sqlx::query("DELETE FROM links WHERE site = $1 AND connection = $2");
+        self.execute(ended.bind(holder.site).bind(holder.connection)).await?;
+        self.notify_changed();
+        Ok(())
+    }
+
+    /// The streams, by site and connection, that need no wake-up: each is its site's current one, the site
+    /// is not revoked, and no job is pending.
+    pub(crate) async fn idle_links(&self) -> Result<HashSet<(i64, i64)>, AdminStoreError> {
+        let links = sqlx::query_as(
+            "SELECT l.site, l.connection FROM links l JOIN sites s ON s.key = l.site
+             WHERE s.revoked_at_ms IS NULL
+                 AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.site = l.site AND j.state = 'pending')",
+        );
+        Ok(links.fetch_all(&self.streams).await?.into_iter().collect())
+    }
+
+    /// Forgets the streams of a server that did not end well. Those of other servers stay.
+    pub(crate) async fn clear_links(&self) -> Result<(), AdminStoreError> {
+        if !self.tracks_live_servers() {
+            self.execute(sqlx::query("DELETE FROM links")).await?;
+        }
+        Ok(())
+    }
+}

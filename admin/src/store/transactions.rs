@@ -1,0 +1,125 @@
+//! Transactions, locks and maintenance, where SQLite and PostgreSQL differ.
+
+use sqlx::any::{AnyArguments, AnyQueryResult};
+use sqlx::query::Query;
+use sqlx::{Any, AnyConnection, ConnectOptions as _, Executor as _, Transaction};
+
+use crate::database::{AdminStoreError, DatabaseKind, SQLITE_SESSION};
+use crate::store::AdminStore;
+
+/// `secure_delete` leaves copies of rows that moved between pages, and only `VACUUM` removes them. It stops all
+/// writers, for a few seconds at this size.
+const MAX_VACUUM_BYTES: i64 = 256 << 20;
+
+/// Empties SQLite's WAL. Writers wait meanwhile, so it gives up on a long reader soon.
+async fn truncate_wal(connection: &mut AnyConnection) -> Result<bool, sqlx::Error> {
+    connection.execute("PRAGMA busy_timeout = 200").await?;
+    let checkpoint = sqlx::query_scalar("PRAGMA wal_checkpoint(TRUNCATE)");
+    let busy: Result<i64, _> = checkpoint.fetch_one(&mut *connection).await;
+    connection.execute(SQLITE_SESSION).await?;
+    Ok(busy? == 0)
+}
+
+impl AdminStore {
+    /// A write transaction.
+    pub(crate) async fn begin(&self) -> Result<Transaction<'static, Any>, sqlx::Error> {
+        match self.kind {
+            // Takes the lock at once, because a read lock that upgrades can fail.
+            DatabaseKind::Sqlite => self.write.begin_with("BEGIN IMMEDIATE").await,
+            DatabaseKind::Postgres => self.write.begin().await,
+        }
+    }
+
+    /// One statement that writes. A connection may come with a transaction that a caller began and left: what runs on it
+    /// without a commit of its own is lost.
+    pub(crate) async fn execute(
+        &self,
+        query: Query<'_, Any, AnyArguments>,
+    ) -> Result<AnyQueryResult, sqlx::Error> {
+        let mut tx = self.begin().await?;
+        let done = query.execute(&mut *tx).await?;
+        tx.commit().await?;
+        Ok(done)
+    }
+
+    /// Called before a transaction inserts readings, so that [`Self::last_stable_key`] waits for its end.
+    pub(crate) async fn lock_for_reading_insert(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+    ) -> Result<(), sqlx::Error> {
+        if self.kind == DatabaseKind::Postgres {
+            tx.execute("SELECT pg_advisory_xact_lock_shared(1)").await?;
+        }
+        Ok(())
+    }
+
+    /// The highest reading key below which no reading can still appear: with several writers, a reading can
+    /// get its key before another and commit after it. Writers wait for this query only, not for the
+    /// caller's reads up to that key.
+    pub(crate) async fn last_stable_key(&self) -> Result<i64, sqlx::Error> {
+        let mut tx = self.read.begin().await?;
+        if self.kind == DatabaseKind::Postgres {
+            tx.execute("SELECT pg_advisory_xact_lock(1)").await?;
+        }
+        let last: Option<i64> =
+            sqlx::query_scalar("SELECT max(key) FROM readings").fetch_one(&mut *tx).await?;
+        tx.commit().await?;
+        Ok(last.unwrap_or(0))
+    }
+
+    /// A string that changes with every commit of any process. Uses a dedicated connection, which the
+    /// caller keeps, because SQLite's answer differs between connections.
+    pub(crate) async fn change_marker(
+        &self,
+        asked: &mut Option<AnyConnection>,
+    ) -> Result<String, AdminStoreError> {
+        let mut connection = match asked.take() {
+            Some(connection) => connection,
+            None => self.read.connect_options().connect().await?,
+        };
+        let version = sqlx::query_scalar(self.kind.change_marker_sql()).fetch_one(&mut connection).await?;
+        *asked = Some(connection);
+        Ok(version)
+    }
+
+    /// Removes what was deleted or overwritten from SQLite's file and WAL. False while a reader keeps the WAL
+    /// from being emptied. PostgreSQL leaves this to autovacuum.
+    pub(crate) async fn erase_old_rows(&self) -> Result<bool, sqlx::Error> {
+        if self.kind == DatabaseKind::Postgres {
+            return Ok(true);
+        }
+        let mut connection = self.write.acquire().await?;
+        if !truncate_wal(&mut connection).await? {
+            return Ok(false);
+        }
+        let size =
+            sqlx::query_scalar("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
+        let bytes: i64 = size.fetch_one(&mut *connection).await?;
+        if bytes <= MAX_VACUUM_BYTES
+            && let Err(error) = connection.execute("VACUUM").await
+        {
+            tracing::warn!(%error, "cannot rewrite the database file: unused parts of it may hold masked values");
+        }
+        truncate_wal(&mut connection).await
+    }
+
+    /// Whether `live_links` holds only the streams of servers that are running.
+    pub(crate) fn tracks_live_servers(&self) -> bool {
+        self.kind == DatabaseKind::Postgres
+    }
+
+    /// Sites know their Web Admin by its authority: servers that share a database share it, too.
+    ///
+    /// # Errors
+    /// [`AdminStoreError::Authority`] for another one than that of the first server.
+    pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), AdminStoreError> {
+        if self.kind == DatabaseKind::Sqlite {
+            return Ok(());
+        }
+        let claim =
+            sqlx::query("INSERT INTO authority (one, pin) VALUES (1, $1) ON CONFLICT (one) DO NOTHING");
+        self.execute(claim.bind(pin)).await?;
+        let first: String = sqlx::query_scalar("SELECT pin FROM authority").fetch_one(&self.write).await?;
+        if first == pin { Ok(()) } else { Err(AdminStoreError::Authority(first)) }
+    }
+}
