@@ -18,6 +18,7 @@ use quire_proto::upstream::{BundlePart, JobResult};
 use ring::digest::{Context, SHA256};
 use serde::Serialize;
 
+use crate::data_dir::bundle_file_name;
 use crate::database::{self, AdminStoreError, fold_case, int, uint};
 use crate::jobs::{close_job, commit_and_signal};
 use crate::model::error::malformed;
@@ -55,10 +56,6 @@ enum PartOutcome {
     Invalid(String),
 }
 
-pub(crate) fn file_name(id: &str) -> String {
-    format!("{id}.tar.zst")
-}
-
 fn partial_path(dir: &Path, id: &str) -> PathBuf {
     dir.join(format!("{id}.part"))
 }
@@ -92,7 +89,7 @@ fn append_part(dir: &Path, id: &str, part: &BundlePart) -> io::Result<PartOutcom
     if sha256 != part.sha256 {
         return Ok(PartOutcome::Invalid("the bundle is not what the site hashed".to_owned()));
     }
-    fs::rename(&path, dir.join(file_name(id)))?;
+    fs::rename(&path, dir.join(bundle_file_name(id)))?;
     File::open(dir)?.sync_all()?;
     Ok(PartOutcome::Complete { bytes: there + part.data.len() as u64, sha256 })
 }
@@ -216,7 +213,7 @@ pub async fn bundles(store: &AdminStore, site: Option<&str>) -> Result<Vec<Bundl
     .await?;
     let line = |(site, id, bytes, sha256, received_at): (String, String, i64, Vec<u8>, i64)| BundleLine {
         site,
-        name: file_name(&id),
+        name: bundle_file_name(&id),
         id,
         octets: uint(bytes),
         sha256: HEXLOWER.encode(&sha256),
@@ -258,15 +255,15 @@ pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, S
     let row: Option<(String, i64)> =
         sqlx::query_as(sql).bind(database::strip_nul(id)).fetch_optional(&store.read).await?;
     let (id, site) = row.ok_or_else(|| ActionError::NotFound(format!("no bundle `{id}`")))?;
-    let opened =
-        File::open(store.bundles.join(file_name(&id))).and_then(|file| Ok((file.metadata()?.len(), file)));
+    let opened = File::open(store.bundles.join(bundle_file_name(&id)))
+        .and_then(|file| Ok((file.metadata()?.len(), file)));
     let (bytes, file) = opened.map_err(|error| {
         ActionError::NotFound(format!(
             "this server does not have the file of bundle `{id}` ({error}): ask the site for a new bundle"
         ))
     })?;
     store.audit_site(site, "bundle.download", &id).await?;
-    Ok((file, file_name(&id), bytes))
+    Ok((file, bundle_file_name(&id), bytes))
 }
 
 /// Removes what broken streams left.

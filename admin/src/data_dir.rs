@@ -1,4 +1,4 @@
-//! The lock of the data directory, and the marker that says where its database is.
+//! The files of the data directory: its lock, the marker that says where its database is, and the names of bundles.
 
 use std::fs::File;
 use std::path::Path;
@@ -52,4 +52,8 @@ pub(crate) fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) 
 /// True while a server runs on the data directory.
 pub(crate) fn is_served(dir: &Path) -> bool {
     lock_file(dir).is_ok_and(|file| matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
+}
+
+pub(crate) fn bundle_file_name(id: &str) -> String {
+    format!("{id}.tar.zst")
 }

@@ -25,7 +25,7 @@ mod fleet;
 pub mod intake;
 pub mod jobs;
 pub mod link;
-mod list;
+pub mod list;
 pub mod model;
 pub mod privacy;
 mod secret;

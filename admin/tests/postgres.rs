@@ -12,8 +12,9 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quire_admin::jobs::{JobKind, add_job};
+use quire_admin::jobs::{JobKind, add_job, jobs};
 use quire_admin::sites::revoke_site;
+use quire_admin::store::ListScope;
 use quire_proto::upstream::{Batch, from_site, to_site};
 use site::{AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use sqlx::Executor as _;
@@ -114,7 +115,8 @@ async fn pages_of_readings_leave_none_out() {
             links.push(done.unwrap());
         }
         let all_sent = sending.is_empty();
-        let page = admin.store.readings(None, after, 50).await.unwrap();
+        let page =
+            ListScope::new(&admin.store, None).readings(&Default::default(), after, 50).await.unwrap().0;
         if let Some(last) = page.last() {
             after = last.key;
         } else if all_sent {
@@ -151,7 +153,9 @@ async fn a_page_that_takes_long_stops_no_site() {
     let mut other = database::connect(dir.path()).await;
     other.execute("BEGIN; LOCK TABLE nodes").await.unwrap();
     let store = admin.store.clone();
-    let page = tokio::spawn(async move { store.readings(None, 0, 100).await.unwrap() });
+    let page = tokio::spawn(async move {
+        ListScope::new(&store, None).readings(&Default::default(), 0, 100).await.unwrap().0
+    });
     wait_until_blocked(&dir, "SELECT r.key").await;
     assert_eq!(received(link.batch(5, 11, entries(11, 20)).await), 20);
     other.execute("ROLLBACK").await.unwrap();
@@ -253,7 +257,7 @@ async fn what_is_written_after_somebody_went_is_there() {
             add_job(&admin.store, 1, &JobKind::Bundle, site::now()).await.unwrap();
             added += 1;
         }
-        assert_eq!(other.jobs(None).await.unwrap().len(), added, "gone at poll {polls}");
+        assert_eq!(jobs(&ListScope::new(&other, None)).await.unwrap().len(), added, "gone at poll {polls}");
     }
     admin.stop().await;
 }
@@ -313,7 +317,7 @@ async fn a_site_goes_on_after_every_connection_to_the_database_broke() {
     assert_eq!(through, 10);
     assert_eq!(received(link.batch(6, 11, entries(11, 20)).await), 20);
     // Revocation is seen on a connection of its own.
-    assert!(site::open(dir.path()).await.revoke_site("ACME-Berlin", site::now()).await.unwrap());
+    assert!(revoke_site(&site::open(dir.path()).await, "ACME-Berlin", site::now()).await.unwrap());
     assert!(link.refused().await.0.starts_with("revoked:"));
     admin.stop().await;
 }

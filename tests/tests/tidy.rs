@@ -30,10 +30,10 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["list"],
     &["store"],
     // The features.
-    &["alerts", "bundles", "equipment", "supplies"],
+    &["alerts", "equipment", "supplies"],
     &["privacy"],
     &["jobs"],
-    &["alert_rules", "billing"],
+    &["alert_rules", "billing", "bundles"],
     &["export", "fleet", "intake", "sites"],
     &["delivery", "link"],
     &["console"],

@@ -16,13 +16,15 @@ use quire_proto::upstream::SiteReport;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub(crate) use self::preview::preview_alert_rule;
 use crate::alert_rules::draft::AlertRuleDraft;
 use crate::alerts::overdue::SITE_OVERDUE;
 use crate::database::{AdminStoreError, fold_case};
-use crate::jobs::{JobFilter, JobKind, SettingsUpdate, SiteStatus, add_job, recent_jobs, site_status};
+use crate::jobs::{JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, settings_jobs, site_status};
+use crate::list::PAGE_ROWS;
 use crate::model::{ActionError, SiteLine};
 use crate::store::AdminStore;
+
+pub(crate) use self::preview::preview_alert_rule;
 
 /// The target of the Web Admin in a rule's `notify`.
 const UPSTREAM: &str = "upstream";
@@ -267,9 +269,7 @@ pub(crate) async fn remove_alert_rule(
         let has_rule = ReportedRules::of(status.report.as_ref()).named(name).is_some();
         let reported = status.report.as_ref().and_then(|report| report.settings.as_ref());
         let Some(reported) = reported.filter(|_| has_rule) else { continue };
-        let filter = JobFilter { site: Some(&site.name), search: Some("settings"), ..JobFilter::default() };
-        let is_busy =
-            recent_jobs(store, &filter).await?.iter().any(|job| job.kind == "settings" && job.is_open());
+        let is_busy = settings_jobs(store, Some(&site.name), PAGE_ROWS).await?.iter().any(JobLine::is_open);
         let busy = "An earlier change of its settings still waits. Remove the rule when that one is done.";
         let text = match why_refused(&status).or(is_busy.then(|| busy.to_owned())) {
             Some(why) => Err(why),

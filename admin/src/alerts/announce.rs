@@ -24,7 +24,7 @@ const MIN_CLOCK_OFFSET_MS: i64 = 60_000;
 /// From this opening on, an alert is flapping, and is quiet for [`FLAPPING_PAUSE_MS`] after each one that is sent.
 const FLAPPING_RAISES: i64 = 3;
 const FLAPPING_PAUSE_MS: i64 = 3_600_000;
-/// Alerts of one pass of [`AdminStore::announce_due_alerts`]. The next pass takes the others.
+/// Alerts of one pass of [`announce_due_alerts`]. The next pass takes the others.
 const MAX_PER_PASS: i64 = 1_000;
 
 /// Handles a site's report of an alert, whose row is written and had `seen_raises`. A repeated report changes nothing.

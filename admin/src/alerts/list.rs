@@ -6,12 +6,10 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::alerts::work::{AlertNote, parse_notes};
 use crate::clock;
-use crate::database::{AdminStoreError, fold_case, int, like_pattern, strip_nul, uint};
-use crate::model::{ActionError, format_time};
-use crate::store::AdminStore;
-
-/// Alerts that Home shows.
-const FIRST_ALERTS: i64 = 5;
+use crate::database::{AdminStoreError, SqlConditions, int, uint};
+use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
+use crate::model::format_time;
+use crate::store::{AdminStore, ListScope};
 
 /// One alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -106,26 +104,18 @@ pub(crate) enum AlertView {
 }
 
 impl AlertView {
-    /// Its condition. `$1` is the time.
-    fn sql(self) -> &'static str {
-        match self {
-            AlertView::Todo => "a.open = 1 AND a.acknowledged_at_ms = 0 AND a.snoozed_until_ms <= $1",
+    /// Its condition at the time `now`.
+    fn sql(self, now: &str) -> String {
+        let condition = match self {
+            AlertView::Todo => "a.open = 1 AND a.acknowledged_at_ms = 0 AND a.snoozed_until_ms <= ?",
             AlertView::Acknowledged => "a.open = 1 AND a.acknowledged_at_ms > 0",
-            AlertView::Snoozed => "a.open = 1 AND a.snoozed_until_ms > $1",
+            AlertView::Snoozed => "a.open = 1 AND a.snoozed_until_ms > ?",
             AlertView::Open => "a.open = 1",
             AlertView::Cleared => "a.open = 0",
             AlertView::All => "1 = 1",
-        }
+        };
+        condition.replace('?', now)
     }
-}
-
-/// Whether the device is managed. Alerts about nodes and sites count as managed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ManagedAlerts {
-    All,
-    Yes,
-    No,
 }
 
 /// The column to sort by.
@@ -145,12 +135,6 @@ pub(crate) enum AlertOrder {
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct AlertFilter {
-    /// Only the site of this name
-    #[arg(long, value_name = "NAME")]
-    pub(crate) site: Option<String>,
-    /// Only the customer of this name
-    #[arg(long, value_name = "NAME")]
-    pub(crate) customer: Option<String>,
     /// Only the device with this id
     #[arg(long, value_name = "ID")]
     pub(crate) device: Option<String>,
@@ -164,10 +148,7 @@ pub(crate) struct AlertFilter {
     #[arg(long, value_enum)]
     #[param(inline)]
     pub(crate) state: Option<AlertView>,
-    /// Only devices that are managed, or only the others
-    #[arg(long, value_enum)]
-    #[param(inline)]
-    pub(crate) managed: Option<ManagedAlerts>,
+
     /// The column to sort by; without it open alerts come first, newest first
     #[arg(long, value_enum)]
     #[param(inline)]
@@ -179,7 +160,7 @@ pub(crate) struct AlertFilter {
 }
 
 /// A filter's text, unless it is empty.
-pub(crate) fn given(text: &Option<String>) -> Option<&str> {
+fn given(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
@@ -187,37 +168,18 @@ const JOINS: &str = "JOIN sites s ON s.key = a.site JOIN customers c ON c.key = 
     LEFT JOIN device_list l ON l.site = a.site AND l.id = a.device";
 
 impl AlertFilter {
-    /// The condition without `state`, and its parameters from `$2` on. `$1` is the time.
-    fn condition(&self) -> (String, Vec<String>) {
-        let (mut sql, mut values) = ("$1 >= 0".to_owned(), Vec::new());
-        let mut and = |condition: &str, value: String| {
-            values.push(value);
-            sql += &format!(" AND {}", condition.replace('?', &format!("${}", values.len() + 1)));
-        };
-        if let Some(site) = given(&self.site) {
-            // A subquery, so that the primary key is used: alerts stay for ever.
-            and("a.site IN (SELECT key FROM sites WHERE folded = ?)", fold_case(site));
-        }
-        if let Some(customer) = given(&self.customer) {
-            and("c.folded = ?", fold_case(customer));
-        }
-        if let Some(device) = given(&self.device) {
-            and("a.device = ?", strip_nul(device));
-        }
-        if let Some(rule) = given(&self.rule) {
-            and("lower(a.name) = lower(?)", strip_nul(rule));
-        }
+    /// The conditions without `state`, and the placeholder of the time.
+    fn conditions(&self, scope: &ListScope, now_ms: i64) -> (SqlConditions, String) {
+        let mut conditions = scope.conditions("a.site", "coalesce(l.managed, 1)");
+        conditions.and_if("a.device = ?", given(&self.device));
+        conditions.and_if("lower(a.name) = lower(?)", given(&self.rule));
         for term in quire_web::search::terms(given(&self.q).unwrap_or_default()) {
             let text =
                 "s.folded || ' ' || c.folded || ' ' || lower(a.name || ' ' || a.what || ' ' || a.notes)";
-            and(&format!("({text} || coalesce(l.search, '')) LIKE ? ESCAPE '\\'"), like_pattern(&term));
+            conditions.and_contains(&format!("{text} || coalesce(l.search, '')"), &term);
         }
-        sql += match self.managed {
-            Some(ManagedAlerts::Yes) => " AND coalesce(l.managed, 1) = 1",
-            Some(ManagedAlerts::No) => " AND l.managed = 0",
-            Some(ManagedAlerts::All) | None => "",
-        };
-        (sql, values)
+        let now = conditions.bind(now_ms);
+        (conditions, now)
     }
 
     fn order(&self) -> String {
@@ -235,25 +197,23 @@ impl AlertFilter {
         keys + "a.open DESC, a.raised_at_ms DESC, a.site, a.id"
     }
 
-    /// The query of one page, and its text parameters. The limit and the offset follow them. Only the page's rows
-    /// are joined with `devices`, whose rows are large.
-    fn page_sql(&self) -> (String, Vec<String>) {
-        let ((condition, values), order) = (self.condition(), self.order());
-        let (state, limit) = (self.state.unwrap_or(AlertView::All).sql(), values.len() + 2);
+    /// The query of one page. Only the page's rows are joined with `devices`, whose rows are large.
+    fn page_sql(&self, scope: &ListScope, page: ListPage, now_ms: i64) -> (String, SqlConditions) {
+        let ((mut conditions, now), order) = (self.conditions(scope, now_ms), self.order());
+        let (state, condition) = (self.state.unwrap_or(AlertView::All).sql(&now), conditions.sql());
+        let page = page.sql(&mut conditions);
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
                     a.notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
                     e.equipment_id, coalesce(e.managed, 1) AS managed
              FROM (SELECT a.* FROM alerts a {JOINS} WHERE {state} AND {condition}
-                   ORDER BY {order} LIMIT ${limit} OFFSET ${}) a {JOINS}
+                   ORDER BY {order} {page}) a {JOINS}
              LEFT JOIN devices d ON d.site = a.site AND d.id = a.device
              LEFT JOIN typed t ON t.site = a.site AND t.device = a.device
              LEFT JOIN equipment e ON e.site = a.site AND e.device = a.device
-             ORDER BY {order}",
-            limit + 1
-        );
-        (sql, values)
+             ORDER BY {order}");
+        (sql, conditions)
     }
 }
 
@@ -327,54 +287,47 @@ fn alert_line(row: AlertDbRow, now_ms: i64) -> AlertLine {
 pub async fn alerts(
     store: &AdminStore,
     site: Option<&str>,
-    limit: i64,
+    limit: u32,
     offset: u32,
 ) -> Result<Vec<AlertLine>, AdminStoreError> {
-    let filter = AlertFilter { site: site.map(str::to_owned), ..AlertFilter::default() };
-    filtered_alerts(store, &filter, (limit, offset), clock::now()).await
-}
-
-/// Refuses a filter that names a site or a customer outside the scope.
-pub(crate) async fn check_alert_filter(store: &AdminStore, filter: &AlertFilter) -> Result<(), ActionError> {
-    if let Some(site) = given(&filter.site)
-        && !store.knows_site(site).await?
-    {
-        return Err(ActionError::no_site(site));
-    }
-    let Some(name) = given(&filter.customer) else { return Ok(()) };
-    let known =
-        sqlx::query(store.scoped("SELECT key FROM customers WHERE folded = $1")).bind(fold_case(name));
-    let known = known.fetch_optional(&store.read).await?;
-    known.map(drop).ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
+    filtered_alerts(
+        &ListScope::new(store, site),
+        &AlertFilter::default(),
+        ListPage { limit, offset },
+        clock::now(),
+    )
+    .await
 }
 
 /// One page of the alerts that match a filter.
 pub(crate) async fn filtered_alerts(
-    store: &AdminStore,
+    scope: &ListScope,
     filter: &AlertFilter,
-    (limit, offset): (i64, u32),
+    page: ListPage,
     now: Millis,
 ) -> Result<Vec<AlertLine>, AdminStoreError> {
-    let ((sql, values), now_ms) = (filter.page_sql(), int(now.0)?);
-    let query = sqlx::query_as(store.scoped(sql)).bind(now_ms);
-    let query = values.into_iter().fold(query, |query, value| query.bind(value));
-    let rows: Vec<AlertDbRow> = query.bind(limit).bind(i64::from(offset)).fetch_all(&store.read).await?;
+    let (store, now_ms) = (&scope.store, int(now.0)?);
+    let (sql, conditions) = filter.page_sql(scope, page, now_ms);
+    let rows: Vec<AlertDbRow> = conditions.query(store.scoped(sql)).fetch_all(&store.read).await?;
     Ok(rows.into_iter().map(|row| alert_line(row, now_ms)).collect())
 }
 
 /// How many alerts that match a filter, whatever its `state`, are to do, acknowledged and snoozed.
 pub(crate) async fn count_alert_work(
-    store: &AdminStore,
+    scope: &ListScope,
     filter: &AlertFilter,
     now: Millis,
 ) -> Result<[u64; 3], AdminStoreError> {
-    let (condition, values) = filter.condition();
+    let (conditions, now) = filter.conditions(scope, int(now.0)?);
     let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
-        .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql()));
-    let sql = format!("SELECT {} FROM alerts a {JOINS} WHERE a.open = 1 AND {condition}", counts.join(", "));
-    let query = sqlx::query_as(store.scoped(sql)).bind(int(now.0)?);
-    let query = values.into_iter().fold(query, |query, value| query.bind(value));
-    let counts: (i64, i64, i64) = query.fetch_one(&store.read).await?;
+        .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql(&now)));
+    let sql = format!(
+        "SELECT {} FROM alerts a {JOINS} WHERE a.open = 1 AND {}",
+        counts.join(", "),
+        conditions.sql()
+    );
+    let counts: (i64, i64, i64) =
+        conditions.query(scope.store.scoped(sql)).fetch_one(&scope.store.read).await?;
     Ok(<[i64; 3]>::from(counts).map(uint))
 }
 
@@ -383,26 +336,25 @@ pub(crate) async fn count_alert_work(
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
-    let (state, managed) = (Some(AlertView::Todo), Some(ManagedAlerts::Yes));
-    let filter = AlertFilter { state, managed, ..AlertFilter::default() };
+    let scope = ListScope { managed: Some(ManagedFilter::Yes), ..ListScope::new(store, None) };
+    let filter = AlertFilter { state: Some(AlertView::Todo), ..AlertFilter::default() };
     let count = sqlx::query_scalar(store.scoped(format!(
         "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND NOT EXISTS
              (SELECT 1 FROM equipment e WHERE e.site = a.site AND e.device = a.device AND e.managed = 0)",
-        AlertView::Todo.sql()
+        AlertView::Todo.sql("$1")
     )));
     let count: i64 = count.bind(int(now.0)?).fetch_one(&store.read).await?;
     Ok(AlertsToDo {
         count: uint(count),
-        first: filtered_alerts(store, &filter, (FIRST_ALERTS, 0), now).await?,
+        first: filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?,
     })
 }
 
-/// The choices of the filters: the names of all customers, and of the rules that have open alerts.
-pub(crate) async fn alert_filter_choices(store: &AdminStore) -> Result<[Vec<String>; 2], AdminStoreError> {
-    let names = |sql| sqlx::query_scalar(store.scoped(sql)).fetch_all(&store.read);
+/// The names of the rules that have open alerts.
+pub(crate) async fn rules_with_alerts(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
     let rules = "SELECT DISTINCT a.name FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1
                  ORDER BY a.name LIMIT 200";
-    Ok([names("SELECT name FROM customers ORDER BY folded").await?, names(rules).await?])
+    Ok(sqlx::query_scalar(store.scoped(rules)).fetch_all(&store.read).await?)
 }
 
 /// How many alerts are open.
@@ -423,7 +375,7 @@ mod tests {
     async fn the_alerts_of_a_site_are_looked_up() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let (sql, _) = AlertFilter { site: Some("a".to_owned()), ..AlertFilter::default() }.page_sql();
+        let (sql, _) = AlertFilter::default().page_sql(&ListScope::new(&store, Some("a")), ListPage::ALL, 1);
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {sql}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         assert!(plan.iter().any(|step| step.3.starts_with("SEARCH a ")), "{plan:?}");

@@ -18,9 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::announce::announce_due_alerts;
-pub(crate) use self::list::{
-    AlertFilter, AlertView, alert_filter_choices, check_alert_filter, count_alert_work, filtered_alerts,
-};
+pub(crate) use self::list::{AlertFilter, AlertView, count_alert_work, filtered_alerts, rules_with_alerts};
 pub use self::list::{AlertLine, AlertsToDo, alerts, alerts_to_do, count_open_alerts};
 pub use self::overdue::{clear_overdue_alerts, raise_overdue_alerts};
 pub use self::work::AlertNote;

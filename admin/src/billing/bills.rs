@@ -313,6 +313,7 @@ pub(super) async fn add_billed(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sites::add_site;
 
     /// They hold whole readings, and all sites wait meanwhile.
     #[tokio::test]

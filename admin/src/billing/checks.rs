@@ -19,6 +19,7 @@ use crate::billing::typed_meters::{lock_billed_site, metered_device};
 use crate::billing::usage::{UsageLine, device_title};
 use crate::database::{self, AdminStoreError, fold_case, strip_nul, uint};
 use crate::jobs::site_status;
+use crate::list::{ManagedFilter, SUMMARY_ROWS};
 use crate::model::period::{self, DAY_MS, Month};
 use crate::model::{ActionError, format_time};
 use crate::store::AdminStore;
@@ -193,7 +194,7 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
         Some(SitePeriod { period: site.open_period(&store.zone)?, site, customer: None, is_final: false })
     };
     let sites: Vec<SitePeriod> = sites.into_iter().filter_map(open).collect();
-    let rows = missing_rows(store, &sites, now, (false, 5)).await?;
+    let rows = missing_rows(store, &sites, now, (false, SUMMARY_ROWS.into())).await?;
     let meter = |row: &MissingRow| MissingMeter {
         site: sites
             .iter()
@@ -242,7 +243,8 @@ pub async fn billing_checks(
     (site, customer): (Option<String>, Option<String>),
     now: Millis,
 ) -> Result<Vec<CheckLine>, ActionError> {
-    let query = UsageQuery { site, customer, managed: Some(true), ..UsageQuery::new(UsagePeriod::Open) };
+    let query =
+        UsageQuery { site, customer, managed: ManagedFilter::Yes, ..UsageQuery::new(UsagePeriod::Open) };
     let mut report = usage_report(store, &query, now).await?;
     report.sites.retain(|of| of.site.revoked_at_ms.is_none());
     let accepted: Vec<(i64, String, String, String)> = sqlx::query_as(store.scoped(

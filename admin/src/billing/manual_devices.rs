@@ -213,7 +213,10 @@ async fn adopt(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sites::add_site;
     use crate::sites::enrolment::SiteRegistration;
+    use crate::sites::register;
+    use crate::sites::revoke_site;
 
     #[tokio::test]
     async fn a_site_enrols_again_after_its_manual_device_was_added_again() {

@@ -12,6 +12,7 @@ use crate::billing::schedule::{SiteBilling, site_billing};
 use crate::billing::typed_chain::TypedSite;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
 use crate::database::{self, AdminStoreError, fold_case, int, uint};
+use crate::list::{ListFilter, ManagedFilter};
 use crate::model::ActionError;
 use crate::model::period::{self, Month, Period};
 use crate::store::AdminStore;
@@ -47,16 +48,29 @@ pub struct UsageQuery {
     pub site: Option<String>,
     /// The customer that is billed. A final period stays with the customer that had the site then.
     pub customer: Option<String>,
-    pub managed: Option<bool>,
+    pub managed: ManagedFilter,
     /// Words that must all occur in a line's texts.
     pub text: String,
     pub only: Option<UsageSubset>,
 }
 
 impl UsageQuery {
+    /// The devices of a list's filter. Unlike in other lists, its customer is the one that is billed.
+    pub(crate) fn of(period: UsagePeriod, filter: &ListFilter) -> Self {
+        let ListFilter { site, customer, managed } = filter.clone();
+        UsageQuery { site, customer, managed: managed.unwrap_or_default(), ..UsageQuery::new(period) }
+    }
+
     /// All devices.
     pub fn new(period: UsagePeriod) -> Self {
-        UsageQuery { period, site: None, customer: None, managed: None, text: String::new(), only: None }
+        UsageQuery {
+            period,
+            site: None,
+            customer: None,
+            managed: ManagedFilter::All,
+            text: String::new(),
+            only: None,
+        }
     }
 }
 
@@ -436,7 +450,7 @@ impl UsageReport {
             Some(UsageSubset::Typed) => line.typed,
             Some(UsageSubset::Silent) => line.silent,
         };
-        is_kind && self.query.managed.is_none_or(|managed| managed == line.managed) && self.finds(line)
+        is_kind && self.query.managed.admits(line.managed) && self.finds(line)
     }
 
     fn finds(&self, line: &UsageLine) -> bool {
@@ -454,6 +468,7 @@ impl UsageReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sites::add_site;
 
     #[tokio::test]
     async fn a_report_looks_up_tallies_and_walks_no_readings() {

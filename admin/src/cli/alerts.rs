@@ -9,11 +9,10 @@ use crate::alert_rules::draft::AlertRuleDraft;
 use crate::alert_rules::{
     AlertRuleSites, alert_rules, preview_alert_rule, remove_alert_rule, send_alert_rule,
 };
-use crate::alerts::{
-    AlertAction, AlertFilter, AlertVerb, act_on_alerts, check_alert_filter, filtered_alerts,
-};
-use crate::cli::print;
+use crate::alerts::{AlertAction, AlertFilter, AlertVerb, act_on_alerts, filtered_alerts};
+use crate::cli::{List, print};
 use crate::clock;
+use crate::list::ListPage;
 use crate::list::columns::{ALERT_EXPORT, ALERT_LIST, ALERT_PREVIEW, ALERT_RULE_RESULTS, ALERT_RULES};
 use crate::list::writer::{ListingFormat, print_line};
 use crate::store::AdminStore;
@@ -22,10 +21,9 @@ use crate::store::AdminStore;
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct AlertsArgs {
     #[command(flatten)]
+    list: List,
+    #[command(flatten)]
     filter: AlertFilter,
-    /// How to print
-    #[arg(long, value_enum, default_value_t)]
-    format: ListingFormat,
     #[command(subcommand)]
     command: Option<AlertCommand>,
 }
@@ -62,10 +60,10 @@ struct SelectedAlerts {
 pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow::Result<()> {
     let (action, alerts, duration) = match &args.command {
         None => {
-            check_alert_filter(store, &args.filter).await?;
-            let alerts = filtered_alerts(store, &args.filter, (i64::MAX, 0), clock::now()).await?;
-            let columns = if args.format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
-            return print(args.format, columns, &alerts);
+            let (scope, format) = (args.list.scope(store).await?, args.list.format);
+            let alerts = filtered_alerts(&scope, &args.filter, ListPage::ALL, clock::now()).await?;
+            let columns = if format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
+            return print(format, columns, &alerts);
         }
         Some(AlertCommand::Acknowledge(alerts)) => (AlertVerb::Acknowledge, alerts, ""),
         Some(AlertCommand::Snooze { alerts, duration }) => (AlertVerb::Snooze, alerts, duration.as_str()),

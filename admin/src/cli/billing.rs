@@ -12,8 +12,9 @@ use crate::billing::manual_devices::{
 use crate::billing::schedule::{ScheduleChange, billing_schedules, set_billing_schedule};
 use crate::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter, typed_meters};
 use crate::cli::sites::with_hint;
-use crate::cli::{List, check_site, print};
+use crate::cli::{List, print};
 use crate::clock;
+use crate::list::ListFilter;
 use crate::list::columns::{CHECK_COLUMNS, MANUAL_DEVICE_COLUMNS, SCHEDULE_COLUMNS, TYPED_METER_COLUMNS};
 use crate::list::writer::{ListingFormat, print_line};
 use crate::model::{ActionError, period};
@@ -44,13 +45,7 @@ enum BillingCommand {
         change: ScheduleChange,
     },
     /// List what to check before the open periods become final
-    Checks {
-        /// Of this customer alone
-        #[arg(long, value_name = "NAME")]
-        customer: Option<String>,
-        #[command(flatten)]
-        list: List,
-    },
+    Checks(List),
     /// Accept a finding: the device is billed as it stands
     Accept(CheckAcceptance),
     /// List typed meters, latest first
@@ -93,20 +88,22 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             let (days, final_on) = (line.open.days(&store.zone), line.open.final_on(&store.zone));
             format!("the open period of {} is {days}, final on {final_on}", line.customer)
         }
-        BillingCommand::Checks { customer, list } => {
-            let lines = billing_checks(&store, (list.site.clone(), customer.clone()), now).await;
-            return print(list.format, CHECK_COLUMNS, &lines.map_err(with_hint("site list"))?);
+        BillingCommand::Checks(list) => {
+            let ListFilter { site, customer, .. } = list.filter.clone();
+            let lines =
+                billing_checks(&store, (site, customer), now).await.map_err(with_hint("site list"))?;
+            return print(list.format, CHECK_COLUMNS, &list.scope(&store).await?.keep(lines).await?);
         }
         BillingCommand::Accept(acceptance) => {
             accept_check(&store, acceptance).await.map_err(with_hint("billing checks"))?;
             if acceptance.undo { "the finding is open again" } else { "accepted" }.to_owned()
         }
         BillingCommand::Meters(list) => {
-            check_site(&store, list).await?;
+            let scope = list.scope(&store).await?;
             return print(
                 list.format,
                 TYPED_METER_COLUMNS,
-                &typed_meters(&store, list.site.as_deref(), None).await?,
+                &scope.keep(typed_meters(&scope.store, None, None).await?).await?,
             );
         }
         BillingCommand::Type(new) => {
@@ -124,11 +121,11 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             "removed the typed meter".to_owned()
         }
         BillingCommand::Devices(list) => {
-            check_site(&store, list).await?;
+            let scope = list.scope(&store).await?;
             return print(
                 list.format,
                 MANUAL_DEVICE_COLUMNS,
-                &manual_devices(&store, list.site.as_deref()).await?,
+                &scope.keep(manual_devices(&scope.store, None).await?).await?,
             );
         }
         BillingCommand::AddDevice(new) => {

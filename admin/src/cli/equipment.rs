@@ -9,16 +9,15 @@ use quire_proto::input::same_name;
 use quire_web::columns::Column;
 use quire_web::input_file;
 
-use crate::cli::print;
+use crate::cli::{List, print};
 use crate::equipment::import::import_equipment;
 use crate::equipment::sheet::{MAX_SHEET_BYTES, read_sheet};
-use crate::equipment::{
-    EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, parse_managed, set_equipment,
-};
+use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, set_equipment};
+use crate::list::ListFilter;
 use crate::list::columns::IMPORTED_ROWS;
 use crate::list::writer::{ListingFormat, print_line};
-use crate::model::ActionError;
-use crate::store::AdminStore;
+use crate::model::choice::parse_managed;
+use crate::store::{AdminStore, ListScope};
 
 const EQUIPMENT: &[Column] = &[
     ("SITE", "site"),
@@ -32,17 +31,7 @@ const EQUIPMENT: &[Column] = &[
 #[derive(Debug, Subcommand)]
 pub(super) enum EquipmentCommand {
     /// List devices with their managed flag and equipment ID; the CSV can be edited and imported
-    List {
-        /// Of this site alone
-        #[arg(long, value_name = "NAME")]
-        site: Option<String>,
-        /// Only managed devices, or only the others
-        #[arg(long, value_name = "yes|no", value_parser = parse_managed)]
-        managed: Option<bool>,
-        /// How to print
-        #[arg(long, value_enum, default_value_t)]
-        format: ListingFormat,
-    },
+    List(List),
     /// Mark devices as managed or not, or set one device's equipment ID
     #[command(group(ArgGroup::new("value").required(true).multiple(true)))]
     Set {
@@ -73,11 +62,16 @@ pub(super) enum EquipmentCommand {
 
 pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyhow::Result<()> {
     match command {
-        EquipmentCommand::List { site, managed, format } => {
-            print(*format, EQUIPMENT, &list(store, site.clone(), *managed).await?)
-        }
+        EquipmentCommand::List(list) => print(
+            list.format,
+            EQUIPMENT,
+            &equipment(&list.scope(store).await?, &EquipmentQuery::default()).await?,
+        ),
         EquipmentCommand::Set { site, devices, managed, equipment_id } => {
-            let lines = list(store, Some(site.clone()), None).await?;
+            let scope =
+                ListScope::of(store, &ListFilter { site: Some(site.clone()), ..ListFilter::default() })
+                    .await?;
+            let lines = equipment(&scope, &EquipmentQuery::default()).await?;
             let devices = devices.iter().map(|typed| Ok((site.clone(), device_id(&lines, site, typed)?)));
             let devices = devices.collect::<anyhow::Result<Vec<_>>>()?;
             let edit = EquipmentEdit { managed: *managed, equipment_id: equipment_id.clone() };
@@ -96,19 +90,6 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
             Ok(())
         }
     }
-}
-
-async fn list(
-    store: &AdminStore,
-    site: Option<String>,
-    managed: Option<bool>,
-) -> anyhow::Result<Vec<EquipmentLine>> {
-    if let Some(site) = &site
-        && !store.knows_site(site).await?
-    {
-        return Err(ActionError::no_site(site).into());
-    }
-    Ok(equipment(store, &EquipmentQuery { site, managed, ..EquipmentQuery::default() }).await?)
 }
 
 /// The id of the one device that has this id or serial number.

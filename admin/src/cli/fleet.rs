@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use quire_web::columns::Column;
 use serde_json::{Value, json};
 
-use crate::cli::{Zone, buffered, print};
+use crate::cli::{List, Zone, buffered, print};
 use crate::clock;
 use crate::fleet::filter::DeviceFilter;
 use crate::fleet::history::{HISTORY_PERIODS, LevelHistory, device_history_by_name, period_days};
@@ -39,10 +39,9 @@ pub(super) struct HomeOptions {
 #[derive(Args, Debug)]
 pub(super) struct DeviceListOptions {
     #[command(flatten)]
+    list: List,
+    #[command(flatten)]
     filter: DeviceFilter,
-    /// How to print
-    #[arg(long, value_enum, default_value_t)]
-    format: ListingFormat,
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
@@ -94,10 +93,10 @@ pub(super) async fn print_home(mut store: AdminStore, options: &HomeOptions) -> 
 }
 
 pub(super) async fn list_devices(store: &AdminStore, options: &DeviceListOptions) -> anyhow::Result<()> {
-    let query = options.filter.query(store).await?;
-    let mut printer =
-        ListingWriter::new(options.format, &columns::device_columns(options.format), buffered())?;
-    store.each_device(&query, |device| printer.line(device)).await?;
+    let (scope, format) = (options.list.scope(store).await?, options.list.format);
+    let query = options.filter.query(&scope)?;
+    let mut printer = ListingWriter::new(format, &columns::device_columns(format), buffered())?;
+    scope.store.each_device(&query, |device| printer.line(device)).await?;
     printer.finish()
 }
 

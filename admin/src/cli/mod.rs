@@ -32,17 +32,18 @@ use quire_web::columns::{Column, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::bundles::{bundles, get_bundle};
-use crate::console::ConsoleOptions;
-use crate::console::ConsoleTlsFiles;
+use crate::bundles::get_bundle;
+use crate::console::{ConsoleOptions, ConsoleTlsFiles};
 use crate::data_dir;
 use crate::database::DatabaseUrl;
 use crate::link::connect_string;
+use crate::list::ListFilter;
 use crate::list::columns::{self, BUNDLES, JOBS, LINKS};
 use crate::list::writer::{ListingFormat, ListingWriter, is_broken_pipe, print_line};
-use crate::model::period;
+use crate::model::{ActionError, period};
 use crate::server::{self, ServerOptions};
-use crate::store::AdminStore;
+use crate::store::readings::ReadingFilter;
+use crate::store::{AdminStore, ListScope};
 
 #[derive(Debug, Parser)]
 #[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]
@@ -96,10 +97,15 @@ enum Command {
         #[command(subcommand)]
         command: equipment::EquipmentCommand,
     },
-    /// List supplies with their forecasts, or mark them as ordered
+    /// List supplies with their forecasts, by default of managed devices, or mark them as ordered
     Supplies(supplies::SuppliesArgs),
     /// List readings, each once, in the order of their arrival; after 90 days, the last of each device and day
-    Readings(List),
+    Readings {
+        #[command(flatten)]
+        list: List,
+        #[command(flatten)]
+        filter: ReadingFilter,
+    },
     /// List alerts, open ones first, or acknowledge, snooze and annotate them
     Alerts(alerts::AlertsArgs),
     /// List, preview, set and remove the sites' alert rules
@@ -197,9 +203,8 @@ struct Zone {
 
 #[derive(Args, Debug)]
 struct List {
-    /// Of this site alone
-    #[arg(long, value_name = "NAME")]
-    site: Option<String>,
+    #[command(flatten)]
+    filter: ListFilter,
     /// How to print
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
@@ -332,20 +337,20 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::History(options) => fleet::list_history(place.open().await?, options).await,
         Command::Equipment { command } => equipment::run(&place.open().await?, command).await,
         Command::Supplies(args) => supplies::run(&place.open().await?, args).await,
-        Command::Readings(list) => list_readings(&place.open().await?, list).await,
+        Command::Readings { list, filter } => list_readings(&place.open().await?, list, filter).await,
         Command::Links(list) => list_links(place, list).await,
         Command::Jobs(list) => {
-            let store = place.open().await?;
-            check_site(&store, list).await?;
-            let jobs = crate::jobs::jobs(&store, list.site.as_deref()).await?;
-            print(list.format, JOBS, &jobs)
+            print(list.format, JOBS, &crate::jobs::jobs(&list.scope(&place.open().await?).await?).await?)
         }
         Command::Alerts(args) => alerts::run_alerts(&place.open().await?, args).await,
         Command::AlertRule(args) => alerts::run_rule(&place.open().await?, args).await,
         Command::Bundles { list, command: None } => {
-            let store = place.open().await?;
-            check_site(&store, list).await?;
-            print(list.format, BUNDLES, &bundles(&store, list.site.as_deref()).await?)
+            let scope = list.scope(&place.open().await?).await?;
+            print(
+                list.format,
+                BUNDLES,
+                &scope.keep(crate::bundles::bundles(&scope.store, None).await?).await?,
+            )
         }
         Command::Bundles { command: Some(BundleCommand::Get { id, file, force }), .. } => {
             let bytes = get_bundle(&place.open().await?, id, file, *force).await?;
@@ -391,26 +396,26 @@ async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> 
     server::run(&options, stop).await
 }
 
-async fn check_site(store: &AdminStore, list: &List) -> anyhow::Result<()> {
-    let Some(name) = &list.site else { return Ok(()) };
-    if store.knows_site(name).await? { Ok(()) } else { bail!("no site named `{name}`") }
+impl List {
+    async fn scope(&self, store: &AdminStore) -> Result<ListScope, ActionError> {
+        ListScope::of(store, &self.filter).await
+    }
 }
 
 async fn list_links(place: StoreLocation<'_>, list: &List) -> anyhow::Result<()> {
-    let store = place.open().await?;
-    check_site(&store, list).await?;
-    let mut links = store.links(list.site.as_deref()).await?;
+    let scope = list.scope(&place.open().await?).await?;
+    let mut links = scope.keep(scope.store.links(None).await?).await?;
     // Rows that a killed server left behind are not live.
-    let served = store.tracks_live_servers() || data_dir::is_served(place.dir);
+    let served = scope.store.tracks_live_servers() || data_dir::is_served(place.dir);
     links.retain(|_| served);
     print(list.format, LINKS, &links)
 }
 
-async fn list_readings(store: &AdminStore, list: &List) -> anyhow::Result<()> {
-    check_site(store, list).await?;
+async fn list_readings(store: &AdminStore, list: &List, filter: &ReadingFilter) -> anyhow::Result<()> {
+    let scope = list.scope(store).await?;
     let mut printer =
         ListingWriter::new(list.format, &columns::with_site(READINGS, list.format), buffered())?;
-    store.each_reading(list.site.as_deref(), |reading| printer.line(reading)).await?;
+    scope.each_reading(filter, |reading| printer.line(reading)).await?;
     printer.finish()
 }
 

@@ -6,10 +6,11 @@ use std::io;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::buffered;
+use crate::cli::{List, buffered};
 use crate::clock;
+use crate::list::ListPage;
 use crate::list::columns::{self, CARTRIDGES, SUPPLIES};
-use crate::list::writer::{ListingFormat, ListingWriter, print_line};
+use crate::list::writer::{ListingWriter, print_line};
 use crate::store::AdminStore;
 use crate::supplies::{
     OrderAction, SupplyFilter, SupplyName, SupplyStage, change_orders, each_cartridge, each_supply,
@@ -20,13 +21,13 @@ use crate::supplies::{
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct SuppliesArgs {
     #[command(flatten)]
+    list: List,
+    #[command(flatten)]
     filter: SupplyFilter,
     /// Which supplies
     #[arg(long = "show", value_name = "WHICH", value_enum, default_value_t)]
     stage: SupplyStage,
-    /// How to print
-    #[arg(long, value_enum, default_value_t)]
-    format: ListingFormat,
+
     #[command(subcommand)]
     command: Option<SuppliesCommand>,
 }
@@ -40,13 +41,12 @@ enum SuppliesCommand {
     /// List replaced cartridges with the pages that they gave, the latest first
     Cartridges {
         #[command(flatten)]
+        list: List,
+        #[command(flatten)]
         filter: SupplyFilter,
         /// Only those replaced with 20 % or more left
         #[arg(long = "early")]
         only_early: bool,
-        /// How to print
-        #[arg(long, value_enum, default_value_t)]
-        format: ListingFormat,
     },
 }
 
@@ -67,18 +67,21 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
     match &args.command {
         Some(SuppliesCommand::Order(named)) => change(store, OrderAction::Order, named).await,
         Some(SuppliesCommand::UndoOrder(named)) => change(store, OrderAction::Undo, named).await,
-        Some(SuppliesCommand::Cartridges { filter, only_early, format }) => {
-            let query = SupplyFilter { early: *only_early, ..filter.clone() }.query(None)?;
-            refresh(store, query.site.as_deref()).await?;
-            let mut writer = writer(CARTRIDGES, *format)?;
-            each_cartridge(store, &query, clock::now(), |line| writer.line(line)).await?;
+        Some(SuppliesCommand::Cartridges { list, filter, only_early }) => {
+            let query = SupplyFilter { early: *only_early, ..filter.clone() }.query(ListPage::ALL)?;
+            let scope = list.scope(store).await?;
+            refresh(store, scope.site.as_deref()).await?;
+            let mut writer = writer(CARTRIDGES, list.format)?;
+            each_cartridge(&scope, &query, clock::now(), |line| writer.line(line)).await?;
             writer.finish()
         }
         None => {
-            let query = SupplyFilter { show: Some(args.stage), ..args.filter.clone() }.query(None)?;
-            refresh(store, query.site.as_deref()).await?;
-            let mut writer = writer(SUPPLIES, args.format)?;
-            each_supply(store, &query, clock::now(), |line| writer.line(line)).await?;
+            let query =
+                SupplyFilter { show: Some(args.stage), ..args.filter.clone() }.query(ListPage::ALL)?;
+            let scope = args.list.scope(store).await?;
+            refresh(store, scope.site.as_deref()).await?;
+            let mut writer = writer(SUPPLIES, args.list.format)?;
+            each_supply(&scope, &query, clock::now(), |line| writer.line(line)).await?;
             writer.finish()
         }
     }

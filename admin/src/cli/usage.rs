@@ -10,6 +10,7 @@ use crate::billing::usage::UsageTotals;
 use crate::cli::export::{UsageOutput, UsageOutputOptions};
 use crate::cli::{Cli, Zone, buffered, print};
 use crate::clock;
+use crate::list::ListFilter;
 use crate::list::columns::{self, SUMS, USAGE};
 use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::model::ActionError;
@@ -27,16 +28,8 @@ pub(super) struct UsageOptions {
     /// When it ends [default: a month after it begins]
     #[arg(long, value_name = "TIME")]
     to: Option<PeriodBound>,
-    /// Of this site alone
-    #[arg(long, value_name = "NAME")]
-    site: Option<String>,
-    /// Only what is billed to this customer
-    #[arg(long, value_name = "NAME")]
-    customer: Option<String>,
-    /// Only managed devices, or only the others
-    #[arg(long, value_name = "yes|no", num_args = 0..=1, default_missing_value = "yes", hide_possible_values = true,
-          value_parser = clap::builder::BoolishValueParser::new())]
-    managed: Option<bool>,
+    #[command(flatten)]
+    filter: ListFilter,
     /// Only devices of this kind
     #[arg(long, value_enum)]
     only: Option<UsageSubset>,
@@ -81,14 +74,9 @@ async fn report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<Us
     let month = options.month.unwrap_or_else(|| Month::last_complete(zone, now));
     let exact = options.from.or(options.to).map(|_| Period::between(options.from, options.to, zone, now));
     let exact = exact.transpose().unwrap_or_else(|why| refuse(why));
-    let query = UsageQuery {
-        period: exact.map_or(UsagePeriod::Month(month), UsagePeriod::Exact),
-        site: options.site.clone(),
-        customer: options.customer.clone(),
-        managed: options.managed,
-        text: options.search.clone().unwrap_or_default(),
-        only: options.only,
-    };
+    let period = exact.map_or(UsagePeriod::Month(month), UsagePeriod::Exact);
+    let text = options.search.clone().unwrap_or_default();
+    let query = UsageQuery { text, only: options.only, ..UsageQuery::of(period, &options.filter) };
     let report = match usage_report(store, &query, now).await {
         Err(ActionError::Invalid(why)) => refuse(why),
         report => report?,

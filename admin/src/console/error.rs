@@ -118,3 +118,12 @@ pub(crate) fn error_page(status: StatusCode, text: &str) -> Html<String> {
     };
     Html(ErrorPage { title, text }.render().unwrap_or_default())
 }
+
+/// A refusal as JSON or as a page, whichever the request is for.
+pub(super) fn refusal(uri: &Uri, error: ActionError) -> Response {
+    if is_api(uri) {
+        AdminApiError::from(error).into_response()
+    } else {
+        PageError::from(error).into_response()
+    }
+}

@@ -1,7 +1,7 @@
 //! The Web Admin's HTTP console: all pages and API handlers.
 //!
 //! `server` has the list of all routes. `access` decides who may call one, and gives its handler a store that is restricted to
-//! the caller's customers. `error`, `pages`, `frame` and `table` are what handlers share. The other modules are named after their
+//! the caller's customers. `error`, `pages`, `frame` and `list` are what handlers share. The other modules are named after their
 //! subject: `site` has a site's pages and their buttons, `jobs` the list of what they asked for, `manage` customers, sites, users,
 //! tokens and the audit log, and `live` the event stream.
 
@@ -16,8 +16,10 @@ mod exports;
 mod fleet;
 mod frame;
 mod https;
+mod job_view;
 mod jobs;
 mod jobs_api;
+mod list;
 mod live;
 mod manage;
 mod metrics;
@@ -26,7 +28,6 @@ mod server;
 mod settings;
 mod site;
 mod supplies;
-mod table;
 
 pub(crate) use self::access::routes::RouteTable;
 pub use self::access::routes::{RouteAccess, RouteInfo};

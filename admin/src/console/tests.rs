@@ -1,12 +1,18 @@
 //! Tests of the console's router, with requests as browsers and API clients send them.
 
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode, header};
 use futures::TryStreamExt as _;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
+use tokio_util::sync::CancellationToken;
 
 use super::server::router;
+use crate::clock;
+use crate::console::{AdminConsoleState, ConsoleOptions, recorder};
 use crate::model::period;
 use crate::sites::{add_site, revoke_site};
+use crate::store::AdminStore;
 use crate::store::accounts::tokens::NewApiToken;
 use crate::store::accounts::{AccountRights, AdminRole};
 

@@ -3,6 +3,7 @@
 //! Invariant: a statement is written once, in SQL that both understand: `$1` for parameters, integers for booleans, and
 //! `ON CONFLICT` with explicit columns. Code that differs between the two names [`DatabaseKind`].
 
+mod conditions;
 mod error;
 mod postgres_driver;
 mod url;
@@ -16,11 +17,10 @@ use sqlx::migrate::Migrator;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{AnyPool, ConnectOptions as _, Connection as _, Executor as _};
 
+pub(crate) use self::conditions::SqlConditions;
 pub use self::error::AdminStoreError;
 pub use self::url::DatabaseUrl;
-pub(crate) use self::values::{
-    fold_case, int, like_pattern, search_text, strip_nul, uint, union_all, value_rows,
-};
+pub(crate) use self::values::{fold_case, int, search_text, strip_nul, uint, union_all, value_rows};
 
 static SQLITE_MIGRATIONS: Migrator = sqlx::migrate!("migrations/sqlite");
 static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
@@ -152,6 +152,8 @@ mod tests {
     use quire_proto::id::Millis;
 
     use super::*;
+    use crate::jobs::take_jobs;
+    use crate::store::AdminStore;
 
     #[tokio::test]
     async fn no_site_waits_for_the_reports_of_people() {

@@ -50,12 +50,8 @@ pub(crate) fn uint(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-/// A `LIKE` pattern that matches the search term anywhere in a text.
-pub(crate) fn like_pattern(text: &str) -> String {
-    escaped_pattern(&fold_case(text))
-}
-
-pub(crate) fn escaped_pattern(term: &str) -> String {
+/// A `LIKE` pattern that matches a search term anywhere in a text.
+pub(super) fn escaped_pattern(term: &str) -> String {
     let mut pattern = String::from("%");
     for character in term.chars() {
         if matches!(character, '%' | '_' | '\\') {

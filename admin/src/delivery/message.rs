@@ -11,6 +11,7 @@ use crate::database::{AdminStoreError, uint};
 use crate::delivery::destinations::{DestinationKind, DestinationLine};
 use crate::export::layouts::export_style;
 use crate::export::spool::{ExportFile, export_usage, file_name};
+use crate::list::ManagedFilter;
 use crate::model::format_time;
 use crate::model::href::{device_href, percent_encode, site_href};
 use crate::model::period::{Month, nearest_midnight};
@@ -264,7 +265,7 @@ async fn bill_message(
     let month = Month::of_period_end(end, &store.zone);
     let query = UsageQuery {
         customer: Some(customer.clone()),
-        managed: Some(true),
+        managed: ManagedFilter::Yes,
         ..UsageQuery::new(UsagePeriod::Month(month))
     };
     let mut report = usage_report(store, &query, Millis(uint(now_ms))).await?;

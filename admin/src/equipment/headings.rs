@@ -24,24 +24,6 @@ const NUMBER_WORDS: [&str; 7] = ["number", "nummer", "num", "nbr", "no", "nr", "
 const MANAGED_WORDS: [&str; 7] =
     ["managed", "ismanaged", "manageddevice", "managedstatus", "undercontract", "oncontract", "verwaltet"];
 
-const YES_WORDS: [&str; 14] =
-    ["yes", "y", "true", "t", "1", "x", "on", "managed", "ja", "j", "wahr", "oui", "vrai", "si"];
-const NO_WORDS: [&str; 13] = [
-    "no",
-    "n",
-    "false",
-    "f",
-    "0",
-    "off",
-    "unmanaged",
-    "notmanaged",
-    "nonmanaged",
-    "nein",
-    "falsch",
-    "non",
-    "faux",
-];
-
 /// The column that a heading names. A remark in brackets, as in `Managed (yes/no)`, is ignored.
 pub(super) fn column_of(heading: &str) -> Option<SheetColumn> {
     let heading = heading.split(['(', '[']).next().unwrap_or_default();
@@ -64,23 +46,10 @@ pub(super) fn is_blank(cell: &str) -> bool {
     ["", "-", "–", "—", "n/a", "null"].iter().any(|blank| cell.eq_ignore_ascii_case(blank))
 }
 
-/// Yes or no in one of their usual spellings.
-pub(crate) fn parse_managed(text: &str) -> Result<bool, String> {
-    // A format with decimals shows 1 as 1.00. Other numbers must not fold to 1 or 0.
-    let number = text.trim().replace(',', ".").parse::<f64>().ok();
-    let word = number.map_or_else(|| fold_word(text), |number| number.to_string());
-    match text.trim() {
-        "✓" | "✔" | "☑" => Ok(true),
-        "☐" => Ok(false),
-        _ if YES_WORDS.contains(&word.as_str()) => Ok(true),
-        _ if NO_WORDS.contains(&word.as_str()) => Ok(false),
-        _ => Err(format!("`{text}` does not say whether the device is managed: write yes or no")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::choice::parse_managed;
 
     #[test]
     fn headings_are_known_in_their_usual_spellings() {

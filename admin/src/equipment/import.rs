@@ -11,12 +11,13 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::database::AdminStoreError;
-use crate::equipment::headings::{is_blank, parse_managed};
+use crate::equipment::headings::is_blank;
 use crate::equipment::sheet::{SheetRow, place};
 use crate::equipment::{
     EquipmentEdit, EquipmentLine, EquipmentQuery, checked_id, equipment, write_equipment,
 };
-use crate::store::AdminStore;
+use crate::model::choice::parse_managed;
+use crate::store::{AdminStore, ListScope};
 
 const AS_TEXT: &str = "format the column as text and enter it again";
 
@@ -256,7 +257,7 @@ pub async fn import_equipment(
     rows: &[SheetRow],
     apply: bool,
 ) -> Result<EquipmentImport, AdminStoreError> {
-    let outcomes = plan(rows, &equipment(store, &EquipmentQuery::default()).await?);
+    let outcomes = plan(rows, &equipment(&ListScope::new(store, None), &EquipmentQuery::default()).await?);
     let edit =
         |row: &ImportedRow| EquipmentEdit { managed: row.managed, equipment_id: row.equipment_id.clone() };
     let edits: Vec<_> = outcomes.iter().filter_map(|row| Some((row.before.as_ref()?, edit(row)))).collect();

@@ -16,11 +16,11 @@ use serde::Serialize;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 use utoipa::ToSchema;
 
-pub(crate) use self::headings::parse_managed;
-use crate::database::{AdminStoreError, fold_case, strip_nul, value_rows};
+use crate::database::{AdminStoreError, fold_case, value_rows};
+use crate::list::ListPage;
 use crate::model::ActionError;
-use crate::store::AdminStore;
 use crate::store::sites::CURRENT_SITES_SQL;
+use crate::store::{AdminStore, ListScope};
 
 /// Length limit of an equipment ID.
 const MAX_ID_CHARS: usize = 64;
@@ -57,12 +57,9 @@ pub struct EquipmentLine {
 /// Which devices to list.
 #[derive(Clone, Debug, Default)]
 pub struct EquipmentQuery {
-    /// A site's name.
-    pub site: Option<String>,
     /// A device's id.
     pub device: Option<String>,
-    /// Only managed devices, or only the others.
-    pub managed: Option<bool>,
+
     /// The site key and the id of the last device of the page before.
     pub after: Option<(i64, String)>,
     /// All devices if `None`.
@@ -119,31 +116,24 @@ fn checked_id(typed: &str) -> Result<String, String> {
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn equipment(
-    store: &AdminStore,
+    scope: &ListScope,
     query: &EquipmentQuery,
 ) -> Result<Vec<EquipmentLine>, AdminStoreError> {
     type Row = (i64, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
-    // Each filter that is set is a plain condition, so that it uses its index.
-    let site = if query.site.is_some() { "s.folded = $1" } else { "$1 IS NULL" };
-    let device = if query.device.is_some() { "d.id = $2" } else { "$2 IS NULL" };
-    let (after_site, after_id) = query.after.clone().unwrap_or_default();
-    let rows: Vec<Row> = sqlx::query_as(store.scoped(format!(
+    let mut conditions = scope.conditions("d.site", "coalesce(e.managed, 1)");
+    conditions.and_if("d.id = ?", query.device.as_deref());
+    if let Some((site, id)) = &query.after {
+        let (site, id) = (conditions.bind(*site), conditions.bind(id.as_str()));
+        conditions.and(format!("(d.site, d.id) > ({site}, {id})"));
+    }
+    let page = query.limit.map_or(ListPage::ALL, ListPage::first).sql(&mut conditions);
+    let rows: Vec<Row> = conditions.query(scope.store.scoped(format!(
         "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms, coalesce(e.managed, 1), e.equipment_id
          FROM (SELECT site, id, serial, model, expired_at_ms FROM devices
                UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
          JOIN sites s ON s.key = d.site
          LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
-         WHERE {site} AND {device} AND coalesce(e.managed, 1) <> $3 AND (d.site, d.id) > ($4, $5)
-             AND {CURRENT_SITES_SQL}
-         ORDER BY d.site, d.id LIMIT $6"
-    )))
-    .bind(query.site.as_deref().map(fold_case))
-    .bind(query.device.as_deref().map(strip_nul))
-    .bind(query.managed.map_or(-1, |managed| i64::from(!managed)))
-    .bind(after_site)
-    .bind(strip_nul(&after_id))
-    .bind(query.limit.map_or(i64::MAX, i64::from))
-    .fetch_all(&store.read)
+         WHERE {} AND {CURRENT_SITES_SQL} ORDER BY d.site, d.id {page}", conditions.sql()))).fetch_all(&scope.store.read)
     .await?;
     let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id): Row| {
         let (managed, is_expired) = (managed != 0, expired_ms != 0);
@@ -161,8 +151,8 @@ pub async fn equipment_of(
     site: &str,
     device: &str,
 ) -> Result<EquipmentLine, ActionError> {
-    let (named, id) = (Some(site.to_owned()), Some(device.to_owned()));
-    let found = equipment(store, &EquipmentQuery { site: named, device: id, ..Default::default() }).await?;
+    let query = EquipmentQuery { device: Some(device.to_owned()), ..EquipmentQuery::default() };
+    let found = equipment(&ListScope::new(store, Some(site)), &query).await?;
     let missing = || format!("the site `{site}` has no device with the id `{device}`");
     found.into_iter().next().ok_or_else(|| ActionError::NotFound(missing()))
 }

@@ -8,13 +8,11 @@ use utoipa::ToSchema;
 
 use crate::alerts::{AlertsToDo, alerts_to_do};
 use crate::billing::checks::{MissingMeters, meters_missing};
+use crate::list::{ManagedFilter, SUMMARY_ROWS};
 use crate::model::{ActionError, DeviceLine, SiteLine};
 use crate::store::AdminStore;
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
 use crate::supplies::{DueSupplies, supplies_due};
-
-/// Rows of each kind.
-pub(crate) const HOME_ROWS: u32 = 5;
 
 /// The sites that have a problem.
 #[derive(Debug, Serialize, ToSchema)]
@@ -54,8 +52,12 @@ pub(crate) struct HomeSummary {
 
 /// What needs attention in this handle's scope.
 pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary, ActionError> {
-    let managed =
-        DeviceQuery { managed: Some(true), descending: true, limit: HOME_ROWS, ..DeviceQuery::default() };
+    let managed = DeviceQuery {
+        managed: ManagedFilter::Yes,
+        descending: true,
+        limit: SUMMARY_ROWS,
+        ..DeviceQuery::default()
+    };
     let silent = DeviceQuery { silent: true, order: DeviceOrder::Metered, ..managed.clone() };
     let (mut all_sites, silent, new, supplies, alerts, meters) = tokio::try_join!(
         store.current_sites(now),
@@ -71,7 +73,7 @@ pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary,
     let troubled = all_sites.iter().filter(|site| !site.problems.is_empty());
     let sites = SitesToCheck {
         count: troubled.clone().count() as u64,
-        first: troubled.take(HOME_ROWS as usize).cloned().collect(),
+        first: troubled.take(SUMMARY_ROWS as usize).cloned().collect(),
     };
     Ok(HomeSummary { sites, silent, supplies, alerts, meters, new, all_sites })
 }

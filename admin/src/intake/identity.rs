@@ -302,6 +302,8 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sites::add_site;
+    use crate::store::AdminStore;
 
     #[tokio::test]
     async fn a_device_lives_where_the_site_says_or_nowhere() {

@@ -116,6 +116,8 @@ pub(crate) async fn recount(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::AdminStore;
+    use crate::store::tallies::NEIGHBOURS_SQL;
 
     #[tokio::test]
     async fn tallies_are_looked_up_by_device_and_time() {

@@ -25,6 +25,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
+use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul};
+use crate::jobs::encryption::encrypt_settings;
+use crate::jobs::status::job_availability;
+use crate::list::ListPage;
+use crate::model::{ActionError, format_time};
+use crate::privacy::jobs;
+use crate::secret;
+use crate::store::{AdminStore, ListScope};
+
 pub(crate) use self::delivery::{close_job, reopen_jobs, take_jobs};
 pub(crate) use self::encryption::{ServerJobKey, encrypt_to_server, prepare_job_encryption};
 pub use self::kind::{
@@ -34,13 +43,6 @@ pub use self::kind::{
 pub(crate) use self::signal::commit_and_signal;
 pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, site_status};
 pub(crate) use self::status::{put_job_support, put_status};
-use crate::database::{AdminStoreError, fold_case, int, strip_nul};
-use crate::jobs::encryption::encrypt_settings;
-use crate::jobs::status::job_availability;
-use crate::model::{ActionError, format_time};
-use crate::privacy::jobs;
-use crate::secret;
-use crate::store::AdminStore;
 
 /// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
@@ -142,28 +144,23 @@ impl JobLine {
     }
 }
 
-/// Which jobs [`AdminStore::recent_jobs`] lists.
-#[derive(Clone, Copy, Debug)]
-pub struct JobFilter<'a> {
-    /// A site's name.
-    pub site: Option<&'a str>,
+/// Which jobs [`recent_jobs`] lists.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct JobFilter {
     /// A device's id.
-    pub device: Option<&'a str>,
-    /// `pending`, `sent`, `done` or `failed`. A job that waits to be sent again counts as `sent`.
-    pub state: Option<&'a str>,
+    pub device: Option<String>,
+    /// One of [`JOB_STATES`]. A job that waits to be sent again counts as `sent`.
+    pub state: Option<String>,
     /// A part of the site's name, the kind, the argument, the creator or the result.
-    pub search: Option<&'a str>,
-    /// The most rows to return.
-    pub limit: i64,
-    /// Rows to skip.
-    pub offset: i64,
+    pub q: Option<String>,
 }
 
-impl Default for JobFilter<'_> {
-    fn default() -> Self {
-        JobFilter { site: None, device: None, state: None, search: None, limit: 100, offset: 0 }
-    }
-}
+/// The states of a job.
+pub const JOB_STATES: [&str; 4] = ["pending", "sent", "done", "failed"];
+
+/// Whether the device of job `j` is managed.
+const MANAGED_SQL: &str =
+    "coalesce((SELECT e.managed FROM equipment e WHERE e.site = j.site AND e.device = j.device), 1)";
 
 const SELECT_JOBS: &str = "SELECT j.id, s.name AS site, j.kind,
         CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END AS argument,
@@ -326,10 +323,8 @@ pub async fn wait_for_job(
 ///
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
-pub async fn jobs(store: &AdminStore, site: Option<&str>) -> Result<Vec<JobLine>, AdminStoreError> {
-    let sql = store.scoped(format!("{SELECT_JOBS} WHERE $1 IS NULL OR s.folded = $1 ORDER BY j.key"));
-    let rows: Vec<ListedJob> = sqlx::query_as(sql).bind(site.map(fold_case)).fetch_all(&store.read).await?;
-    Ok(rows.into_iter().map(JobLine::from).collect())
+pub async fn jobs(scope: &ListScope) -> Result<Vec<JobLine>, AdminStoreError> {
+    select_jobs(&scope.store, scope.conditions("j.site", MANAGED_SQL), "ASC", ListPage::ALL).await
 }
 
 /// A page of jobs, newest first.
@@ -337,27 +332,45 @@ pub async fn jobs(store: &AdminStore, site: Option<&str>) -> Result<Vec<JobLine>
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn recent_jobs(
-    store: &AdminStore,
-    filter: &JobFilter<'_>,
+    scope: &ListScope,
+    filter: &JobFilter,
+    page: ListPage,
 ) -> Result<Vec<JobLine>, AdminStoreError> {
-    let escape = |text: &str| fold_case(text).replace('!', "!!").replace('%', "!%").replace('_', "!_");
-    let sql = store.scoped(format!(
-        "{SELECT_JOBS}
-         WHERE ($1 = '' OR s.folded = $1) AND ($2 = '' OR j.device = $2)
-             AND ($3 = '' OR $3 = CASE WHEN j.state = 'pending' AND j.sent_at_ms IS NOT NULL THEN 'sent' ELSE j.state END)
-             AND ($4 = '%%' OR s.folded || ' ' || lower(j.id || ' ' || j.kind || ' '
-                 || CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END || ' '
-                 || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, '')) LIKE $4 ESCAPE '!')
-         ORDER BY j.key DESC LIMIT $5 OFFSET $6"
-    ));
-    let rows: Vec<ListedJob> = sqlx::query_as(sql)
-        .bind(fold_case(filter.site.unwrap_or_default()))
-        .bind(strip_nul(filter.device.unwrap_or_default()))
-        .bind(strip_nul(filter.state.unwrap_or_default()))
-        .bind(format!("%{}%", escape(filter.search.unwrap_or_default().trim())))
-        .bind(filter.limit.max(0))
-        .bind(filter.offset.max(0))
-        .fetch_all(&store.read)
-        .await?;
+    let mut conditions = scope.conditions("j.site", MANAGED_SQL);
+    conditions.and_if("j.device = ?", filter.device.as_deref());
+    let state = "CASE WHEN j.state = 'pending' AND j.sent_at_ms IS NOT NULL THEN 'sent' ELSE j.state END = ?";
+    conditions.and_if(state, filter.state.as_deref());
+    if let Some(search) = &filter.q {
+        let text = "s.folded || ' ' || lower(j.id || ' ' || j.kind || ' '
+            || CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END || ' '
+            || coalesce(j.created_by, '') || ' ' || coalesce(j.detail, ''))";
+        conditions.and_contains(text, &fold_case(search.trim()));
+    }
+    select_jobs(&scope.store, conditions, "DESC", page).await
+}
+
+/// The latest `limit` settings jobs, of one site or of all.
+pub(crate) async fn settings_jobs(
+    store: &AdminStore,
+    site: Option<&str>,
+    limit: u32,
+) -> Result<Vec<JobLine>, AdminStoreError> {
+    let mut conditions = ListScope::new(store, site).conditions("j.site", MANAGED_SQL);
+    conditions.and("j.kind = 'settings'");
+    select_jobs(store, conditions, "DESC", ListPage::first(limit)).await
+}
+
+async fn select_jobs(
+    store: &AdminStore,
+    mut conditions: SqlConditions,
+    direction: &str,
+    page: ListPage,
+) -> Result<Vec<JobLine>, AdminStoreError> {
+    let sql = format!(
+        "{SELECT_JOBS} WHERE {} ORDER BY j.key {direction} {}",
+        conditions.sql(),
+        page.sql(&mut conditions)
+    );
+    let rows: Vec<ListedJob> = conditions.query(store.scoped(sql)).fetch_all(&store.read).await?;
     Ok(rows.into_iter().map(JobLine::from).collect())
 }

@@ -1,6 +1,7 @@
 //! The words for the values of an enum, in forms, commands and the database.
 
 use clap::ValueEnum;
+use quire_proto::input::fold_word;
 
 use crate::model::error::ActionError;
 
@@ -29,4 +30,37 @@ pub(crate) fn choose<T>(
     let chosen = choices.into_iter().find(|choice| choice.0.eq_ignore_ascii_case(word));
     let wrong = || ActionError::Invalid(format!("`{name}` is one of {}", words.join(", ")));
     chosen.map(|choice| Some(choice.1)).ok_or_else(wrong)
+}
+
+const YES_WORDS: [&str; 14] =
+    ["yes", "y", "true", "t", "1", "x", "on", "managed", "ja", "j", "wahr", "oui", "vrai", "si"];
+
+const NO_WORDS: [&str; 13] = [
+    "no",
+    "n",
+    "false",
+    "f",
+    "0",
+    "off",
+    "unmanaged",
+    "notmanaged",
+    "nonmanaged",
+    "nein",
+    "falsch",
+    "non",
+    "faux",
+];
+
+/// Yes or no in one of their usual spellings.
+pub(crate) fn parse_managed(text: &str) -> Result<bool, String> {
+    // A format with decimals shows 1 as 1.00. Other numbers must not fold to 1 or 0.
+    let number = text.trim().replace(',', ".").parse::<f64>().ok();
+    let word = number.map_or_else(|| fold_word(text), |number| number.to_string());
+    match text.trim() {
+        "✓" | "✔" | "☑" => Ok(true),
+        "☐" => Ok(false),
+        _ if YES_WORDS.contains(&word.as_str()) => Ok(true),
+        _ if NO_WORDS.contains(&word.as_str()) => Ok(false),
+        _ => Err(format!("`{text}` does not say whether the device is managed: write yes or no")),
+    }
 }

@@ -11,7 +11,7 @@ use quire_proto::convert;
 use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::bundles::file_name;
+use crate::data_dir::bundle_file_name;
 use crate::database::{AdminStoreError, search_text, strip_nul};
 use crate::model::device::{device_search_text, host_and_sort_key};
 use crate::privacy::{faces, jobs};
@@ -185,7 +185,7 @@ impl Forgetting<'_> {
             .by_key("SELECT key, id, received_at_ms FROM bundles WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3")
             .await?;
         for (key, id, _) in rows.iter().filter(|(_, _, received_at_ms)| *received_at_ms <= self.since_ms) {
-            remove_file(&self.bundles.join(file_name(id)))?;
+            remove_file(&self.bundles.join(bundle_file_name(id)))?;
             sqlx::query("DELETE FROM bundles WHERE key = $1").bind(*key).execute(&mut **self.tx).await?;
         }
         Ok(rows.last().map(|row| after_key(row.0)))

@@ -9,7 +9,8 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::clock;
-use crate::database::{AdminStoreError, fold_case, int, like_pattern, strip_nul};
+use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul};
+use crate::list::ListPage;
 use crate::model::format_time;
 use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
@@ -205,15 +206,16 @@ impl AdminStore {
         limit: u32,
     ) -> Result<Vec<AuditLine>, AdminStoreError> {
         type Row = (i64, i64, String, String, String, String, String);
-        let rows: Vec<Row> = sqlx::query_as(self.scoped(
-            "SELECT key, at_ms, actor, address, action, target, detail FROM audit
-             WHERE key < $1 AND search LIKE $2 ESCAPE '\\' ORDER BY key DESC LIMIT $3",
-        ))
-        .bind(before.unwrap_or(i64::MAX))
-        .bind(like_pattern(search.trim()))
-        .bind(i64::from(limit))
-        .fetch_all(&self.read)
-        .await?;
+        let mut conditions = SqlConditions::new(self.kind);
+        conditions.and_if("key < ?", before);
+        conditions.and_contains("search", &fold_case(search.trim()));
+        let (page, select) = (
+            ListPage::first(limit).sql(&mut conditions),
+            "SELECT key, at_ms, actor, address, action, target, detail",
+        );
+        let sql =
+            self.scoped(format!("{select} FROM audit WHERE {} ORDER BY key DESC {page}", conditions.sql()));
+        let rows: Vec<Row> = conditions.query(sql).fetch_all(&self.read).await?;
         let known = |text: String| Some(text).filter(|text| !text.is_empty());
         let line = |(id, at_ms, by, address, action, target, detail): Row| AuditLine {
             id,

@@ -2,17 +2,14 @@
 //!
 //! Rows are chosen in the narrow table `device_list`, and only those of one page are read from `devices`. Live pages
 //! are rendered again on every change. So one site's page must not scan the devices of all sites, and the next page
-//! of a listing by id must not scan the earlier ones. A statement has only the conditions that are set, because
-//! neither database uses an index for one of the form `$1 IS NULL OR …`.
+//! of a listing by id must not scan the earlier ones.
 
 use quire_proto::id::Millis;
 use quire_proto::reading::Status;
 use quire_web::search;
-use sqlx::Arguments as _;
-use sqlx::any::AnyArguments;
 
-use crate::database::values::escaped_pattern;
-use crate::database::{DatabaseKind, fold_case, strip_nul};
+use crate::database::{DatabaseKind, SqlConditions, fold_case};
+use crate::list::{ListPage, ManagedFilter};
 use crate::model::device::{new_after, silent_before};
 use crate::store::AdminStore;
 use crate::store::sites::CURRENT_SITES_SQL;
@@ -22,8 +19,7 @@ use crate::store::sites::CURRENT_SITES_SQL;
 pub struct DeviceQuery {
     /// A site's name.
     pub site: Option<String>,
-    /// A customer's name.
-    pub customer: Option<String>,
+
     /// One device, whether or not it is in the reports.
     pub id: Option<String>,
     /// Also those that left the reports.
@@ -35,7 +31,7 @@ pub struct DeviceQuery {
     /// A vendor's name, in any case.
     pub make: Option<String>,
     /// Only the managed ones, or only the others.
-    pub managed: Option<bool>,
+    pub managed: ManagedFilter,
     /// Only those that are offline or were not read for three days.
     pub silent: bool,
     /// Only those that were first seen in the last seven days.
@@ -129,138 +125,94 @@ pub(crate) struct DeviceSql<'q> {
     query: &'q DeviceQuery,
     kind: DatabaseKind,
     /// On the rows `x` of `device_list`.
-    conditions: Vec<String>,
-    arguments: AnyArguments,
+    conditions: SqlConditions,
 }
 
 impl<'q> DeviceSql<'q> {
-    pub(crate) fn new(query: &'q DeviceQuery, store: &AdminStore, now: Millis) -> Result<Self, sqlx::Error> {
-        let mut sql =
-            DeviceSql { query, kind: store.kind, conditions: Vec::new(), arguments: AnyArguments::default() };
+    pub(crate) fn new(query: &'q DeviceQuery, store: &AdminStore, now: Millis) -> Self {
+        let mut sql = DeviceSql { query, kind: store.kind, conditions: SqlConditions::new(store.kind) };
         for term in search::device_terms(query.text.as_deref().unwrap_or_default()) {
-            sql.search(&term, now)?;
+            sql.search(&term, now);
         }
-        if sql.conditions.is_empty() && !query.silent {
+        let conditions = &mut sql.conditions;
+        if conditions.is_empty() && !query.silent {
             // Always true. If the first conditions are on indexed columns, SQLite scans that index and looks up every
             // row, which takes three times as long as a scan of the table.
-            sql.conditions.push("x.search <> ''".to_owned());
+            conditions.and("x.search <> ''");
         }
-        if let Some(id) = &query.id {
-            sql.require("x.id =", strip_nul(id))?;
-        } else if !query.all {
-            sql.conditions.push("x.expired_at_ms = 0".to_owned());
+        conditions.and_if("x.id = ?", query.id.as_deref());
+        if query.id.is_none() && !query.all {
+            conditions.and("x.expired_at_ms = 0");
         }
         if let Some((id, site)) = &query.after {
-            let (site, id) = (sql.bind(*site)?, sql.bind(id.clone())?);
-            sql.conditions.push(format!("(x.site, x.id) > ({site}, {id})"));
+            let (site, id) = (conditions.bind(*site), conditions.bind(id.as_str()));
+            conditions.and(format!("(x.site, x.id) > ({site}, {id})"));
         }
-        if let Some(status) = query.status {
-            sql.require("x.status =", status.word().to_owned())?;
-        }
-        if let Some(make) = &query.make {
-            sql.require("lower(x.make) =", strip_nul(make).to_ascii_lowercase())?;
-        }
-        if let Some(managed) = query.managed {
-            sql.require("x.managed =", i64::from(managed))?;
-        }
-        if query.silent {
-            sql.require("x.heard_ms <", silent_before(now))?;
-        }
-        if query.new {
-            sql.require("x.first_seen_ms >", new_after(now))?;
-        }
-        sql.choose_sites(store.is_unrestricted())?;
-        Ok(sql)
+        conditions.and_if("x.status = ?", query.status.map(Status::word));
+        conditions.and_if("lower(x.make) = ?", query.make.as_deref().map(str::to_ascii_lowercase).as_deref());
+        query.managed.narrow(conditions, "x.managed");
+        conditions.and_if("x.heard_ms < ?", query.silent.then(|| silent_before(now)));
+        conditions.and_if("x.first_seen_ms > ?", query.new.then(|| new_after(now)));
+        sql.choose_sites(store.is_unrestricted());
+        sql
     }
 
-    /// Adds an argument, and returns its placeholder.
-    fn bind<T>(&mut self, value: T) -> Result<String, sqlx::Error>
-    where
-        T: for<'e> sqlx::Encode<'e, sqlx::Any> + sqlx::Type<sqlx::Any>,
-    {
-        self.arguments.add(value).map_err(sqlx::Error::Encode)?;
-        Ok(format!("${}", self.arguments.len()))
-    }
-
-    fn require<T>(&mut self, comparison: &str, value: T) -> Result<(), sqlx::Error>
-    where
-        T: for<'e> sqlx::Encode<'e, sqlx::Any> + sqlx::Type<sqlx::Any>,
-    {
-        let value = self.bind(value)?;
-        self.conditions.push(format!("{comparison} {value}"));
-        Ok(())
-    }
-
-    /// The condition that a text contains a term, in the form that the database evaluates fastest.
-    fn contains(&mut self, text: &str, term: &str) -> Result<String, sqlx::Error> {
-        Ok(match self.kind {
-            DatabaseKind::Sqlite => format!("{text} LIKE {} ESCAPE '\\'", self.bind(escaped_pattern(term))?),
-            DatabaseKind::Postgres => format!("strpos({text}, {}) > 0", self.bind(term.to_owned())?),
-        })
-    }
-
-    fn choose_sites(&mut self, is_unrestricted: bool) -> Result<(), sqlx::Error> {
+    fn choose_sites(&mut self, is_unrestricted: bool) {
         let query = self.query;
         let mut sites = format!("{SITE_KEYS_SQL} WHERE {CURRENT_SITES_SQL}");
         if query.silent {
             sites += " AND s.revoked_at_ms IS NULL";
         }
-        if let Some(customer) = &query.customer {
-            sites += &format!(" AND c.folded = {}", self.bind(fold_case(customer))?);
-        }
         if let Some(site) = &query.site {
-            let name = self.bind(fold_case(site))?;
+            let name = self.conditions.bind(&*fold_case(site));
             sites += &format!(" AND s.folded = {name}");
             // With `=`, an index has the site's devices in order. A list that goes on has its place already.
             if query.after.is_none() {
-                self.conditions.push(format!(
+                self.conditions.and(format!(
                     "x.site = (SELECT max(key) FROM sites WHERE folded = {name} AND enrolled_at_ms IS NOT NULL)"
                 ));
             }
         }
         // `+ 0` keeps SQLite from going site by site where that narrows nothing.
-        let narrows = query.customer.is_some() || query.id.is_some() || query.silent || !is_unrestricted;
+        let narrows = query.id.is_some() || query.silent || !is_unrestricted;
         let by_site =
             self.kind == DatabaseKind::Postgres || (narrows && query.site.is_none() && query.after.is_none());
-        self.conditions.push(format!("x.site{} IN ({sites})", if by_site { "" } else { " + 0" }));
-        Ok(())
+        self.conditions.and(format!("x.site{} IN ({sites})", if by_site { "" } else { " + 0" }));
     }
 
     /// Requires a term in the device's own text, in the names of its site and customer, or in its state.
-    fn search(&mut self, term: &str, now: Millis) -> Result<(), sqlx::Error> {
-        let names = self.contains("' ' || s.folded || ' ' || c.folded", term)?;
+    fn search(&mut self, term: &str, now: Millis) {
+        let conditions = &mut self.conditions;
+        let names = conditions.contains("' ' || s.folded || ' ' || c.folded", term);
         let mut any =
-            vec![self.contains("x.search", term)?, format!("x.site IN ({SITE_KEYS_SQL} WHERE {names})")];
+            vec![conditions.contains("x.search", term), format!("x.site IN ({SITE_KEYS_SQL} WHERE {names})")];
         let statuses = Status::ALL.iter().map(|status| status.word()).filter(|word| word.contains(term));
         any.extend(statuses.map(|word| format!("x.status = '{word}'")));
         match term {
-            "silent" => any.push(format!("x.heard_ms < {}", self.bind(silent_before(now))?)),
-            "new" => any.push(format!("x.first_seen_ms > {}", self.bind(new_after(now))?)),
+            "silent" => any.push(format!("x.heard_ms < {}", conditions.bind(silent_before(now)))),
+            "new" => any.push(format!("x.first_seen_ms > {}", conditions.bind(new_after(now)))),
             search::NOT_MANAGED => any.push("x.managed = 0".to_owned()),
             search::NOT_REPORTED => any.push("x.status IS NULL".to_owned()),
             _ => {}
         }
-        if let Some(mac) = search::as_mac(term) {
-            any.push(self.contains("x.search", &mac)?);
-        }
-        self.conditions.push(format!("({})", any.join(" OR ")));
-        Ok(())
+        any.extend(search::as_mac(term).map(|mac| conditions.contains("x.search", &mac)));
+        conditions.and(format!("({})", any.join(" OR ")));
     }
 
     /// Asks for one page of the devices, or with `is_whole` for all.
-    pub(crate) fn list(mut self, is_whole: bool) -> Result<(String, AnyArguments), sqlx::Error> {
-        let (query, conditions) = (self.query, self.conditions.join(" AND "));
-        let (limit, offset) = (if is_whole { i64::MAX } else { query.limit.into() }, i64::from(query.offset));
-        let page = format!("LIMIT {} OFFSET {}", self.bind(limit)?, self.bind(offset)?);
+    pub(crate) fn list(mut self, is_whole: bool) -> (String, SqlConditions) {
+        let (query, conditions) = (self.query, self.conditions.sql());
+        let page = ListPage { limit: if is_whole { u32::MAX } else { query.limit }, offset: query.offset };
+        let page = page.sql(&mut self.conditions);
         let way = if query.descending { "DESC" } else { "ASC" };
         let ties = format!("x.site {way}, x.id {way}");
         if query.order == DeviceOrder::Id {
             let chosen =
                 format!("SELECT x.site, x.id FROM device_list x WHERE {conditions} ORDER BY {ties} {page}");
-            return Ok((
+            return (
                 format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} ORDER BY {ties}"),
-                self.arguments,
-            ));
+                self.conditions,
+            );
         }
         // A filter may match few rows. To look for them along the index of titles takes much longer than a scan.
         let title = if query.is_narrowed() { "x.title || ''" } else { "x.title" };
@@ -279,15 +231,12 @@ impl<'q> DeviceSql<'q> {
             "SELECT x.site, x.id, {rank} AS place, {title} AS shown FROM device_list x {names}
              WHERE {conditions} {order} {page}"
         );
-        Ok((format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} {order}"), self.arguments))
+        (format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} {order}"), self.conditions)
     }
 
     /// Asks how many there are without the limit.
-    pub(crate) fn count(self) -> (String, AnyArguments) {
-        (
-            format!("SELECT count(*) FROM device_list x WHERE {}", self.conditions.join(" AND ")),
-            self.arguments,
-        )
+    pub(crate) fn count(self) -> (String, SqlConditions) {
+        (format!("SELECT count(*) FROM device_list x WHERE {}", self.conditions.sql()), self.conditions)
     }
 }
 
@@ -295,20 +244,21 @@ impl DeviceQuery {
     /// Whether it leaves out devices of the chosen sites that are in the reports.
     pub(crate) fn is_narrowed(&self) -> bool {
         let chosen = [self.id.is_some(), self.text.is_some(), self.status.is_some(), self.make.is_some()];
-        chosen.contains(&true) || self.managed.is_some() || self.silent || self.new
+        chosen.contains(&true) || self.managed != ManagedFilter::All || self.silent || self.new
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::audit::AuditActor;
+    use crate::store::scope::CustomerScope;
 
     /// How SQLite carries out the statement for a page.
     async fn steps(store: &AdminStore, query: &DeviceQuery) -> String {
-        let (sql, arguments) = DeviceSql::new(query, store, Millis(1)).unwrap().list(false).unwrap();
-        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {sql}"));
-        let plan: Vec<(i64, i64, i64, String)> =
-            sqlx::query_as_with(sql, arguments).fetch_all(&store.read).await.unwrap();
+        let (sql, conditions) = DeviceSql::new(query, store, Millis(1)).list(false);
+        let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", store.scoped(sql).0));
+        let plan: Vec<(i64, i64, i64, String)> = conditions.query(sql).fetch_all(&store.read).await.unwrap();
         plan.into_iter().map(|step| step.3 + "\n").collect()
     }
 
@@ -325,7 +275,6 @@ mod tests {
             (DeviceQuery { order: DeviceOrder::Total, ..all.clone() }, "CO-ROUTINE x\nSCAN x\n"),
             (DeviceQuery { silent: true, ..all.clone() }, "device_list_by_heard"),
             (DeviceQuery { new: true, ..all.clone() }, "device_list_by_first_seen"),
-            (DeviceQuery { customer: Some("acme".to_owned()), ..all }, "(site=?)"),
             (site.clone(), "device_list_by_site_and_title (site=?)"),
             (DeviceQuery { descending: true, ..site.clone() }, "device_list_by_site_and_title (site=?)"),
             (DeviceQuery { text, ..site.clone() }, "SEARCH x USING PRIMARY KEY (site=?)"),
@@ -339,6 +288,9 @@ mod tests {
             assert!(steps.contains(step), "{query:?}: {steps}");
             assert!(steps.contains("SEARCH d USING PRIMARY KEY (site=? AND id=?)"), "{query:?}: {steps}");
         }
+        let of_customer = store.restricted(CustomerScope::one(1), AuditActor::command_line());
+        let steps = steps(&of_customer, &all).await;
+        assert!(steps.contains("(site=?)"), "{steps}");
         store.close().await;
     }
 }

@@ -10,11 +10,12 @@ use serde_json::{Map, Value, json};
 
 use crate::clock;
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
+use crate::list::ListPage;
 use crate::model::device::{decode_reading, new_after, silent_before};
 use crate::model::{DeviceLine, format_time, tally};
-use crate::store::AdminStore;
 use crate::store::device_query::{DeviceQuery, DeviceSql};
 use crate::store::sites::CURRENT_SITES_SQL;
+use crate::store::{AdminStore, ListScope};
 
 #[derive(sqlx::FromRow)]
 struct DeviceDbRow {
@@ -130,9 +131,8 @@ impl AdminStore {
     /// [`AdminStoreError`] when the store fails.
     pub async fn devices(&self, query: &DeviceQuery) -> Result<Vec<DeviceLine>, AdminStoreError> {
         let now = clock::now();
-        let (sql, arguments) = DeviceSql::new(query, self, now)?.list(false)?;
-        let rows: Vec<DeviceDbRow> =
-            sqlx::query_as_with(self.scoped(sql), arguments).fetch_all(&self.read).await?;
+        let (sql, conditions) = DeviceSql::new(query, self, now).list(false);
+        let rows: Vec<DeviceDbRow> = conditions.query(self.scoped(sql)).fetch_all(&self.read).await?;
         Ok(rows.into_iter().map(|row| device_line(row, now)).collect())
     }
 
@@ -146,8 +146,7 @@ impl AdminStore {
         if !lines.is_empty() || query.offset == 0 {
             return Ok((lines, total));
         }
-        let last = u32::try_from(total.saturating_sub(1)).unwrap_or(u32::MAX);
-        query.offset = last - last % query.limit.max(1);
+        query.offset = ListPage { limit: query.limit, offset: query.offset }.within(total).offset;
         Ok((self.devices(query).await?, total))
     }
 
@@ -156,17 +155,14 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn count_devices(&self, query: &DeviceQuery) -> Result<u64, AdminStoreError> {
-        let count = if query.all || query.is_narrowed() {
-            let (sql, arguments) = DeviceSql::new(query, self, clock::now())?.count();
-            sqlx::query_scalar_with(self.scoped(sql), arguments).fetch_one(&self.read).await?
+        let (sql, conditions) = if query.all || query.is_narrowed() {
+            DeviceSql::new(query, self, clock::now()).count()
         } else {
-            let sum = sqlx::query_scalar(self.scoped(format!(
-                "SELECT CAST(coalesce(sum(s.device_count), 0) AS BIGINT) FROM sites s JOIN customers c ON c.key = s.customer
-                 WHERE {CURRENT_SITES_SQL} AND ($1 IS NULL OR s.folded = $1) AND ($2 IS NULL OR c.folded = $2)"
-            )));
-            let [site, customer] = [&query.site, &query.customer].map(|name| name.as_deref().map(fold_case));
-            sum.bind(site).bind(customer).fetch_one(&self.read).await?
+            let conditions = ListScope::new(self, query.site.as_deref()).conditions("s.key", "1");
+            let sum = "SELECT CAST(coalesce(sum(s.device_count), 0) AS BIGINT) FROM sites s";
+            (format!("{sum} WHERE {CURRENT_SITES_SQL} AND {}", conditions.sql()), conditions)
         };
+        let (count,) = conditions.query(self.scoped(sql)).fetch_one(&self.read).await?;
         Ok(uint(count))
     }
 
@@ -177,8 +173,8 @@ impl AdminStore {
         mut each: impl FnMut(&DeviceLine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let now = clock::now();
-        let (sql, arguments) = DeviceSql::new(query, self, now)?.list(true)?;
-        let mut rows = sqlx::query_as_with(self.scoped(sql), arguments).fetch(&self.read);
+        let (sql, conditions) = DeviceSql::new(query, self, now).list(true);
+        let mut rows = conditions.query(self.scoped(sql)).fetch(&self.read);
         while let Some(row) = rows.try_next().await.context("read devices")? {
             each(&device_line(row, now))?;
         }

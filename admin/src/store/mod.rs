@@ -2,7 +2,8 @@
 //!
 //! `scope` restricts a handle to some customers, `audit` records who did what, and `transactions` has the locks. `customers` and
 //! `accounts` keep what admins manage. `sites`, `devices`, `readings` and `tallies` read what `crate::intake` wrote. `links` fences
-//! the writes of a stream, and `delivery_queue` queues messages. `refold` and `search_backfill` upgrade old rows.
+//! the writes of a stream, and `delivery_queue` queues messages. `list_scope` applies the filters of every list.
+//! `refold` and `search_backfill` upgrade old rows.
 
 pub mod accounts;
 pub mod audit;
@@ -12,7 +13,8 @@ pub mod device_query;
 mod devices;
 pub(crate) mod faces;
 pub(crate) mod links;
-mod readings;
+mod list_scope;
+pub mod readings;
 mod refold;
 pub(crate) mod scope;
 mod search_backfill;
@@ -29,6 +31,7 @@ use jiff::tz::TimeZone;
 use sqlx::AnyPool;
 use tokio::sync::watch;
 
+pub use self::list_scope::ListScope;
 use crate::database::{self, AdminStoreError, DatabaseKind, DatabaseUrl};
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;

@@ -2,11 +2,15 @@
 
 use anyhow::Context as _;
 use futures::TryStreamExt as _;
+use quire_proto::input::parse_date;
+use serde::Deserialize;
 
-use crate::database::{AdminStoreError, fold_case, uint};
+use crate::clock;
+use crate::database::{AdminStoreError, SqlConditions, fold_case, int, uint};
+use crate::list::ListPage;
 use crate::model::device::decode_reading;
-use crate::model::{ReadingLine, format_time};
-use crate::store::AdminStore;
+use crate::model::{ActionError, ReadingLine, format_time};
+use crate::store::{AdminStore, ListScope};
 
 #[derive(sqlx::FromRow)]
 struct ReadingDbRow {
@@ -30,12 +34,13 @@ const READINGS_SQL: &str =
      FROM readings r JOIN sites s ON s.key = r.site
      LEFT JOIN nodes n ON n.site = r.site AND n.node = r.node";
 
-/// `$1` the key behind which to start, `$2` the last, `$3` how many; `$4` the registration where it is `one`. Neither database
-/// would use an index for `$4 IS NULL OR r.site = $4`.
-fn page_sql(one: bool) -> String {
-    let of = if one { "r.site = $4 AND " } else { "" };
-    format!("{READINGS_SQL} WHERE {of}r.key > $1 AND r.key <= $2 ORDER BY r.key LIMIT $3")
-}
+/// Whether the device of reading `r` is managed, by the latest registration of its cluster.
+const MANAGED_SQL: &str = "coalesce((SELECT e.managed FROM equipment e WHERE e.device = r.device
+        AND e.site = (SELECT max(key) FROM sites WHERE cluster_id = r.cluster_id)), 1)";
+
+/// The first key of a reading from the time `?` on. No index begins with the time, so each device is looked up.
+const FIRST_KEY_SQL: &str = "(SELECT min(n.key + 0) FROM sites o CROSS JOIN sites p CROSS JOIN device_list l CROSS JOIN readings n
+     WHERE p.cluster_id = o.cluster_id AND l.site = p.key AND n.site = o.key AND n.device = l.id AND n.at_ms >= ?)";
 
 /// The latest `$3` readings of device `$2` of site `$1`, including those of its cluster's earlier
 /// registrations. Only the keys are sorted, not whole readings.
@@ -75,52 +80,6 @@ impl AdminStore {
         Ok(uint(count))
     }
 
-    /// Readings in the order in which they were stored, those behind `after`.
-    ///
-    /// # Errors
-    /// [`AdminStoreError`] when the store fails.
-    pub async fn readings(
-        &self,
-        site: Option<&str>,
-        after: i64,
-        limit: u32,
-    ) -> Result<Vec<ReadingLine>, AdminStoreError> {
-        let mut last = self.last_stable_key().await?;
-        let Some(name) = site else {
-            return Ok(self
-                .readings_page(None, after, last, limit)
-                .await?
-                .into_iter()
-                .map(reading_line)
-                .collect());
-        };
-        let mut rows = Vec::new();
-        for registration in self.registrations(name).await? {
-            rows.extend(self.readings_page(Some(registration), after, last, limit).await?);
-            rows.sort_unstable_by_key(|row| row.key);
-            rows.truncate(limit as usize);
-            // What is behind a full page is not on it.
-            last = rows.last().filter(|_| rows.len() == limit as usize).map_or(last, |row| row.key);
-        }
-        Ok(rows.into_iter().map(reading_line).collect())
-    }
-
-    /// Readings after key `after` and up to key `last`, of one registration or of all.
-    async fn readings_page(
-        &self,
-        registration: Option<i64>,
-        after: i64,
-        last: i64,
-        limit: u32,
-    ) -> Result<Vec<ReadingDbRow>, sqlx::Error> {
-        let sql = self.scoped(page_sql(registration.is_some()));
-        let mut page = sqlx::query_as(sql).bind(after).bind(last).bind(i64::from(limit));
-        if let Some(registration) = registration {
-            page = page.bind(registration);
-        }
-        page.fetch_all(&self.read).await
-    }
-
     /// The latest readings of one device, newest first.
     ///
     /// # Errors
@@ -154,29 +113,100 @@ impl AdminStore {
         .await?;
         Ok(uint(count))
     }
+}
+
+/// The filters of readings beside those of every list.
+#[derive(Clone, Debug, Default, Deserialize, clap::Args, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ReadingFilter {
+    /// Only readings that were taken at this time or later: 2026-12-01 or 2026-12-01T08:00:00Z
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// Only the device with this id
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+}
+
+impl ReadingFilter {
+    /// The statement for the readings of one registration, or of all, after key `after` and up to key `last`.
+    fn select(
+        &self,
+        scope: &ListScope,
+        registration: Option<i64>,
+        (after, last): (i64, i64),
+        page: ListPage,
+    ) -> Result<(String, SqlConditions), ActionError> {
+        let since = self.since.as_deref().map(parse_date).transpose();
+        let since = since.map_err(|why| ActionError::Invalid(format!("`since`: {why}")))?;
+        let since = since.map(|since| int(since.start(&scope.store.zone, clock::now()).0)).transpose()?;
+        let mut conditions = SqlConditions::new(scope.store.kind);
+        conditions.and_if("r.site = ?", registration);
+        conditions.and_if("r.key > ?", Some(after));
+        conditions.and_if("r.key <= ?", Some(last));
+        conditions.and_if("r.at_ms >= ?", since);
+        // Subqueries, because the order by key would make the database scan all readings.
+        let of_device =
+            "r.key IN (SELECT key FROM readings WHERE site IN (SELECT key FROM sites) AND device = ?)";
+        conditions.and_if(of_device, self.device.as_deref());
+        conditions.and_if(
+            &format!("r.key >= {FIRST_KEY_SQL}"),
+            since.filter(|_| after == 0 && self.device.is_none()),
+        );
+        scope.managed.unwrap_or_default().narrow(&mut conditions, MANAGED_SQL);
+        let sql =
+            format!("{READINGS_SQL} WHERE {} ORDER BY r.key {}", conditions.sql(), page.sql(&mut conditions));
+        Ok((sql, conditions))
+    }
+}
+
+impl ListScope {
+    /// Up to `limit` readings after the key `after`, in the order in which they were stored. Also returns the key after which
+    /// a later call continues without a gap, even if there are no more readings now.
+    ///
+    /// # Errors
+    /// [`ActionError`] for a wrong time, and when the store fails.
+    pub async fn readings(
+        &self,
+        filter: &ReadingFilter,
+        after: i64,
+        limit: u32,
+    ) -> Result<(Vec<ReadingLine>, i64), ActionError> {
+        let (mut rows, mut last) = (Vec::<ReadingDbRow>::new(), self.store.last_stable_key().await?);
+        for registration in self.registrations().await? {
+            let (sql, conditions) =
+                filter.select(self, registration, (after, last), ListPage::first(limit))?;
+            rows.extend(conditions.query(self.store.scoped(sql)).fetch_all(&self.store.read).await?);
+            rows.sort_unstable_by_key(|row| row.key);
+            rows.truncate(limit as usize);
+            // What is behind a full page is not on it.
+            last = rows.last().filter(|_| rows.len() == limit as usize).map_or(last, |row| row.key);
+        }
+        // The keys of other customers' readings would show how many those are.
+        let cursor = rows.last().map_or(after, |row| row.key);
+        let cursor = if self.store.is_unrestricted() { cursor.max(last) } else { cursor };
+        Ok((rows.into_iter().map(reading_line).collect(), cursor))
+    }
 
     /// Hands every reading to `each`, in the order of arrival and without holding them all.
     pub(crate) async fn each_reading(
         &self,
-        site: Option<&str>,
+        filter: &ReadingFilter,
         mut each: impl FnMut(&ReadingLine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let registrations = match site {
-            Some(name) => self.registrations(name).await?.into_iter().map(Some).collect(),
-            None => vec![None],
-        };
-        for registration in registrations {
-            let sql = self.scoped(page_sql(registration.is_some()));
-            let mut all = sqlx::query_as(sql).bind(0_i64).bind(i64::MAX).bind(i64::MAX);
-            if let Some(registration) = registration {
-                all = all.bind(registration);
-            }
-            let mut rows = all.fetch(&self.read);
+        for registration in self.registrations().await? {
+            let (sql, conditions) = filter.select(self, registration, (0, i64::MAX), ListPage::ALL)?;
+            let mut rows = conditions.query(self.store.scoped(sql)).fetch(&self.store.read);
             while let Some(row) = rows.try_next().await.context("read readings")? {
                 each(&reading_line(row))?;
             }
         }
         Ok(())
+    }
+
+    /// Those of the chosen site, of which an index has the readings in order; `None` for all sites.
+    async fn registrations(&self) -> Result<Vec<Option<i64>>, AdminStoreError> {
+        let Some(name) = &self.site else { return Ok(vec![None]) };
+        Ok(self.store.registrations(name).await?.into_iter().map(Some).collect())
     }
 }
 
@@ -185,9 +215,10 @@ mod tests {
     use super::*;
 
     /// How SQLite carries out a statement.
-    async fn steps(statement: &str) -> Vec<String> {
+    async fn steps(statement: impl FnOnce(&ListScope) -> String) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
+        let statement = statement(&ListScope::new(&store, None));
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         store.close().await;
@@ -196,15 +227,29 @@ mod tests {
 
     #[tokio::test]
     async fn a_page_of_one_site_is_looked_up_by_it() {
-        let steps = steps(&page_sql(true)).await;
+        let steps =
+            steps(|scope| ReadingFilter::default().select(scope, Some(1), (0, 9), ListPage::ALL).unwrap().0)
+                .await;
         assert!(steps.iter().any(|step| step.contains("(site=? AND rowid>? AND rowid<?)")), "{steps:?}");
         assert!(!steps.iter().any(|step| step.contains("ORDER BY")), "{steps:?}");
     }
 
     #[tokio::test]
     async fn a_devices_history_is_looked_up_by_it() {
-        let steps = steps(&format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
+        let steps = steps(|_| format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
         assert!(steps.iter().any(|step| step.contains("(site=? AND device=?)")), "{steps:?}");
         assert!(!steps.iter().any(|step| step.starts_with("SCAN r")), "{steps:?}");
+    }
+
+    #[tokio::test]
+    async fn readings_of_a_device_or_since_a_time_are_looked_up() {
+        let (device, since) = (Some("d".to_owned()), Some("2026-12-01".to_owned()));
+        for (filter, index) in [
+            (ReadingFilter { device, since: None }, "(site=? AND device=?)"),
+            (ReadingFilter { device: None, since }, "(site=? AND device=? AND at_ms>?)"),
+        ] {
+            let steps = steps(|scope| filter.select(scope, None, (0, 9), ListPage::ALL).unwrap().0).await;
+            assert!(steps.iter().any(|step| step.contains(index)), "{steps:?}");
+        }
     }
 }

@@ -35,6 +35,7 @@ mod tests {
     use quire_proto::id::Millis;
 
     use super::*;
+    use crate::sites::add_site;
 
     #[tokio::test]
     async fn a_name_stored_in_the_other_normal_form_is_found() {

@@ -8,16 +8,13 @@ use serde_json::json;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, uint};
+use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
 use crate::model::{ActionError, format_time};
-use crate::store::AdminStore;
+use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
 use crate::supplies::selection::{
-    EARLY_PERCENT, ListedTable, ManagedChoice, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage,
-    select_supplies,
+    EARLY_PERCENT, ListedTable, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage, select_supplies,
 };
-
-/// Supplies that Home shows.
-const HOME_ROWS: u32 = 5;
 
 /// Rows of each table on a device's page.
 const DEVICE_ROWS: u32 = 200;
@@ -254,11 +251,12 @@ fn order_join() -> String {
 
 /// A page of supplies, and the length of their list.
 pub(crate) async fn supplies(
-    store: &AdminStore,
+    scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
 ) -> Result<(Vec<SupplyLine>, SupplyCount), ActionError> {
-    let selection = select_supplies(store, query, ListedTable::Supplies, now).await?;
+    let store = &scope.store;
+    let selection = select_supplies(scope, query, ListedTable::Supplies, now).await?;
     let rows: Vec<SupplyRow> =
         selection.rows(SupplyRow::COLUMNS, &order_join()).fetch_all(&store.read).await?;
     let count = selection.count(store, rows.len()).await?;
@@ -267,11 +265,12 @@ pub(crate) async fn supplies(
 
 /// A page of replaced cartridges, and the length of their list.
 pub(crate) async fn cartridges(
-    store: &AdminStore,
+    scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
 ) -> Result<(Vec<CartridgeLine>, SupplyCount), ActionError> {
-    let selection = select_supplies(store, query, ListedTable::Cartridges, now).await?;
+    let store = &scope.store;
+    let selection = select_supplies(scope, query, ListedTable::Cartridges, now).await?;
     let rows: Vec<CartridgeRow> =
         selection.rows(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch_all(&store.read).await?;
     let count = selection.count(store, rows.len()).await?;
@@ -280,12 +279,13 @@ pub(crate) async fn cartridges(
 
 /// Passes each supply to `each`, without holding them all.
 pub(crate) async fn each_supply(
-    store: &AdminStore,
+    scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
     mut each: impl FnMut(&SupplyLine) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let selection = select_supplies(store, query, ListedTable::Supplies, now).await?;
+    let store = &scope.store;
+    let selection = select_supplies(scope, query, ListedTable::Supplies, now).await?;
     let mut rows = selection.rows::<SupplyRow>(SupplyRow::COLUMNS, &order_join()).fetch(&store.read);
     while let Some(row) = rows.try_next().await? {
         each(&row.line(now))?;
@@ -295,12 +295,13 @@ pub(crate) async fn each_supply(
 
 /// Passes each replaced cartridge to `each`, without holding them all.
 pub(crate) async fn each_cartridge(
-    store: &AdminStore,
+    scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
     mut each: impl FnMut(&CartridgeLine) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let selection = select_supplies(store, query, ListedTable::Cartridges, now).await?;
+    let store = &scope.store;
+    let selection = select_supplies(scope, query, ListedTable::Cartridges, now).await?;
     let mut rows =
         selection.rows::<CartridgeRow>(CartridgeRow::COLUMNS, CartridgeRow::JOIN).fetch(&store.read);
     while let Some(row) = rows.try_next().await? {
@@ -314,8 +315,8 @@ pub(crate) async fn each_cartridge(
 /// # Errors
 /// [`ActionError::Store`] when the store fails.
 pub async fn supplies_due(store: &AdminStore, now: Millis) -> Result<DueSupplies, ActionError> {
-    let query = SupplyQuery { view: SupplyStage::Due, limit: Some(HOME_ROWS), ..SupplyQuery::default() };
-    let (first, SupplyCount { count, capped }) = supplies(store, &query, now).await?;
+    let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::new(ListPage::first(SUMMARY_ROWS)) };
+    let (first, SupplyCount { count, capped }) = supplies(&ListScope::new(store, None), &query, now).await?;
     Ok(DueSupplies { count, capped, first })
 }
 
@@ -338,13 +339,11 @@ pub(crate) async fn device_supplies(
     device: &str,
     now: Millis,
 ) -> Result<(Vec<SupplyLine>, Vec<CartridgeLine>), ActionError> {
+    let scope = ListScope { managed: Some(ManagedFilter::All), ..ListScope::new(store, Some(site)) };
     let query = SupplyQuery {
-        site: Some(site.to_owned()),
         device: Some(device.to_owned()),
-        managed: ManagedChoice::All,
         view: SupplyStage::All,
-        limit: Some(DEVICE_ROWS),
-        ..SupplyQuery::default()
+        ..SupplyQuery::new(ListPage::first(DEVICE_ROWS))
     };
-    Ok((supplies(store, &query, now).await?.0, cartridges(store, &query, now).await?.0))
+    Ok((supplies(&scope, &query, now).await?.0, cartridges(&scope, &query, now).await?.0))
 }

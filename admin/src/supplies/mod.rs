@@ -23,6 +23,4 @@ pub(crate) use self::list::{
 pub(crate) use self::orders::{OrderAction, SupplyName, change_orders, move_orders};
 pub use self::refresh::refresh_supplies;
 pub(crate) use self::refresh::{forget_names, refresh_supplies_of, request_rebuild, run_refresh};
-pub(crate) use self::selection::{
-    EARLY_PERCENT, ManagedChoice, SupplyCount, SupplyQuery, SupplySort, SupplyStage,
-};
+pub(crate) use self::selection::{EARLY_PERCENT, SupplyCount, SupplyQuery, SupplyStage};

@@ -13,9 +13,10 @@ use sqlx::query::QueryAs;
 use sqlx::{Any, AssertSqlSafe, FromRow};
 use utoipa::ToSchema;
 
-use crate::database::{AdminStoreError, fold_case, like_pattern, strip_nul, uint};
+use crate::database::{AdminStoreError, SqlConditions, fold_case, uint};
+use crate::list::{ListPage, ManagedFilter};
 use crate::model::ActionError;
-use crate::store::AdminStore;
+use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
 
 /// A supply is to be ordered if it is empty within this time.
@@ -47,19 +48,6 @@ pub(crate) enum SupplyStage {
     All,
 }
 
-/// Which devices' supplies are listed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ManagedChoice {
-    /// Managed devices
-    #[default]
-    Yes,
-    /// Devices that are not managed
-    No,
-    /// Both
-    All,
-}
-
 /// The order of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -81,17 +69,15 @@ pub(crate) enum SupplySort {
     Pages,
 }
 
-/// The filters, the order and the page of a list.
-#[derive(Clone, Debug, Default)]
+/// The filters beside those of every list, the order and the page.
+#[derive(Clone, Debug)]
 pub(crate) struct SupplyQuery {
-    pub(crate) customer: Option<String>,
-    pub(crate) site: Option<String>,
     /// A device's id. Its supplies are listed even if it has left the reports.
     pub(crate) device: Option<String>,
     /// Words that must all occur.
     pub(crate) text: String,
     pub(crate) kind: Option<String>,
-    pub(crate) managed: ManagedChoice,
+
     /// Of supplies.
     pub(crate) view: SupplyStage,
     /// Supplies that are empty within this time, or cartridges that were replaced within it.
@@ -100,9 +86,25 @@ pub(crate) struct SupplyQuery {
     pub(crate) early: bool,
     pub(crate) sort: SupplySort,
     pub(crate) descending: bool,
-    /// `None` lists all rows.
-    pub(crate) limit: Option<u32>,
-    pub(crate) offset: u32,
+    pub(crate) page: ListPage,
+}
+
+impl SupplyQuery {
+    /// Without filters, by date.
+    pub(crate) fn new(page: ListPage) -> Self {
+        let (view, sort) = Default::default();
+        SupplyQuery {
+            device: None,
+            text: String::new(),
+            kind: None,
+            view,
+            within_ms: None,
+            early: false,
+            sort,
+            descending: false,
+            page,
+        }
+    }
 }
 
 /// The length of a list.
@@ -134,13 +136,12 @@ pub(super) struct SupplySelection<'q> {
     table: ListedTable,
     /// The keys of the sites, with commas between them.
     sites: String,
-    /// Those that need `l` or the texts.
-    device_conditions: Vec<String>,
+    managed: ManagedFilter,
+    /// Those that need `l` or the texts. Only texts are parameters.
+    device_conditions: SqlConditions,
     /// Those that the index of the list's order can answer.
     row_conditions: Vec<String>,
     walks_index: bool,
-    /// The values of `$1` and so on. Numbers are part of the statement.
-    texts: Vec<String>,
 }
 
 /// A site's key, and its own and its customer's name in lower case.
@@ -158,47 +159,34 @@ fn is_supply_keyword(term: &str) -> bool {
         || ["waste", "black", "cyan", "magenta", "yellow"].contains(&term)
 }
 
-/// The sites in scope that a query names. Revoked sites get no supplies.
-async fn supplied_sites(store: &AdminStore, query: &SupplyQuery) -> Result<Vec<SiteNames>, ActionError> {
-    let mut sites: Vec<SiteNames> = sqlx::query_as(store.scoped(
+/// The sites of a list. Revoked sites get no supplies.
+async fn supplied_sites(scope: &ListScope) -> Result<Vec<SiteNames>, AdminStoreError> {
+    let sites = sqlx::query_as(scope.store.scoped(
         "SELECT s.key, s.folded, c.folded FROM sites s JOIN customers c ON c.key = s.customer
-         WHERE s.revoked_at_ms IS NULL ORDER BY s.key",
-    ))
-    .fetch_all(&store.read)
-    .await?;
-    if let Some(name) = &query.site {
-        let folded = fold_case(name);
-        sites.retain(|site| site.1 == folded);
-        if sites.is_empty() && !store.knows_site(name).await? {
-            return Err(ActionError::no_site(name));
-        }
-    }
-    if let Some(name) = &query.customer {
-        let folded = fold_case(&store.customer(name).await?.name);
-        sites.retain(|site| site.2 == folded);
-    }
-    Ok(sites)
+         WHERE s.revoked_at_ms IS NULL AND ($1 IS NULL OR s.folded = $1) ORDER BY s.key",
+    ));
+    Ok(sites.bind(scope.site.as_deref().map(fold_case)).fetch_all(&scope.store.read).await?)
 }
 
 pub(super) async fn select_supplies<'q>(
-    store: &AdminStore,
+    scope: &ListScope,
     query: &'q SupplyQuery,
     table: ListedTable,
     now: Millis,
 ) -> Result<SupplySelection<'q>, ActionError> {
-    let sites = supplied_sites(store, query).await?;
+    let (store, sites) = (&scope.store, supplied_sites(scope).await?);
     let mut selection = SupplySelection {
         query,
         table,
         sites: key_list(sites.iter()),
-        device_conditions: Vec::new(),
+        managed: scope.managed.unwrap_or(ManagedFilter::Yes),
+        device_conditions: SqlConditions::new(store.kind),
         row_conditions: Vec::new(),
         walks_index: false,
-        texts: Vec::new(),
     };
     selection.narrow_devices(&sites);
     selection.narrow_kind()?;
-    if query.sort == SupplySort::Date && query.limit.is_some() && query.device.is_none() {
+    if query.sort == SupplySort::Date && query.page != ListPage::ALL && query.device.is_none() {
         let sample = selection.filtered(ListPlan::Sample);
         let matches = selection.count_up_to(store, &sample, SAMPLE_MATCHES).await?;
         selection.walks_index = matches == SAMPLE_MATCHES;
@@ -209,40 +197,33 @@ pub(super) async fn select_supplies<'q>(
 }
 
 impl SupplySelection<'_> {
-    fn parameter(&mut self, text: String) -> String {
-        self.texts.push(text);
-        format!("${}", self.texts.len())
-    }
-
     fn narrow_devices(&mut self, sites: &[SiteNames]) {
-        let query = self.query;
-        let mut conditions = vec![match &query.device {
-            Some(id) => format!("l.id = {}", self.parameter(strip_nul(id))),
-            None => "l.expired_at_ms = 0".to_owned(),
-        }];
-        match query.managed {
-            ManagedChoice::Yes => conditions.push("l.managed = 1".to_owned()),
-            ManagedChoice::No => conditions.push("l.managed = 0".to_owned()),
-            ManagedChoice::All => {}
+        let (query, conditions) = (self.query, &mut self.device_conditions);
+        conditions.and_if("l.id = ?", query.device.as_deref());
+        if query.device.is_none() {
+            conditions.and("l.expired_at_ms = 0");
         }
+        self.managed.narrow(conditions, "l.managed");
         for term in quire_web::search::terms(&query.text) {
             if is_supply_keyword(&term) {
                 // The space keeps "low" from finding "yellow".
-                let like = format!("LIKE {}", self.parameter(format!("% {term}%")));
-                conditions.push(format!("(p.search {like} OR ' ' || l.location {like})"));
+                let [supply, location] = ["p.search", "' ' || l.location"]
+                    .map(|text| conditions.contains(text, &format!(" {term}")));
+                conditions.and(format!("({supply} OR {location})"));
                 continue;
             }
             let named =
                 key_list(sites.iter().filter(|site| site.1.contains(&term) || site.2.contains(&term)));
-            let like = format!("LIKE {} ESCAPE '\\'", self.parameter(like_pattern(&term)));
+            let [device, supply, title, location, other] =
+                ["l.search", "p.search", "l.title", "l.location", "q.search"]
+                    .map(|text| conditions.contains(text, &term));
             // A device's text has the names of all its supplies. A word from one of them does not find the others.
-            conditions.push(format!(
-                "(l.search {like} OR l.site + 0 IN ({named}))
-                 AND (p.search {like} OR l.title {like} OR l.location {like} OR l.site + 0 IN ({named}) OR NOT EXISTS
-                    (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND q.search {like}))"
+            conditions.and(format!(
+                "({device} OR l.site + 0 IN ({named}))
+                 AND ({supply} OR {title} OR {location} OR l.site + 0 IN ({named}) OR NOT EXISTS
+                      (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND {other}))"
             ));
         }
-        self.device_conditions = conditions;
     }
 
     fn narrow_kind(&mut self) -> Result<(), ActionError> {
@@ -299,7 +280,8 @@ impl SupplySelection<'_> {
         // The sum keeps SQLite from using the primary key in place of the index.
         let site = if plan == ListPlan::Devices && !of_orders { "l.site" } else { "p.site + 0" };
         let sites = format!("{site} IN ({}) AND p.site = l.site AND p.device = l.id", self.sites);
-        let conditions = self.row_conditions.iter().chain(&self.device_conditions).map(String::as_str);
+        let of_devices = self.device_conditions.sql();
+        let conditions = self.row_conditions.iter().chain([&of_devices]).map(String::as_str);
         let conditions: Vec<&str> = [sites.as_str()].into_iter().chain(joined).chain(conditions).collect();
         format!("FROM {} WHERE {}", tables.replace(", ", " CROSS JOIN "), conditions.join(" AND "))
     }
@@ -307,8 +289,8 @@ impl SupplySelection<'_> {
     /// The same clauses for supplies of managed devices, from the index and the few other devices alone.
     fn filtered_in_index(&self) -> Option<String> {
         let query = self.query;
-        let is_plain = self.table == ListedTable::Supplies && self.texts.is_empty();
-        (self.walks_index && is_plain && query.managed == ManagedChoice::Yes && query.view != SupplyStage::Ordered).then(|| {
+        let is_plain = self.table == ListedTable::Supplies && !self.device_conditions.has_parameters();
+        (self.walks_index && is_plain && self.managed == ManagedFilter::Yes && query.view != SupplyStage::Ordered).then(|| {
             let more: String = self.row_conditions.iter().map(|condition| format!(" AND {condition}")).collect();
             format!(
                 "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND NOT EXISTS (SELECT 1 FROM device_list l
@@ -323,8 +305,7 @@ impl SupplySelection<'_> {
         &self,
         sql: String,
     ) -> QueryAs<'static, Any, R, sqlx::any::AnyArguments> {
-        let statement = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
-        self.texts.iter().fold(statement, |statement, text| statement.bind(text.clone()))
+        self.device_conditions.query(AssertSqlSafe(sql)).persistent(false)
     }
 
     async fn count_up_to(
@@ -344,11 +325,11 @@ impl SupplySelection<'_> {
         store: &AdminStore,
         listed: usize,
     ) -> Result<SupplyCount, AdminStoreError> {
-        let (listed, offset) = (listed as u64, u64::from(self.query.offset));
-        if self.query.limit.is_none_or(|limit| listed < u64::from(limit)) && (listed > 0 || offset == 0) {
+        let (listed, offset) = (listed as u64, u64::from(self.query.page.offset));
+        if listed < u64::from(self.query.page.limit) && (listed > 0 || offset == 0) {
             return Ok(SupplyCount { count: offset + listed, capped: false });
         }
-        let is_plain = self.table == ListedTable::Supplies && self.texts.is_empty();
+        let is_plain = self.table == ListedTable::Supplies && !self.device_conditions.has_parameters();
         let most = if is_plain { MAX_COUNT } else { MAX_COUNT / 10 };
         let filtered = self.filtered_in_index().unwrap_or_else(|| self.filtered(ListPlan::Devices));
         let count = self.count_up_to(store, &filtered, most + 1).await?;
@@ -382,7 +363,7 @@ impl SupplySelection<'_> {
             key.map(|_| format!("sort_key {} NULLS LAST, ", direction(query.descending))).unwrap_or_default();
         let then = direction(of_supplies == (query.descending && key.is_none()));
         let order = format!("{first}sort_time {then}, of_site {then}, of_device {then}, of_slot {then}");
-        let (limit, offset) = (query.limit.map_or(i64::MAX, i64::from), query.offset);
+        let ListPage { limit, offset } = query.page;
         self.statement(format!(
             "SELECT u.name AS customer, s.name AS site, p.device, d.vendor, d.model, d.serial,
                     coalesce(t.location, d.location) AS location, e.equipment_id, coalesce(e.managed, 1) AS managed,
@@ -409,8 +390,11 @@ mod tests {
     async fn a_long_list_is_read_and_counted_by_its_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::default() };
-        let selection = select_supplies(&store, &query, ListedTable::Supplies, Millis(1)).await.unwrap();
+        let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::new(ListPage::ALL) };
+        let selection =
+            select_supplies(&ListScope::new(&store, None), &query, ListedTable::Supplies, Millis(1))
+                .await
+                .unwrap();
         let selection = SupplySelection { walks_index: true, ..selection };
         for (filtered, device_lookup) in [
             (selection.filtered(ListPlan::Index), "SEARCH l USING PRIMARY KEY (site=? AND id=?)"),

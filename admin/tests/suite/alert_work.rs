@@ -215,7 +215,7 @@ async fn an_overdue_site_has_one_alert_until_it_is_back() {
     database::execute(dir.path(), "UPDATE sites SET last_message_ms = 1700000000123 WHERE key = 1").await;
     let other_server = crate::site::open(dir.path()).await;
     let raised =
-        tokio::join!(raise_overdue_alerts(&admin.store, now()), other_server.raise_overdue_alerts(now()));
+        tokio::join!(raise_overdue_alerts(&admin.store, now()), raise_overdue_alerts(&other_server, now()));
     raised.0.and(raised.1).unwrap();
     clear_overdue_alerts(&admin.store, now()).await.unwrap();
     let to_do = alerts_to_do(&admin.store, now()).await.unwrap();
@@ -230,7 +230,7 @@ async fn an_overdue_site_has_one_alert_until_it_is_back() {
     link.send(5, from_site::What::OpenAlerts(OpenAlerts::default())).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
     let cleared =
-        tokio::join!(clear_overdue_alerts(&admin.store, now()), other_server.clear_overdue_alerts(now()));
+        tokio::join!(clear_overdue_alerts(&admin.store, now()), clear_overdue_alerts(&other_server, now()));
     cleared.0.and(cleared.1).unwrap();
     let alerts = quire_admin::alerts::alerts(&admin.store, None, 10, 0).await.unwrap();
     assert_eq!((alerts.len(), alerts[0].why.as_str()), (1, "the site has connected again"));

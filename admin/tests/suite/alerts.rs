@@ -30,7 +30,7 @@ pub(super) fn alert_entry(seq: u64, alert: AlertNews) -> Vec<u8> {
 }
 
 async fn states(admin: &AdminFixture) -> Vec<(String, &'static str)> {
-    let alerts = quire_admin::alerts::alerts(&admin.store, Some("acme-berlin"), i64::MAX, 0).await.unwrap();
+    let alerts = quire_admin::alerts::alerts(&admin.store, Some("acme-berlin"), u32::MAX, 0).await.unwrap();
     alerts.into_iter().map(|alert| (alert.id, alert.state)).collect()
 }
 

@@ -125,7 +125,7 @@ impl BillingFixture {
 }
 
 async fn report(store: &AdminStore, site: Option<&str>, [from, to]: [&str; 2]) -> Vec<UsageLine> {
-    usage(&store, site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
+    usage(store, site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
 }
 
 fn short(lines: Vec<UsageLine>) -> Vec<(String, u64, bool)> {

@@ -3,6 +3,7 @@
 
 use quire_admin::bundles::{bundles, get_bundle};
 use quire_admin::jobs::{JobKind, add_job, jobs};
+use quire_admin::store::ListScope;
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
 use ring::digest::{SHA256, digest};
 
@@ -54,7 +55,12 @@ fn files(dir: &tempfile::TempDir) -> Vec<String> {
 }
 
 async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
-    let job = jobs(&admin.store, None).await.unwrap().into_iter().find(|job| job.id == id).unwrap();
+    let job = jobs(&ListScope::new(&admin.store, None))
+        .await
+        .unwrap()
+        .into_iter()
+        .find(|job| job.id == id)
+        .unwrap();
     (job.state, job.detail.unwrap_or_default())
 }
 

@@ -5,8 +5,8 @@ use prost::Message as _;
 use quire_admin::equipment::{EquipmentEdit, EquipmentQuery, equipment, set_equipment};
 use quire_admin::sim::{EnrolledSite, SiteStream};
 use quire_admin::sites::revoke_site;
-use quire_admin::store::AdminStore;
 use quire_admin::store::accounts::AdminRole;
+use quire_admin::store::{AdminStore, ListScope};
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::{DeviceNews, OutboxEntry, ReadingRow};
@@ -41,7 +41,7 @@ async fn add_site(store: &AdminStore, customer: &str, site: &str, devices: &[[&s
 
 /// Each device that is unmanaged or has an equipment ID.
 async fn records(store: &AdminStore) -> Vec<String> {
-    let mut lines = equipment(&store, &EquipmentQuery::default()).await.unwrap();
+    let mut lines = equipment(&ListScope::new(store, None), &EquipmentQuery::default()).await.unwrap();
     lines.retain(|line| !line.managed || line.equipment_id.is_some());
     let id = |id: &Option<String>| id.clone().unwrap_or_default();
     lines.iter().map(|line| format!("{} {} {}", line.device, line.managed, id(&line.equipment_id))).collect()

@@ -1,7 +1,8 @@
 //! Tests of jobs: they are delivered on the site's current stream, and closed by the site's result.
 
-use quire_admin::jobs::add_job;
+use quire_admin::jobs::{add_job, jobs};
 use quire_admin::sites::revoke_site;
+use quire_admin::store::ListScope;
 use quire_proto::upstream::{JobResult, from_site, job, to_site};
 
 use crate::site::{enrolled, entries, received};
@@ -12,7 +13,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     let other = crate::site::open(dir.path()).await;
     let key = 1;
     let kind = quire_admin::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
-    let id = other.add_job(key, &kind, crate::site::now()).await.unwrap();
+    let id = add_job(&other, key, &kind, crate::site::now()).await.unwrap();
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let job = |answer| match answer {
         Some(to_site::What::Job(job)) => job,
@@ -23,11 +24,11 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     assert_eq!(first.what, Some(job::What::SweepSegment("10.1.0.0/16".to_owned())));
     // Live, while the first one is still open; and only the new one.
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
-    let second_id = other.add_job(key, &kind, crate::site::now()).await.unwrap();
+    let second_id = add_job(&other, key, &kind, crate::site::now()).await.unwrap();
     assert_eq!(job(link.next().await).id, second_id);
     let source = "//! name: acme\n".to_owned();
     let kind = quire_admin::jobs::JobKind::Script(source.clone());
-    let script = other.add_job(key, &kind, crate::site::now()).await.unwrap();
+    let script = add_job(&other, key, &kind, crate::site::now()).await.unwrap();
     let sent = job(link.next().await);
     assert_eq!((sent.id, sent.what), (script.clone(), Some(job::What::ScriptSource(source))));
     let tried = "put script `acme` version 1, on trial on node `n1`".to_owned();
@@ -39,7 +40,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
     // What is still open is sent again on the next stream.
     let (mut link, _) = cluster.welcomed(admin.listen, 2, 6).await;
     assert_eq!(job(link.next().await).id, second_id);
-    let jobs = quire_admin::jobs::jobs(&admin.store, None).await.unwrap();
+    let jobs = quire_admin::jobs::jobs(&ListScope::new(&admin.store, None)).await.unwrap();
     assert_eq!((jobs[0].state.as_str(), jobs[1].state.as_str()), ("done", "sent"));
     let script = (jobs[2].kind.as_str(), jobs[2].argument.as_str(), jobs[2].detail.as_ref());
     assert_eq!(script, ("script", "", Some(&tried)));
@@ -77,7 +78,7 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
     });
     add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
-    let job = quire_admin::jobs::jobs(&admin.store, None).await.unwrap().remove(0);
+    let job = quire_admin::jobs::jobs(&ListScope::new(&admin.store, None)).await.unwrap().remove(0);
     assert_eq!((job.state.as_str(), job.detail.as_deref()), ("failed", Some("the site was revoked")));
     // While another connection is open, SQLite does not empty its write-ahead log by itself.
     let other = quire_admin::store::AdminStore::open(
@@ -86,7 +87,7 @@ async fn what_a_revoked_site_never_fetched_is_not_kept() {
     )
     .await
     .unwrap();
-    assert_eq!(other.jobs(None).await.unwrap().len(), 1);
+    assert_eq!(jobs(&ListScope::new(&other, None)).await.unwrap().len(), 1);
     admin.stop().await;
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let path = file.unwrap().path();

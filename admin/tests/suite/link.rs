@@ -3,6 +3,7 @@
 use prost::Message as _;
 use prost::bytes::Bytes;
 use quire_admin::sites::revoke_site;
+use quire_admin::store::ListScope;
 use quire_admin::store::device_query::DeviceQuery;
 use quire_proto::store::OutboxEntry;
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
@@ -296,7 +297,7 @@ async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let other = crate::site::open(dir.path()).await;
-    assert!(other.revoke_site("acme-berlin", crate::site::now()).await.unwrap());
+    assert!(revoke_site(&other, "acme-berlin", crate::site::now()).await.unwrap());
     let (reason, _) = link.refused().await;
     assert!(reason.starts_with("revoked:"), "{reason}");
     let refused = MockSiteLink::open(cluster.channel(admin.listen, 1).await).await.err().unwrap();
@@ -444,7 +445,11 @@ async fn numbers_that_later_readings_stand_for_are_passed_over() {
     assert_eq!(through, 903);
     let batch = vec![gap(500, 903), entry(904)];
     assert_eq!(received(link.batch(6, 500, batch).await), 904);
-    let stored = admin.store.readings(Some("acme-berlin"), 0, 100).await.unwrap();
+    let stored = ListScope::new(&admin.store, Some("acme-berlin"))
+        .readings(&Default::default(), 0, 100)
+        .await
+        .unwrap()
+        .0;
     assert_eq!(stored.len(), 4);
     // Nothing that goes backwards, and no hole that nobody accounts for.
     assert!(matches!(link.batch(6, 905, vec![gap(905, 904)]).await, Some(to_site::What::Refused(_))));
@@ -471,7 +476,11 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
     // Pages go through the readings of both in order.
     let mut after = 0;
     for numbers in [1..=4, 5..=8, 9..=12] {
-        let page = admin.store.readings(Some("acme-berlin"), after, 4).await.unwrap();
+        let page = ListScope::new(&admin.store, Some("acme-berlin"))
+            .readings(&Default::default(), after, 4)
+            .await
+            .unwrap()
+            .0;
         assert!(page.iter().map(|reading| reading.seq).eq(numbers), "{page:?}");
         after = page[3].key;
     }
@@ -505,8 +514,13 @@ async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_th
     // Readings are of where they came in; a page may end between the two.
     let mut numbers = Vec::new();
     for name in ["wrong", "right"] {
-        let page = admin.store.readings(Some(name), 0, 2).await.unwrap();
-        let rest = admin.store.readings(Some(name), page[1].key, 2).await.unwrap();
+        let page =
+            ListScope::new(&admin.store, Some(name)).readings(&Default::default(), 0, 2).await.unwrap().0;
+        let rest = ListScope::new(&admin.store, Some(name))
+            .readings(&Default::default(), page[1].key, 2)
+            .await
+            .unwrap()
+            .0;
         numbers.extend(page.iter().chain(&rest).map(|reading| reading.seq));
     }
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6]);

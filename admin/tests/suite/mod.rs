@@ -15,6 +15,7 @@ mod fleet;
 mod identity;
 mod jobs;
 mod link;
+mod lists;
 mod names;
 mod privacy;
 mod scope;

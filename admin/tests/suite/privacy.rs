@@ -88,7 +88,7 @@ async fn open(site: &EnrolledSite, mask: PrivacyMask, day: &str) -> SiteStream {
 async fn usage(store: &AdminStore, from: &str, to: &str) -> Vec<(String, Option<u64>, bool)> {
     let start = |day: &str| Millis(at(day).0 - 12 * 3_600_000);
     let lines = quire_admin::billing::report::usage(
-        &store,
+        store,
         Some("acme"),
         Period { from: start(from), to: start(to) },
         None,

@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
-use quire_admin::jobs::{DeviceEdit, JobFilter, JobKind, SettingsUpdate, add_job, device_parts, site_status};
+use quire_admin::jobs::{
+    DeviceEdit, JobFilter, JobKind, SettingsUpdate, add_job, cancel_job, device_parts, recent_jobs,
+    site_status, wait_for_job,
+};
+use quire_admin::list::ListPage;
 use quire_admin::model::ActionError;
+use quire_admin::store::ListScope;
 use quire_proto::job_cipher;
 use quire_proto::upstream::{
     Hello, Job, JobResult, JobSupport, ReadResult, SiteReport, StatusUpdate, Welcome, from_site, job,
@@ -123,32 +128,33 @@ async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
 async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
     let (dir, admin, cluster) = enrolled().await;
     let command = crate::site::open(dir.path()).await;
-    let cancelled = command.add_job(1, &JobKind::Bundle, now()).await.unwrap();
-    let job = command.cancel_job(&cancelled, now()).await.unwrap();
+    let cancelled = add_job(&command, 1, &JobKind::Bundle, now()).await.unwrap();
+    let job = cancel_job(&command, &cancelled, now()).await.unwrap();
     assert!(job.state == "failed" && job.detail.unwrap() == format!("cancelled by {}", job.by.unwrap()));
-    assert!(matches!(command.cancel_job("none", now()).await, Err(ActionError::NotFound(_))));
+    assert!(matches!(cancel_job(&command, "none", now()).await, Err(ActionError::NotFound(_))));
 
     let (mut link, _) = connect(&admin, &cluster, 5).await;
-    let id = command.add_job(1, &JobKind::Read("CNB_1".into()), now()).await.unwrap();
+    let id = add_job(&command, 1, &JobKind::Read("CNB_1".into()), now()).await.unwrap();
     assert_eq!(next_job(&mut link).await.id, id, "the cancelled job was sent");
-    assert!(matches!(command.cancel_job(&id, now()).await, Err(ActionError::Conflict(_))));
-    assert!(command.wait_for_job(&id, Duration::from_millis(20)).await.unwrap().unwrap().is_open());
+    assert!(matches!(cancel_job(&command, &id, now()).await, Err(ActionError::Conflict(_))));
+    assert!(wait_for_job(&command, &id, Duration::from_millis(20)).await.unwrap().unwrap().is_open());
     let read = ReadResult { device: "d1".into(), at_ms: 1, counters: [("total".to_owned(), 7)].into() };
     let result = JobResult { id: id.clone(), ok: true, detail: "total 7".into(), read: Some(read) };
     link.send(5, from_site::What::JobResult(result)).await;
-    let job = command.wait_for_job(&id, Duration::from_secs(30)).await.unwrap().unwrap();
+    let job = wait_for_job(&command, &id, Duration::from_secs(30)).await.unwrap().unwrap();
     assert_eq!((job.state.as_str(), job.result.unwrap().counters["total"]), ("done", 7));
 
-    let all = JobFilter::default();
-    for (filter, wanted) in [
-        (all, vec![&id, &cancelled]),
-        (JobFilter { offset: 1, site: Some("ACME-berlin"), ..all }, vec![&cancelled]),
-        (JobFilter { device: Some("d1"), ..all }, vec![&id]),
-        (JobFilter { state: Some("failed"), ..all }, vec![&cancelled]),
-        (JobFilter { search: Some("cnb_"), ..all }, vec![&id]),
-        (JobFilter { search: Some("%"), ..all }, vec![]),
+    let (all, text) = (JobFilter::default, |text: &str| Some(text.to_owned()));
+    for (filter, offset, wanted) in [
+        (all(), 0, vec![&id, &cancelled]),
+        (all(), 1, vec![&cancelled]),
+        (JobFilter { device: text("d1"), ..all() }, 0, vec![&id]),
+        (JobFilter { state: text("failed"), ..all() }, 0, vec![&cancelled]),
+        (JobFilter { q: text("cnb_"), ..all() }, 0, vec![&id]),
+        (JobFilter { q: text("%"), ..all() }, 0, vec![]),
     ] {
-        let jobs = command.recent_jobs(&filter).await.unwrap();
+        let scope = ListScope::new(&command, Some("ACME-berlin"));
+        let jobs = recent_jobs(&scope, &filter, ListPage { limit: 10, offset }).await.unwrap();
         assert_eq!(jobs.iter().map(|job| &job.id).collect::<Vec<_>>(), wanted, "{filter:?}");
     }
     admin.stop().await;

@@ -1,6 +1,7 @@
 //! Tests of a site's pages where no real cluster is needed: waiting jobs, an earlier release, and bad input.
 
 use quire_admin::jobs::{JobKind, add_job, jobs};
+use quire_admin::store::ListScope;
 use quire_admin::store::accounts::AdminRole;
 
 use crate::site::http::ConsoleClient;
@@ -38,20 +39,20 @@ async fn a_waiting_job_says_when_it_starts_and_can_be_cancelled() {
     assert_has(&page, &["at its next check-in, <time", ">in 5 min<", "Turn ServiceMode on"]);
     assert_has(&press(&client, &buttons, "action=merge&target=d1").await, &["Choose the two devices"]);
 
-    let cancel = format!("/jobs/{}/cancel", jobs(&admin.store, None).await.unwrap()[0].id);
+    let cancel = format!("/jobs/{}/cancel", jobs(&ListScope::new(&admin.store, None)).await.unwrap()[0].id);
     let page = press(&client, &cancel, "back=/jobs?state=failed").await;
     assert_has(&page, &["The job is cancelled.", "Cancelled by token ann"]);
     assert!(!page.contains("Get a support bundle"), "{page}");
     assert_has(&press(&client, &cancel, "").await, &["cannot be cancelled any more"]);
 
     let key = admin.store.site_key("acme-berlin").await.unwrap().unwrap();
-    for n in 0..50 {
+    for n in 0..100 {
         add_job(&admin.store, key, &JobKind::Read(format!("=serial-{n}")), now()).await.unwrap();
     }
     let older = client.send("GET /jobs?page=1", "").await.text;
     assert!(older.matches("<tr id=\"job-").count() == 2 && !older.contains("rel=\"next\""), "{older}");
     let file = client.send("GET /jobs?q=SERIAL&state=pending&format=csv", "").await.text;
-    assert!(file.lines().count() == 51 && file.contains(",'=serial-7,"), "{file}");
+    assert!(file.lines().count() == 101 && file.contains(",'=serial-7,"), "{file}");
     admin.stop().await;
 }
 
@@ -72,7 +73,7 @@ async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
     let edit = format!("{SITE}/devices/d1/edit");
     assert_has(&press(&client, &edit, "name=hall").await, &["notice bad", "Upgrade all its nodes first."]);
     assert_has(&press(&client, &edit, "name=hall+&shown_name=hall").await, &["Nothing was changed."]);
-    assert!(jobs(&admin.store, None).await.unwrap().is_empty());
+    assert!(jobs(&ListScope::new(&admin.store, None)).await.unwrap().is_empty());
 
     assert_eq!(get("?q=d1&page=0").await.headers["location"], "/sites/acme-berlin/devices?q=d1&page=0");
     let devices = admin.store.sites(now()).await.unwrap()[0].devices;

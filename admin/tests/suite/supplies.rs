@@ -78,7 +78,7 @@ impl PrinterFeed {
         let batch: Vec<_> =
             numbered.map(|(seq, entry)| OutboxEntry { seq, ..entry }.encode_to_vec().into()).collect();
         self.sent = self.stream.store_batch(self.sent + 1, &batch, now()).await.unwrap();
-        refresh_supplies(&store, now()).await.unwrap();
+        refresh_supplies(store, now()).await.unwrap();
     }
 }
 
@@ -275,7 +275,7 @@ async fn a_large_fleet_is_paged_and_counted_up_to_a_limit() {
     assert_eq!(listed(&client, "/cartridges?limit=2").await, "x2100.1 x2099.1");
     let page = client.send("GET /supplies?after=100", "").await.text;
     for text in
-        ["2\u{202f}102 supplies", "\"/supplies\" rel=\"prev\"", "\"/supplies?after=200\" rel=\"next\""]
+        ["2\u{202f}102 supplies", "\"/supplies?page=0\" rel=\"prev\"", "\"/supplies?page=2\" rel=\"next\""]
     {
         assert!(page.contains(text), "{text} is not in {page}");
     }

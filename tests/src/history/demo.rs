@@ -102,7 +102,7 @@ pub async fn load_demo(
     let known: Vec<_> =
         known.filter(|printer| printer.latest.facts.location.as_deref() != Some(NEW_AT)).collect();
     import_contracts(store, &known).await?;
-    while finalize_month(&store, now).await? {}
-    refresh_supplies(&store, now).await?;
+    while finalize_month(store, now).await? {}
+    refresh_supplies(store, now).await?;
     Ok(head_office)
 }

@@ -102,7 +102,7 @@ pub async fn import_contracts(store: &AdminStore, printers: &[&HistoryPrinter]) 
         }
     }
     let result =
-        import_equipment(&store, &read_sheet(sheet.as_bytes()).map_err(|why| anyhow!(why))?, true).await?;
+        import_equipment(store, &read_sheet(sheet.as_bytes()).map_err(|why| anyhow!(why))?, true).await?;
     anyhow::ensure!(result.not_used == 0, "the import left rows out: {:?}", result.rows);
     Ok(())
 }

@@ -255,7 +255,7 @@ impl Report {
 async fn lines(store: &AdminStore, (from_ms, to_ms): (u64, u64)) -> Lines {
     let period = Period { from: Millis(from_ms), to: Millis(to_ms) };
     let mut lines = Lines::new();
-    for line in usage(&store, None, period, None, 1_000).await.unwrap() {
+    for line in usage(store, None, period, None, 1_000).await.unwrap() {
         lines.entry(line.name.clone().unwrap()).or_default().push(line);
     }
     lines

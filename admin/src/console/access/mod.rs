@@ -27,11 +27,10 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::console::PageError;
 use crate::console::access::client::{HttpClient, SESSION_COOKIE};
 use crate::console::access::routes::RouteAccess;
 use crate::console::access::throttle::LoginThrottle;
-use crate::console::error::{AdminApiError, is_api, is_browser};
+use crate::console::error::{AdminApiError, is_api, is_browser, refusal};
 use crate::console::frame::PageFrame;
 use crate::console::https::ConsoleOptions;
 use crate::console::live::MAX_LIVE_PAGES;
@@ -191,11 +190,8 @@ async fn guard(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let for_api = is_api(request.uri());
-    let refuse = |error: ActionError| match for_api {
-        true => AdminApiError::from(error).into_response(),
-        false => PageError::from(error).into_response(),
-    };
+    let uri = request.uri().clone();
+    let refuse = |error: ActionError| refusal(&uri, error);
     let Ok(client) = request.extract_parts_with_state::<HttpClient, _>(&console).await;
     let secret = client::presented_secret(request.headers());
     let may_read =

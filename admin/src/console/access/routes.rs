@@ -3,11 +3,14 @@
 //! The router, the OpenAPI document and the list that the scope test walks all come from it, so no route can be
 //! served without a guard or without that test knowing it.
 
+use std::sync::Arc;
+
 use axum::Router;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Query, Request, State};
 use axum::handler::Handler;
 use axum::http::Method;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::Response;
 use axum::routing::{MethodRouter, get, post};
 use quire_web::api::{ApiDescription, refuse_array_body, refuse_parameters};
 use serde_json::{Value, json};
@@ -15,6 +18,8 @@ use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use crate::console::access::{AdminConsoleState, guard};
+use crate::console::error::refusal;
+use crate::model::ActionError;
 use crate::store::accounts::AdminRole;
 
 /// Who may call a route.
@@ -104,9 +109,11 @@ impl RouteTable {
                 (Method::DELETE, &item.delete),
             ];
             let mut handler = routes.2.clone();
-            let takes_query = |(_, operation): &(Method, _)| has_parameter(&json!(operation), "in", "query");
-            if access != RouteAccess::Public && !operations.iter().any(takes_query) {
-                handler = handler.route_layer(from_fn(refuse_parameters));
+            if access != RouteAccess::Public {
+                let documented =
+                    operations.iter().flat_map(|(_, operation)| query_parameters(&json!(operation)));
+                handler =
+                    handler.route_layer(from_fn_with_state(documented.collect(), refuse_other_parameters));
             }
             if operations.iter().filter_map(|(_, is)| is.as_ref()).any(|it| it.request_body.is_some()) {
                 handler = handler.route_layer(from_fn(refuse_array_body));
@@ -194,3 +201,34 @@ pub(super) const DESCRIPTION: ApiDescription = ApiDescription {
     token_command: "quire-admin api-token create --role ROLE",
     failure: ("503", "The database failed"),
 };
+
+/// The name of each query parameter of an operation, and whether it is any text.
+fn query_parameters(operation: &Value) -> Vec<(String, bool)> {
+    let parameters =
+        operation["parameters"].as_array().into_iter().flatten().filter(|it| it["in"] == "query");
+    let is_text = |schema: &Value| schema["type"] == "string" && schema.get("enum").is_none();
+    parameters
+        .map(|it| (it["name"].as_str().unwrap_or_default().to_owned(), is_text(&it["schema"])))
+        .collect()
+}
+
+/// Refuses a parameter that the document does not name: ignoring a mistyped filter would give a wrong answer.
+async fn refuse_other_parameters(
+    State(documented): State<Arc<[(String, bool)]>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if documented.is_empty() {
+        return refuse_parameters(request, next).await;
+    }
+    let given = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
+    for (name, value) in given.0 {
+        let why = match documented.iter().find(|known| known.0 == name) {
+            None => format!("{} does not know `{name}`", request.uri().path()),
+            Some((_, false)) if value.trim().is_empty() => format!("`{name}` needs a value"),
+            Some(_) => continue,
+        };
+        return refusal(request.uri(), ActionError::Invalid(why));
+    }
+    next.run(request).await
+}

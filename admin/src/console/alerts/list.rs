@@ -2,38 +2,32 @@
 
 use askama::Template;
 use axum::extract::Form;
-use axum::http::{StatusCode, Uri};
+use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_web::Notice;
 
-use crate::alerts::list::given;
 use crate::alerts::work::{AlertActionResult, MAX_SELECTED};
 use crate::alerts::{
-    AlertAction, AlertFilter, AlertLine, AlertVerb, AlertView, act_on_alerts, alert_filter_choices,
-    check_alert_filter, count_alert_work, filtered_alerts,
+    AlertAction, AlertFilter, AlertLine, AlertVerb, AlertView, act_on_alerts, count_alert_work,
+    filtered_alerts, rules_with_alerts,
 };
 use crate::clock;
-use crate::console::alerts::api::parse_query;
-use crate::console::table::{TableHead, csv_download};
+use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableHead};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::database::AdminStoreError;
+use crate::list::ListPage;
 use crate::list::columns::ALERT_EXPORT;
 use crate::model::ActionError;
 use crate::model::href::{device_href, percent_encode, site_href};
 use crate::model::period::local_time;
-use crate::store::AdminStore;
+use crate::store::{AdminStore, ListScope};
 
-/// The list of what [`AdminStore::alerts_to_do`] counts.
+/// The list of what [`crate::alerts::alerts_to_do`] counts.
 pub(crate) const TO_DO_HREF: &str = "/alerts?managed=yes";
-/// The query keys of [`AlertFilter`].
-pub(super) const FILTER_KEYS: [&str; 9] =
-    ["site", "customer", "device", "rule", "q", "state", "managed", "sort", "desc"];
 
-const ROWS_PER_PAGE: u32 = 100;
-const MAX_PAGE: u32 = 100_000;
-const ALERTS_OF_A_DEVICE: i64 = 10;
+const ALERTS_OF_A_DEVICE: u32 = 10;
 
 /// Sort key, heading and CSS class.
 const COLUMNS: [(&str, &str, &str); 6] = [
@@ -74,28 +68,6 @@ impl AlertFields {
     }
 }
 
-/// The filter in the address of a list, from which its links are made.
-pub(crate) struct ListAddress(AlertFields);
-
-impl ListAddress {
-    pub(super) fn new(mut pairs: Vec<(String, String)>) -> ListAddress {
-        pairs.retain(|(key, value)| FILTER_KEYS.contains(&key.as_str()) && !value.is_empty());
-        ListAddress(AlertFields(pairs))
-    }
-
-    /// The query with some values replaced. An empty value removes its key.
-    pub(super) fn query(&self, changes: &[(&str, &str)]) -> String {
-        let own = self.0.0.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let kept = own.filter(|(key, _)| changes.iter().all(|change| change.0 != *key));
-        let pairs = kept.chain(changes.iter().copied()).filter(|(_, value)| !value.is_empty());
-        pairs.map(|(key, value)| format!("{key}={}", percent_encode(value))).collect::<Vec<_>>().join("&")
-    }
-
-    fn href(&self, changes: &[(&str, &str)]) -> String {
-        format!("/alerts?{}", self.query(changes))
-    }
-}
-
 /// A link to one part of the list.
 struct ViewLink {
     label: String,
@@ -117,8 +89,7 @@ struct AlertListPage<'a> {
     customers: Vec<(String, String)>,
     rules: Vec<(String, String)>,
     alerts: Vec<AlertLine>,
-    page: u32,
-    has_more: bool,
+    pager: ListPager,
     /// What was posted, if it was refused, and why.
     typed: &'a AlertFields,
     problem: String,
@@ -126,7 +97,7 @@ struct AlertListPage<'a> {
 
 impl AlertListPage<'_> {
     fn value<'s>(&'s self, key: &'s str) -> &'s str {
-        self.address.0.get(key)
+        self.address.value(key)
     }
 
     fn views(&self) -> Vec<ViewLink> {
@@ -148,29 +119,13 @@ impl AlertListPage<'_> {
     }
 
     fn heads(&self) -> Vec<TableHead> {
-        let is_descending = self.value("desc") == "true";
-        let head = |(key, label, class): (&str, &'static str, &'static str)| {
-            let is_sorted = self.value("sort") == key;
-            let desc = if is_sorted && !is_descending { "true" } else { "" };
-            let direction = if is_descending { "descending" } else { "ascending" };
-            let href = self.address.href(&[("sort", key), ("desc", desc)]);
-            TableHead { label, class, href, sorted: if is_sorted { direction } else { "none" } }
-        };
-        COLUMNS.into_iter().map(head).collect()
-    }
-
-    /// The address of this page of the list, or of one beside it.
-    fn page_href(&self, step: i32) -> String {
-        self.address.href(&[("page", &self.page.saturating_add_signed(step).to_string())])
-    }
-
-    fn csv_href(&self) -> String {
-        self.address.href(&[("format", "csv")])
+        COLUMNS.iter().map(|column| self.address.head(column)).collect()
     }
 
     fn is_filtered(&self) -> bool {
-        let has = |key: &&str| !self.value(key).is_empty();
-        ["site", "customer", "device", "rule", "q"].iter().any(has) || self.value("managed") == "no"
+        self.address.has_any(["site", "customer", "device", "rule", "q"])
+            || self.value("managed") == "no"
+            || self.pager.previous.is_some()
     }
 
     /// The alerts of all pages, if they can be selected at once.
@@ -187,29 +142,25 @@ impl AlertListPage<'_> {
 }
 
 /// The filter of a page, whose default part is what is to do.
-async fn page_filter(caller: &AdminCaller, uri: &Uri) -> Result<AlertFilter, ActionError> {
-    let mut filter: AlertFilter = parse_query(uri)?;
+fn page_filter(list: &ListRequest) -> Result<AlertFilter, ActionError> {
+    let mut filter: AlertFilter = list.address.parse()?;
     filter.state.get_or_insert(AlertView::Todo);
-    check_alert_filter(&caller.store, &filter).await?;
     Ok(filter)
 }
 
 async fn render(
     caller: &AdminCaller,
-    uri: &Uri,
+    list: &ListRequest,
     typed: &AlertFields,
     problem: String,
 ) -> Result<Html<String>, PageError> {
     let (store, now) = (&caller.store, clock::now());
-    let (filter, query) = (page_filter(caller, uri).await?, AlertFields(parse_query(uri)?));
-    let page = query.get("page").parse().unwrap_or(0).min(MAX_PAGE);
-    // One more than is shown says whether there is a next page.
-    let mut alerts =
-        filtered_alerts(store, &filter, (i64::from(ROWS_PER_PAGE) + 1, page * ROWS_PER_PAGE), now).await?;
-    let has_more = alerts.len() > ROWS_PER_PAGE as usize;
-    alerts.truncate(ROWS_PER_PAGE as usize);
-    let [customers, mut rules] = alert_filter_choices(store).await?;
-    rules.extend(given(&filter.rule).map(str::to_owned).filter(|rule| !rules.contains(rule)));
+    let filter = page_filter(list)?;
+    let mut alerts = filtered_alerts(&list.scope, &filter, list.address.page().with_next(), now).await?;
+    let pager = list.address.cut(&mut alerts);
+    let customers = store.customers().await?.into_iter().map(|customer| customer.name).collect();
+    let mut rules = rules_with_alerts(store).await?;
+    rules.extend(filter.rule.clone().filter(|rule| !rules.contains(rule)));
     let options = |names: Vec<String>| {
         let options = names.into_iter().map(|name| (name.clone(), name));
         [(String::new(), "All".to_owned())].into_iter().chain(options).collect()
@@ -218,32 +169,30 @@ async fn render(
         frame: caller.frame(),
         now,
         zone: &store.zone,
-        address: ListAddress::new(query.0),
+        address: list.address.clone(),
         view: filter.state.unwrap_or(AlertView::Todo),
-        counts: count_alert_work(store, &filter, now).await?,
+        counts: count_alert_work(&list.scope, &filter, now).await?,
         customers: options(customers),
         rules: options(rules),
         alerts,
-        page,
-        has_more,
+        pager,
         typed,
         problem,
     };
     Ok(Html(page.render()?))
 }
 
-async fn show(caller: AdminCaller, uri: Uri) -> Result<Response, PageError> {
-    if AlertFields(parse_query(&uri)?).has("format", "csv") {
-        let filter = page_filter(&caller, &uri).await?;
-        let alerts = filtered_alerts(&caller.store, &filter, (i64::MAX, 0), clock::now()).await?;
-        return csv_download("alerts", ALERT_EXPORT, &alerts);
+async fn show(caller: AdminCaller, list: ListRequest) -> Result<Response, PageError> {
+    if list.address.is_csv() {
+        let alerts = filtered_alerts(&list.scope, &page_filter(&list)?, ListPage::ALL, clock::now()).await?;
+        return CsvDownload::of(list.store(), "alerts", ALERT_EXPORT, &alerts);
     }
-    Ok(render(&caller, &uri, &AlertFields::default(), String::new()).await?.into_response())
+    Ok(render(&caller, &list, &AlertFields::default(), String::new()).await?.into_response())
 }
 
 async fn act(
     caller: AdminCaller,
-    uri: Uri,
+    list: ListRequest,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, PageError> {
     let (fields, now) = (AlertFields(fields), clock::now());
@@ -257,21 +206,18 @@ async fn act(
     let mut ids: Vec<String> = fields.all("id").map(str::to_owned).collect();
     // The value is the time of the page, so an alert that the user has not seen stays on the list.
     if let Ok(shown_at) = fields.get("all").parse::<Millis>() {
-        let (filter, limit) = (page_filter(&caller, &uri).await?, MAX_SELECTED as i64 + 1);
-        let all = filtered_alerts(&caller.store, &filter, (limit, 0), now).await?.into_iter();
+        let page = ListPage::first(MAX_SELECTED as u32).with_next();
+        let all = filtered_alerts(&list.scope, &page_filter(&list)?, page, now).await?.into_iter();
         let was_shown = |alert: &AlertLine| alert.raised_at.parse::<Millis>().is_ok_and(|at| at <= shown_at);
         ids = all.filter(was_shown).map(|alert| alert.id).collect();
     }
     let duration = if verb == AlertVerb::Snooze { fields.get("for") } else { "" }.to_owned();
     let action = AlertAction { ids, action: verb, duration, note: fields.get("note").to_owned() };
     match act_on_alerts(&caller.store, &action, now).await {
-        Ok(result) => {
-            let list = ListAddress::new(parse_query(&uri)?).href(&[]);
-            Ok(notice(verb, &result, &caller.store.zone).redirect(&list))
-        }
+        Ok(result) => Ok(notice(verb, &result, &caller.store.zone).redirect(&list.address.href(&[]))),
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
             let why = if action.ids.is_empty() { "select at least one alert" } else { &why };
-            Ok((StatusCode::UNPROCESSABLE_ENTITY, render(&caller, &uri, &fields, sentence(why)).await?)
+            Ok((StatusCode::UNPROCESSABLE_ENTITY, render(&caller, &list, &fields, sentence(why)).await?)
                 .into_response())
         }
         Err(error) => Err(error.into()),
@@ -312,9 +258,14 @@ pub(crate) async fn device_alerts(
     device: &str,
     now: Millis,
 ) -> Result<DeviceAlertsCard, AdminStoreError> {
-    let href = ListAddress::new(Vec::new()).href(&[("site", site), ("device", device), ("state", "all")]);
-    let (site, device) = (Some(site.to_owned()), Some(device.to_owned()));
-    let filter = AlertFilter { site, device, ..AlertFilter::default() };
-    let alerts = filtered_alerts(store, &filter, (ALERTS_OF_A_DEVICE, 0), now).await?;
+    let href = format!("/alerts?site={}&device={}&state=all", percent_encode(site), percent_encode(device));
+    let filter = AlertFilter { device: Some(device.to_owned()), ..AlertFilter::default() };
+    let alerts = filtered_alerts(
+        &ListScope::new(store, Some(site)),
+        &filter,
+        ListPage::first(ALERTS_OF_A_DEVICE),
+        now,
+    )
+    .await?;
     Ok(DeviceAlertsCard { now, zone: store.zone.clone(), alerts, href })
 }

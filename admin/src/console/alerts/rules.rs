@@ -20,9 +20,9 @@ use crate::alert_rules::{
 };
 use crate::clock;
 use crate::console::alerts::list::AlertFields;
-use crate::console::table::{TableColumn, TableQuery, TableView};
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
-use crate::jobs::{JobFilter, JobLine, recent_jobs, wait_for_job};
+use crate::jobs::{JobLine, settings_jobs, wait_for_job};
 use crate::list::columns::ALERT_RULES;
 use crate::model::href::{device_href, percent_encode, site_href};
 use crate::model::{ActionError, SiteLine};
@@ -32,7 +32,7 @@ const LIST_PATH: &str = "/alerts/rules";
 const FORM_PATH: &str = "/alerts/rules/edit";
 /// How long a page waits for the answers of connected sites. After that, the list of changes shows them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-const LISTED_CHANGES: usize = 10;
+const LISTED_CHANGES: u32 = 10;
 /// Sites that a row of the list names.
 const NAMED_SITES: usize = 3;
 /// Holds the names of 2,000 sites.
@@ -73,14 +73,12 @@ fn edit_href(rule: &AlertRuleLine) -> String {
     format!("{FORM_PATH}?rule={}&site={}", percent_encode(&rule.name), percent_encode(site))
 }
 
-async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> Result<Response, PageError> {
-    let table = TableView::new(alert_rules(&caller.store).await?, query, COLUMNS);
+async fn list(caller: AdminCaller, list: ListRequest) -> Result<Response, PageError> {
+    let table = TableView::new(alert_rules(list.store()).await?, &list, COLUMNS).await?;
     if let Some(download) = table.export("alert-rules", ALERT_RULES)? {
         return Ok(download);
     }
-    let jobs =
-        recent_jobs(&caller.store, &JobFilter { search: Some("settings"), ..JobFilter::default() }).await?;
-    let changes = jobs.into_iter().filter(|job| job.kind == "settings").take(LISTED_CHANGES).collect();
+    let changes = settings_jobs(&caller.store, None, LISTED_CHANGES).await?;
     Ok(Html(RuleListPage { frame: caller.frame(), now: clock::now(), table, changes }.render()?)
         .into_response())
 }

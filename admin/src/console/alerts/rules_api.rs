@@ -12,6 +12,7 @@ use crate::alert_rules::preview::AlertRulePreview;
 use crate::alert_rules::{AlertRuleDispatch, AlertRuleLine, AlertRuleSites, alert_rules, send_alert_rule};
 use crate::clock;
 use crate::console::error::AdminApiError;
+use crate::console::list::{CustomerParams, ListRequest};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 
 pub(super) fn routes() -> RouteTable {
@@ -55,10 +56,10 @@ fn named(names: Vec<String>) -> AlertRuleSites {
 }
 
 /// List the alert rules of all sites.
-#[utoipa::path(get, path = "/api/v1/alert-rules", tag = "settings",
+#[utoipa::path(get, path = "/api/v1/alert-rules", tag = "settings", params(CustomerParams),
     responses((status = 200, description = "The built-in rules, then the others by name", body = [AlertRuleLine])))]
-async fn list_alert_rules(caller: AdminCaller) -> Result<Json<Vec<AlertRuleLine>>, AdminApiError> {
-    Ok(Json(alert_rules(&caller.store).await?))
+async fn list_alert_rules(list: ListRequest) -> Result<Json<Vec<AlertRuleLine>>, AdminApiError> {
+    Ok(Json(list.scope.keep(alert_rules(list.store()).await?).await?))
 }
 
 /// Add a rule to sites, or replace their rule of that name.

@@ -1,26 +1,24 @@
 //! The API of usage, billing schedules, checks, typed meters and manual devices.
 
 use axum::Json;
-use axum::extract::{Path, Query};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
 use quire_web::api::ApiErrorBody;
-use serde::{Deserialize, Serialize};
-use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::billing::checks::{CheckAcceptance, CheckLine, accept_check, billing_checks};
 use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice, manual_devices};
 use crate::billing::report::{UsagePeriod, UsageReport, usage_report};
 use crate::billing::schedule::{ScheduleChange, ScheduleLine, billing_schedules, set_billing_schedule};
-use crate::billing::typed_meters::{NewTypedMeter, TypedMeterLine, billed_site, typed_meters};
+use crate::billing::typed_meters::{NewTypedMeter, TypedMeterLine, typed_meters};
 use crate::billing::usage::{SiteUsage, UsageLine};
-use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response, parse_cursor};
-use crate::console::billing::{UsageParams, given};
+use crate::console::billing::UsageParams;
 use crate::console::error::AdminApiError;
+use crate::console::list::{CustomerParams, ListRequest, ListResult, PageParams, parse_cursor};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
+use crate::list::ListFilter;
 use crate::model::ActionError;
-use crate::model::href::percent_encode;
 use crate::store::AdminStore;
 use crate::{billing, clock};
 
@@ -42,139 +40,42 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(remove_manual_device))
 }
 
-/// Unknown parameters are rejected: ignoring a filter would give a wrong bill.
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "`UsageParams` reads the selection")]
-struct UsageListParams {
-    /// Each customer's billing period whose last day lies in this month; by default the last whole month.
-    month: Option<String>,
-    /// In place of `month`: the first day, or a time. Alone, it begins a month.
-    from: Option<String>,
-    /// The end, exclusive.
-    to: Option<String>,
-    /// Only the site of this name.
-    site: Option<String>,
-    /// Only what is billed to the customer of this name.
-    customer: Option<String>,
-    /// `yes` for managed devices only, `no` for the others.
-    managed: Option<String>,
-    /// Only devices that match these words.
-    q: Option<String>,
-    /// Only `unclassified`, `typed` or `silent` devices.
-    only: Option<String>,
-    /// Objects on a page: 1,000 by default, 10,000 at most.
-    limit: Option<u32>,
-    /// Where to continue, from the `Link` header of the page before.
-    after: Option<String>,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct BillingListParams {
-    /// Only the site of this name.
-    site: Option<String>,
-    /// Only the customer of this name.
-    customer: Option<String>,
-    /// Objects on a page: 1,000 by default, 10,000 at most.
-    limit: Option<u32>,
-    /// Where to continue, from the `Link` header of the page before.
-    after: Option<String>,
-}
-
-fn page_size(limit: Option<u32>) -> u32 {
-    limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE)
-}
-
-fn wrong_cursor() -> ActionError {
-    ActionError::Invalid("`after` is not from the Link header of a page of this listing".to_owned())
-}
-
-fn next_query(selection: &UsageParams, limit: u32, after: &str) -> String {
-    format!("{}&limit={limit}&after={after}", selection.encoded()).trim_start_matches('&').to_owned()
-}
-
-/// One page of a listing that is in memory.
-fn paginate<T: Serialize>(
-    all: &[T],
-    selection: &UsageParams,
-    (limit, after): (Option<u32>, Option<String>),
-) -> BillingResult {
-    let start: usize = after.map_or(Ok(0), |after| after.parse()).map_err(|_| wrong_cursor())?;
-    let (limit, rest) = (page_size(limit), all.get(start..).unwrap_or_default());
-    let lines = &rest[..rest.len().min(limit as usize)];
-    let next =
-        (lines.len() < rest.len()).then(|| next_query(selection, limit, &(start + lines.len()).to_string()));
-    Ok(list_response(lines, next))
-}
-
-impl BillingListParams {
-    /// Responds with the requested page of the lines of the requested customer.
-    async fn respond<T: Serialize>(
-        self,
-        store: &AdminStore,
-        mut lines: Vec<T>,
-        customer: fn(&T) -> &String,
-    ) -> BillingResult {
-        if let Some(site) = &self.site {
-            billed_site(store, site).await?;
-        }
-        if let Some(name) = &self.customer {
-            let name = store.customer(name).await?.name;
-            lines.retain(|line| *customer(line) == name);
-        }
-        let (site, customer) = (self.site.unwrap_or_default(), self.customer.unwrap_or_default());
-        paginate(&lines, &UsageParams { site, customer, ..UsageParams::default() }, (self.limit, self.after))
-    }
-}
-
-/// The report. Its period is written into `params`, so that the next page is of the same one.
-async fn pinned_report(store: &AdminStore, params: &mut UsageParams) -> Result<UsageReport, ActionError> {
-    let query = params.query(store)?;
+/// The report. Its period is written into the list's address, so that the next page is of the same one.
+async fn pinned_report(store: &AdminStore, list: &mut ListRequest) -> Result<UsageReport, ActionError> {
+    let query = list.address.parse::<UsageParams>()?.query(store, &list.filter)?;
     match query.period {
-        UsagePeriod::Exact(period) => (params.from, params.to) = (period.from.rfc3339(), period.to.rfc3339()),
-        UsagePeriod::Month(month) => params.month = month.short(),
+        UsagePeriod::Exact(period) => {
+            list.address.set("from", &period.from.rfc3339());
+            list.address.set("to", &period.to.rfc3339());
+        }
+        UsagePeriod::Month(month) => list.address.set("month", &month.short()),
         UsagePeriod::Open => {}
     }
     usage_report(store, &query, clock::now()).await
 }
 
 /// List what each device used in a period.
-#[utoipa::path(get, path = "/api/v1/usage", tag = "usage", params(UsageListParams),
+#[utoipa::path(get, path = "/api/v1/usage", tag = "usage", params(UsageParams, ListFilter, PageParams),
     responses((status = 200, description = "Usage, by site and device id", body = [UsageLine])))]
-async fn list_usage(
-    caller: AdminCaller,
-    Query(page): Query<UsageListParams>,
-    Query(mut params): Query<UsageParams>,
-) -> BillingResult {
-    let after = page.after.map(|after| parse_cursor(&after).ok_or_else(wrong_cursor)).transpose()?;
-    let limit = page_size(page.limit);
-    let lines = pinned_report(&caller.store, &mut params).await?.page(after, limit).await?;
-    let last = lines.last().filter(|_| lines.len() >= limit as usize);
-    let next =
-        last.map(|last| next_query(&params, limit, &format!("{}.{}", percent_encode(&last.id), last.key)));
-    Ok(list_response(&lines, next))
+async fn list_usage(caller: AdminCaller, mut list: ListRequest) -> ListResult {
+    let report = pinned_report(&caller.store, &mut list).await?;
+    let lines = report.page(list.cursor(parse_cursor)?, list.limit()?).await?;
+    list.respond_with_cursor(&lines, |last| format!("{}.{}", last.id, last.key))
 }
 
 /// List what each site used in a period.
-#[utoipa::path(get, path = "/api/v1/usage/sums", tag = "usage", params(UsageListParams),
+#[utoipa::path(get, path = "/api/v1/usage/sums", tag = "usage", params(UsageParams, ListFilter, PageParams),
     responses((status = 200, description = "Each site, and `all sites` after several", body = [SiteUsage])))]
-async fn list_usage_sums(
-    caller: AdminCaller,
-    Query(page): Query<UsageListParams>,
-    Query(mut params): Query<UsageParams>,
-) -> BillingResult {
-    let sums = pinned_report(&caller.store, &mut params).await?.sums().await?;
-    paginate(&sums, &params, (page.limit, page.after))
+async fn list_usage_sums(caller: AdminCaller, mut list: ListRequest) -> ListResult {
+    let sums = pinned_report(&caller.store, &mut list).await?.sums().await?;
+    list.respond_from(&sums)
 }
 
 /// List each customer's billing schedule and open period.
-#[utoipa::path(get, path = "/api/v1/billing/periods", tag = "billing",
+#[utoipa::path(get, path = "/api/v1/billing/periods", tag = "billing", params(CustomerParams),
     responses((status = 200, description = "By customer", body = [ScheduleLine])))]
-async fn list_billing_periods(caller: AdminCaller) -> BillingResult<Json<Vec<ScheduleLine>>> {
-    Ok(Json(billing_schedules(&caller.store, clock::now()).await?))
+async fn list_billing_periods(list: ListRequest) -> BillingResult<Json<Vec<ScheduleLine>>> {
+    Ok(Json(list.scope.keep(billing_schedules(list.store(), clock::now()).await?).await?))
 }
 
 /// Change a customer's billing day or period.
@@ -190,12 +91,13 @@ async fn change_billing_period(
 }
 
 /// List what to check before the open periods become final.
-#[utoipa::path(get, path = "/api/v1/billing/checks", tag = "billing", params(BillingListParams),
+#[utoipa::path(get, path = "/api/v1/billing/checks", tag = "billing", params(ListFilter, PageParams),
     responses((status = 200, description = "Findings, accepted ones last", body = [CheckLine])))]
-async fn list_billing_checks(caller: AdminCaller, Query(page): Query<BillingListParams>) -> BillingResult {
-    let of = [&page.site, &page.customer].map(|name| name.as_deref().and_then(given));
-    let lines = billing_checks(&caller.store, of.into(), clock::now()).await?;
-    page.respond(&caller.store, lines, |line| &line.customer).await
+async fn list_billing_checks(caller: AdminCaller, list: ListRequest) -> ListResult {
+    let ListFilter { site, customer, .. } = list.filter.clone();
+    list.respond_from(
+        &list.scope.keep(billing_checks(&caller.store, (site, customer), clock::now()).await?).await?,
+    )
 }
 
 /// Accept a finding, or take that back.
@@ -211,11 +113,12 @@ async fn accept_billing_check(
 }
 
 /// List typed meters.
-#[utoipa::path(get, path = "/api/v1/billing/meters", tag = "billing", params(BillingListParams),
+#[utoipa::path(get, path = "/api/v1/billing/meters", tag = "billing", params(ListFilter, PageParams),
     responses((status = 200, description = "Latest first", body = [TypedMeterLine])))]
-async fn list_typed_meters(caller: AdminCaller, Query(page): Query<BillingListParams>) -> BillingResult {
-    let lines = typed_meters(&caller.store, page.site.as_deref(), None).await?;
-    page.respond(&caller.store, lines, |line| &line.customer).await
+async fn list_typed_meters(list: ListRequest) -> ListResult {
+    list.respond_from(
+        &list.scope.keep(typed_meters(list.store(), list.scope.site.as_deref(), None).await?).await?,
+    )
 }
 
 /// Type in a device's meters, or correct those of the same day.
@@ -249,11 +152,12 @@ async fn remove_typed_meter(
 }
 
 /// List the devices that were added by serial number.
-#[utoipa::path(get, path = "/api/v1/billing/devices", tag = "billing", params(BillingListParams),
+#[utoipa::path(get, path = "/api/v1/billing/devices", tag = "billing", params(ListFilter, PageParams),
     responses((status = 200, description = "By site and serial number", body = [ManualDeviceLine])))]
-async fn list_manual_devices(caller: AdminCaller, Query(page): Query<BillingListParams>) -> BillingResult {
-    let lines = manual_devices(&caller.store, page.site.as_deref()).await?;
-    page.respond(&caller.store, lines, |line| &line.customer).await
+async fn list_manual_devices(list: ListRequest) -> ListResult {
+    list.respond_from(
+        &list.scope.keep(manual_devices(list.store(), list.scope.site.as_deref()).await?).await?,
+    )
 }
 
 /// Add a device that no site reports.

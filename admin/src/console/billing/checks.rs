@@ -1,7 +1,7 @@
 //! The page of what to check before a period becomes final.
 
 use askama::Template;
-use axum::extract::{Form, Query};
+use axum::extract::Form;
 use jiff::tz::TimeZone;
 use quire_web::Notice;
 use serde::Deserialize;
@@ -9,11 +9,12 @@ use serde::Deserialize;
 use crate::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
 use crate::billing::schedule::billing_schedules;
 use crate::clock;
-use crate::console::billing::{UsageParams, customer_choices, given, local_time, meters_href, own_href};
-use crate::console::jobs::return_href;
+use crate::console::billing::{customer_choices, local_time, meters_href, own_href};
+use crate::console::job_view::return_href;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::list::ListFilter;
 use crate::list::columns::CHECK_COLUMNS;
 use crate::model::href::{percent_encode, site_href};
 
@@ -35,20 +36,12 @@ pub(super) fn routes() -> RouteTable {
     )
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct CheckFilter {
-    site: String,
-    customer: String,
-    kind: String,
-}
-
 #[derive(Template)]
 #[template(path = "billing/checks.html")]
 struct ChecksPage {
     frame: PageFrame,
     zone: TimeZone,
-    filter: CheckFilter,
+
     customers: Vec<(String, String)>,
     /// Findings of each kind that are not accepted.
     open: Vec<(CheckKind, u64)>,
@@ -66,44 +59,39 @@ impl ChecksPage {
     fn is_settled(&self) -> bool {
         self.open.iter().all(|(_, count)| *count == 0)
     }
-
-    fn back(&self) -> String {
-        format!("/usage/checks{}", self.table.current_href())
-    }
 }
 
-async fn show(
-    caller: AdminCaller,
-    Query(filter): Query<CheckFilter>,
-    Query(query): Query<TableQuery>,
-) -> FormResult {
+async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let (store, now) = (&caller.store, clock::now());
-    let mut lines = billing_checks(store, (given(&filter.site), given(&filter.customer)), now).await?;
+    let (ListFilter { site, customer, .. }, kind) = (list.filter.clone(), list.address.value("kind"));
+    let mut lines = billing_checks(store, (site, customer), now).await?;
     let count =
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
     let open = CheckKind::ALL.map(|kind| (kind, count(kind))).into();
-    lines.retain(|line| filter.kind.is_empty() || filter.kind == line.kind.word());
+    lines.retain(|line| kind.is_empty() || kind == line.kind.word());
     let is_cut = lines.len() > MAX_FINDINGS;
     lines.truncate(MAX_FINDINGS);
-    let table = TableView::new(lines, query, COLUMNS).with_filter("kind", &filter.kind);
-    let table = table.with_filter("site", &filter.site).with_filter("customer", &filter.customer);
+    let table = TableView::new(lines, &list, COLUMNS).await?;
     if let Some(file) = table.export("checks", CHECK_COLUMNS)? {
         return Ok(file);
     }
-    let schedules = billing_schedules(store, now).await?.into_iter();
-    let chosen = schedules.filter(|line| filter.customer.is_empty() || line.customer == filter.customer);
-    let month = chosen.map(|line| line.month).min().unwrap_or_default();
-    let usage = UsageParams {
-        month,
-        site: filter.site.clone(),
-        customer: filter.customer.clone(),
-        ..UsageParams::default()
-    };
-    let (usage_href, customers) = (format!("/usage?{}", usage.encoded()), customer_choices(store).await?);
+    let month = billing_schedules(list.store(), now)
+        .await?
+        .into_iter()
+        .map(|line| line.month)
+        .min()
+        .unwrap_or_default();
+    let usage_href = list.address.at("/usage").href(&[
+        ("month", month.as_str()),
+        ("kind", ""),
+        ("q", ""),
+        ("sort", ""),
+        ("desc", ""),
+    ]);
+    let customers = customer_choices(store).await?;
     render(&ChecksPage {
         frame: caller.frame(),
         zone: store.zone.clone(),
-        filter,
         customers,
         open,
         is_cut,

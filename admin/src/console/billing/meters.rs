@@ -16,9 +16,9 @@ use crate::billing::typed_meters::{
 use crate::billing::usage::CounterSnapshot;
 use crate::clock;
 use crate::console::billing::{count_text, day_text, given, local_time, meters_href, own_href};
-use crate::console::jobs::return_href;
+use crate::console::job_view::return_href;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::{MANUAL_DEVICE_COLUMNS, TYPED_METER_COLUMNS};
 use crate::model::ActionError;
@@ -57,8 +57,8 @@ struct TypedMetersPage {
     table: TableView<TypedMeterLine>,
 }
 
-async fn list_meters(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let table = TableView::new(typed_meters(&caller.store, None, None).await?, query, METER_HEADS);
+async fn list_meters(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let table = TableView::new(typed_meters(list.store(), None, None).await?, &list, METER_HEADS).await?;
     let page = TypedMetersPage { frame: caller.frame(), table };
     page.table.export("typed-meters", TYPED_METER_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
@@ -73,8 +73,8 @@ struct ManualDevicesPage {
     problem: String,
 }
 
-async fn devices_page(caller: &AdminCaller, query: TableQuery) -> Result<ManualDevicesPage, PageError> {
-    let table = TableView::new(manual_devices(&caller.store, None).await?, query, DEVICE_HEADS);
+async fn devices_page(caller: &AdminCaller, list: &ListRequest) -> Result<ManualDevicesPage, PageError> {
+    let table = TableView::new(manual_devices(list.store(), None).await?, list, DEVICE_HEADS).await?;
     let sites = caller.store.sites(clock::now()).await?.into_iter().filter(|site| site.state != "revoked");
     let sites = sites.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer))).collect();
     Ok(ManualDevicesPage {
@@ -86,19 +86,23 @@ async fn devices_page(caller: &AdminCaller, query: TableQuery) -> Result<ManualD
     })
 }
 
-async fn list_devices(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let page = devices_page(&caller, query).await?;
+async fn list_devices(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = devices_page(&caller, &list).await?;
     page.table.export("manual-devices", MANUAL_DEVICE_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
-async fn add_device(caller: AdminCaller, Form(typed): Form<NewManualDevice>) -> FormResult {
+async fn add_device(
+    caller: AdminCaller,
+    list: ListRequest,
+    Form(typed): Form<NewManualDevice>,
+) -> FormResult {
     match add_manual_device(&caller.store, &typed, clock::now()).await {
         Ok(line) => {
             let done = format!("Added {}. Type in the meters from which its pages count.", line.serial);
             Ok(Notice::success(done).redirect(&meters_href(&line.site, &line.device)))
         }
         Err(error) => {
-            let page = devices_page(&caller, TableQuery::default()).await?;
+            let page = devices_page(&caller, &list).await?;
             render_again(error, |problem| ManualDevicesPage { typed, problem, ..page })
         }
     }

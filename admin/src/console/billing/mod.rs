@@ -11,14 +11,16 @@ mod usage;
 
 use jiff::tz::TimeZone;
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::billing::manual_devices::is_manual;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageSubset};
 use crate::clock;
 use crate::console::RouteTable;
 use crate::database::AdminStoreError;
+use crate::list::ListFilter;
 use crate::model::ActionError;
-use crate::model::href::{device_href, percent_encode};
+use crate::model::href::device_href;
 use crate::model::period::{Month, Period, PeriodBound};
 use crate::store::AdminStore;
 
@@ -31,18 +33,21 @@ pub(super) fn routes() -> RouteTable {
         .merge(api::routes())
 }
 
-/// The query keys that select usage. An empty one is not given.
-#[derive(Clone, Debug, Default, Deserialize)]
+/// The query keys that select usage, beside those of every list.
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
 #[serde(default)]
+#[into_params(parameter_in = Query)]
 pub(crate) struct UsageParams {
+    /// Each customer's billing period whose last day lies in this month, such as `2026-12`; by default the last whole month.
     pub(crate) month: String,
+    /// In place of `month`: the first day, or a time. Alone, it begins a month.
     pub(crate) from: String,
+    /// The end, exclusive.
     pub(crate) to: String,
-    pub(crate) site: String,
-    pub(crate) customer: String,
-    pub(crate) managed: String,
-    pub(crate) q: String,
-    pub(crate) only: String,
+    /// Only devices that match these words.
+    q: String,
+    /// Only `unclassified`, `typed` or `silent` devices.
+    only: String,
 }
 
 fn given(text: &str) -> Option<String> {
@@ -58,7 +63,7 @@ impl UsageParams {
         }
     }
 
-    pub(crate) fn query(&self, store: &AdminStore) -> Result<UsageQuery, ActionError> {
+    pub(crate) fn query(&self, store: &AdminStore, filter: &ListFilter) -> Result<UsageQuery, ActionError> {
         let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
         let bound = |text: &str| given(text).map(|text| text.parse::<PeriodBound>()).transpose();
         let (from, to) = (
@@ -72,34 +77,13 @@ impl UsageParams {
                 Period::between(from, to, &store.zone, clock::now()).map_err(ActionError::Invalid)?,
             ),
         };
-        let managed = match self.managed.as_str() {
-            "" => None,
-            "yes" | "true" => Some(true),
-            "no" | "false" => Some(false),
-            _ => return invalid("`managed` is `yes` or `no`"),
-        };
+
         let Ok(only) =
             given(&self.only).map(|only| <UsageSubset as clap::ValueEnum>::from_str(&only, true)).transpose()
         else {
             return invalid("`only` is `unclassified`, `typed` or `silent`");
         };
-        Ok(UsageQuery {
-            period,
-            site: given(&self.site),
-            customer: given(&self.customer),
-            managed,
-            text: self.q.clone(),
-            only,
-        })
-    }
-
-    /// As a query string, without `?`.
-    fn encoded(&self) -> String {
-        let UsageParams { month, from, to, site, customer, managed, q, only } = self;
-        let keys = ["month", "from", "to", "site", "customer", "managed", "q", "only"];
-        let pairs = keys.into_iter().zip([month, from, to, site, customer, managed, q, only]);
-        let pairs = pairs.filter(|(_, value)| !value.is_empty());
-        pairs.map(|(key, value)| format!("{key}={}", percent_encode(value))).collect::<Vec<_>>().join("&")
+        Ok(UsageQuery { text: self.q.clone(), only, ..UsageQuery::of(period, filter) })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The pages of billing schedules: their list, and the form of one customer.
 
 use askama::Template;
-use axum::extract::{Form, Path, Query};
+use axum::extract::{Form, Path};
 use jiff::tz::TimeZone;
 use quire_web::Notice;
 
@@ -9,8 +9,8 @@ use crate::billing::schedule::{
     PeriodLength, ScheduleChange, ScheduleLine, billing_schedule, billing_schedules, set_billing_schedule,
 };
 use crate::clock;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::SCHEDULE_COLUMNS;
 use crate::model::href::percent_encode;
@@ -53,8 +53,8 @@ struct PeriodsPage {
     table: TableView<ScheduleLine>,
 }
 
-async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let table = TableView::new(billing_schedules(&caller.store, clock::now()).await?, query, COLUMNS);
+async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let table = TableView::new(billing_schedules(list.store(), clock::now()).await?, &list, COLUMNS).await?;
     let page = PeriodsPage { frame: caller.frame(), zone: caller.store.zone.clone(), table };
     page.table.export("periods", SCHEDULE_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }

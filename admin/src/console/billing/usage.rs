@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use axum::extract::Query;
 use jiff::tz::TimeZone;
 use quire_web::JsonRow;
 use serde::{Deserialize, Serialize};
@@ -15,15 +14,15 @@ use crate::billing::schedule::{self, billing_schedules};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::clock;
 use crate::console::billing::{UsageParams, count_text, customer_choices, local_time, own_href};
+use crate::console::list::{ListAddress, ListPager, ListRequest, TableColumn, TableHead, natural_key};
 use crate::console::pages::{FormResult, render};
-use crate::console::table::{TableColumn, TableHead, natural_key};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::database::{AdminStoreError, fold_case};
+use crate::list::PAGE_ROWS;
 use crate::model::ActionError;
-use crate::model::href::{percent_encode, site_href};
+use crate::model::href::site_href;
 use crate::model::period::Month;
 
-const ROWS_PER_PAGE: usize = 100;
 /// More sites are folded away, so that the devices stay in sight.
 const MAX_SITES_UNFOLDED: usize = 8;
 /// A sort key travels in the links to other pages.
@@ -50,18 +49,6 @@ const SUBSETS: [(&str, &str); 4] = [
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default().get("/usage", RouteAccess::Viewer, show)
-}
-
-/// The order of the devices, and the position in it.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct UsagePaging {
-    sort: String,
-    desc: bool,
-    /// The [`UsageSortKey`] of the last row of the page before, as JSON.
-    after: String,
-    /// That of the first row of the page after.
-    before: String,
 }
 
 /// A number or a text, then the site's key and the id, which make it unique.
@@ -112,7 +99,7 @@ impl UsageWindow {
             return;
         }
         self.nearest.insert(order, line);
-        if self.nearest.len() > ROWS_PER_PAGE {
+        if self.nearest.len() > PAGE_ROWS as usize {
             let _ = if self.is_rising { self.nearest.pop_last() } else { self.nearest.pop_first() };
         }
     }
@@ -129,8 +116,7 @@ struct SiteUsageOnPage {
 #[template(path = "billing/usage.html")]
 struct UsagePage {
     frame: PageFrame,
-    params: UsageParams,
-    paging: UsagePaging,
+    address: ListAddress,
     month: Month,
     zone: TimeZone,
     customers: Vec<(String, String)>,
@@ -157,105 +143,72 @@ fn signed_text(count: &Option<i64>) -> String {
 }
 
 impl UsagePage {
-    fn href_with(&self, change: impl FnOnce(&mut UsageParams)) -> String {
-        let mut params = self.params.clone();
-        change(&mut params);
-        format!("/usage?{}", params.encoded())
-    }
-
     fn month_href(&self, step: i32) -> String {
-        self.href_with(|params| {
-            (params.month, params.from, params.to) =
-                (self.month.add_months(step).short(), String::new(), String::new());
-        })
+        self.address.href(&[
+            ("month", self.month.add_months(step).short().as_str()),
+            ("from", ""),
+            ("to", ""),
+        ])
     }
 
     fn only_href(&self, only: &str) -> String {
-        self.href_with(|params| only.clone_into(&mut params.only))
-    }
-
-    fn all_sites_href(&self) -> String {
-        self.href_with(|params| params.site.clear())
-    }
-
-    fn is_filtered(&self) -> bool {
-        [&self.params.q, &self.params.only, &self.params.managed].iter().any(|value| !value.is_empty())
-    }
-
-    fn unfiltered_href(&self) -> String {
-        self.href_with(|params| {
-            [&mut params.q, &mut params.only, &mut params.managed].into_iter().for_each(String::clear)
-        })
-    }
-
-    fn sorted_href(&self, column: &str, desc: bool) -> String {
-        format!("/usage?{}&sort={column}&desc={desc}", self.params.encoded())
+        self.address.href(&[("only", only)])
     }
 
     fn heads(&self) -> Vec<TableHead> {
-        let head = |&(key, label, class): &TableColumn| {
-            let (is_sorted, desc) = (key == self.paging.sort, self.paging.desc);
-            let href = self.sorted_href(key, if is_sorted { !desc } else { class.starts_with("number") });
-            let direction = if desc { "descending" } else { "ascending" };
-            TableHead {
-                label,
-                class,
-                href: format!("{href}#devices"),
-                sorted: if is_sorted { direction } else { "none" },
+        let head = |column: &TableColumn| {
+            let mut head = self.address.head(column);
+            // Numbers begin with the highest.
+            if head.sorted == "none" && head.class.starts_with("number") {
+                head.href = self.address.href(&[("sort", column.0), ("desc", "true")]);
             }
+            head.href += "#devices";
+            head
         };
         COLUMNS.iter().map(head).collect()
     }
 
-    fn page_href(&self, side: &str, line: &UsageLine) -> String {
-        let key = serde_json::to_string(&UsageSortKey::of(line, &self.paging.sort)).unwrap_or_default();
-        format!(
-            "{}&{side}={}#devices",
-            self.sorted_href(&self.paging.sort, self.paging.desc),
-            percent_encode(&key)
-        )
+    /// `after` is the [`UsageSortKey`] of the last row of the page before, as JSON, and `before` that of the first of the next.
+    fn pager(&self) -> ListPager {
+        let href = |side: &str, line: &UsageLine| {
+            let key = serde_json::to_string(&UsageSortKey::of(line, self.address.value("sort")))
+                .unwrap_or_default();
+            self.address.href(&[(side, &key)]) + "#devices"
+        };
+        let has_next = self.shown_through() < self.all.devices;
+        ListPager {
+            previous: self.devices.first().filter(|_| self.offset > 0).map(|line| href("before", line)),
+            next: self.devices.last().filter(|_| has_next).map(|line| href("after", line)),
+        }
     }
 
     fn shown_through(&self) -> u64 {
         self.offset + self.devices.len() as u64
     }
-
-    fn previous_href(&self) -> Option<String> {
-        self.devices.first().filter(|_| self.offset > 0).map(|line| self.page_href("before", line))
-    }
-
-    fn next_href(&self) -> Option<String> {
-        self.devices
-            .last()
-            .filter(|_| self.shown_through() < self.all.devices)
-            .map(|line| self.page_href("after", line))
-    }
 }
 
-async fn show(
-    caller: AdminCaller,
-    Query(mut params): Query<UsageParams>,
-    Query(mut paging): Query<UsagePaging>,
-) -> FormResult {
+async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let (store, now) = (&caller.store, clock::now());
-    let (query, zone) = (params.query(store)?, &store.zone);
+    let (params, mut address) = (list.address.parse::<UsageParams>()?, list.address);
+    let (query, zone) = (params.query(store, &list.filter)?, &store.zone);
     let (month, period) = match query.period {
         UsagePeriod::Exact(period) => (Month::of_period_end(period.to, zone), period),
         _ => {
             let month = params.month(store)?;
-            params.month = month.short();
+            address.set("month", &month.short());
             (month, month.period(zone))
         }
     };
-    if !COLUMNS.iter().any(|column| column.0 == paging.sort) {
-        (paging.sort, paging.desc) = ("total".to_owned(), true);
+    if !COLUMNS.iter().any(|column| column.0 == address.value("sort")) {
+        address.set("sort", "total");
+        address.set("desc", "true");
     }
-    let is_backwards = !paging.before.is_empty();
-    let position = serde_json::from_str(if is_backwards { &paging.before } else { &paging.after });
+    let is_backwards = address.has_any(["before"]);
+    let position = serde_json::from_str(address.value(if is_backwards { "before" } else { "after" }));
     let mut window = UsageWindow {
-        column: paging.sort.clone(),
+        column: address.value("sort").to_owned(),
         position: position.ok().map(UsageSortKey::order),
-        is_rising: paging.desc == is_backwards,
+        is_rising: address.is_descending() == is_backwards,
         nearest: BTreeMap::new(),
         skipped: 0,
     };
@@ -277,7 +230,7 @@ async fn show(
         report.each(each).await?;
     }
     let mut devices: Vec<UsageLine> = window.nearest.into_values().collect();
-    if paging.desc {
+    if address.is_descending() {
         devices.reverse();
     }
     let listed = report.iter().flat_map(|report| &report.sites);
@@ -286,7 +239,7 @@ async fn show(
     let on_page = |(folded, sum): (&String, &SiteUsage)| SiteUsageOnPage {
         row: JsonRow::of(sum),
         unclassified: signed_text(&sum.used.unclassified),
-        href: format!("/usage?{}", UsageParams { site: sum.site.clone(), ..params.clone() }.encoded()),
+        href: address.href(&[("site", &sum.site)]),
         standing: standings.get(folded.as_str()).cloned().unwrap_or_default(),
     };
     let present: BTreeSet<&str> = listed.filter_map(|of| of.customer.as_deref()).collect();
@@ -316,7 +269,6 @@ async fn show(
         all: sums.all,
         reasons,
         devices,
-        params,
-        paging,
+        address,
     })
 }

@@ -3,20 +3,18 @@
 use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
-use axum::response::Response;
 use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
 use crate::console::error::ManageResult;
+use crate::console::list::{CustomerParams, ListRequest, ListResult, PageParams};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::delivery;
 use crate::delivery::destinations::{DestinationChange, DestinationLine, destinations, save_destination};
 use crate::delivery::log::{self, DeliveryFilter, DeliveryLine, DeliveryState, deliveries, retry_deliveries};
 use crate::delivery::relay::{self, RelayChange, RelayStatus, mail_relay};
-use crate::model::choice::word_of;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -55,10 +53,10 @@ async fn remove_mail_relay(caller: AdminCaller) -> ManageResult<StatusCode> {
 }
 
 /// List the destinations whose customers are all the caller's.
-#[utoipa::path(get, path = "/api/v1/destinations", tag = "notifications",
+#[utoipa::path(get, path = "/api/v1/destinations", tag = "notifications", params(CustomerParams),
     responses((status = 200, description = "Destinations, by name", body = [DestinationLine])))]
-async fn list_destinations(caller: AdminCaller) -> ManageResult<Json<Vec<DestinationLine>>> {
-    Ok(Json(destinations(&caller.store, None).await?))
+async fn list_destinations(list: ListRequest) -> ManageResult<Json<Vec<DestinationLine>>> {
+    Ok(Json(list.scope.keep(destinations(list.store(), None).await?).await?))
 }
 
 /// Add a mailbox or a webhook that receives alerts or bills.
@@ -144,35 +142,15 @@ async fn retry_destination(
     Ok(Json(RetriedDeliveries { queued: retry_deliveries(&caller.store, &wanted, asked.delivery).await? }))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct DeliveryParams {
-    /// Only those of the destination with this id or name.
-    destination: Option<String>,
-    /// Only those in this state.
-    #[param(inline)]
-    state: Option<DeliveryState>,
-    /// Where to continue, from the `Link` header of the page before.
-    after: Option<i64>,
-    /// Lines on a page: 1,000 by default, 10,000 at most.
-    limit: Option<u32>,
-}
-
 /// List the delivery log, newest first.
-#[utoipa::path(get, path = "/api/v1/deliveries", tag = "notifications", params(DeliveryParams),
+#[utoipa::path(get, path = "/api/v1/deliveries", tag = "notifications", params(CustomerParams, PageParams,
+           ("destination" = Option<String>, Query, description = "Only those of the destination with this id or name"),
+           ("state" = inline(Option<DeliveryState>), Query, description = "Only those in this state")),
     responses((status = 200, description = "One page of the log", body = [DeliveryLine]),
               (status = 404, description = "No such destination", body = ApiErrorBody)))]
-async fn list_deliveries(caller: AdminCaller, Query(asked): Query<DeliveryParams>) -> ManageResult<Response> {
-    let limit = asked.limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
-    let mut filter = DeliveryFilter { destination: None, state: asked.state, before: asked.after };
-    let mut kept = asked.state.map(|state| format!("state={}&", word_of(&state))).unwrap_or_default();
-    if let Some(wanted) = &asked.destination {
-        let id = delivery::destinations::destination(&caller.store, wanted).await?.id;
-        kept.push_str(&format!("destination={id}&"));
-        filter.destination = Some(id);
-    }
-    let lines = deliveries(&caller.store, &filter, limit).await?;
-    let last = lines.last().filter(|_| lines.len() == limit as usize);
-    Ok(list_response(&lines, last.map(|last| format!("{kept}limit={limit}&after={}", last.id))))
+async fn list_deliveries(caller: AdminCaller, list: ListRequest) -> ListResult {
+    let before = list.cursor(|after| after.parse().ok())?;
+    let filter = DeliveryFilter { before, ..super::log_filter(&caller, &list).await? };
+    let lines = list.scope.keep(deliveries(list.store(), &filter, list.limit()?).await?).await?;
+    list.respond_with_cursor(&lines, |last| last.id.to_string())
 }

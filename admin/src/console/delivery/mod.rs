@@ -9,16 +9,15 @@ mod destination;
 mod relay;
 
 use askama::Template;
-use axum::extract::Query;
 use jiff::tz::TimeZone;
-use serde::Deserialize;
 
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::delivery::destinations::{self, DESTINATION_COLUMNS, DestinationKind, DestinationLine};
 use crate::delivery::log::{DELIVERY_COLUMNS, DeliveryFilter, DeliveryLine, DeliveryState, deliveries};
 use crate::delivery::relay::mail_relay;
+use crate::model::ActionError;
 use crate::model::choice::parse_choice;
 use crate::model::period::local_time;
 
@@ -59,23 +58,16 @@ struct DestinationsPage {
     lacks_relay: bool,
 }
 
-async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let lines = destinations::destinations(&caller.store, None).await?;
+async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let lines = destinations::destinations(list.store(), None).await?;
     let has_mail = lines.iter().any(|line| line.kind == DestinationKind::Mail);
     let page = DestinationsPage {
         frame: caller.frame(),
         zone: caller.store.zone.clone(),
-        table: TableView::new(lines, query, DESTINATION_HEADS),
+        table: TableView::new(lines, &list, DESTINATION_HEADS).await?,
         lacks_relay: has_mail && !mail_relay(&caller.store).await?.configured,
     };
     page.table.export("destinations", DESTINATION_COLUMNS)?.map_or_else(|| render(&page), Ok)
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct LogQuery {
-    destination: String,
-    state: String,
 }
 
 #[derive(Template)]
@@ -84,7 +76,7 @@ struct DeliveryLogPage {
     frame: PageFrame,
     zone: TimeZone,
     table: TableView<DeliveryLine>,
-    asked: LogQuery,
+
     /// Id and name, after the entry for all.
     destinations: Vec<(String, String)>,
     is_cut: bool,
@@ -95,31 +87,26 @@ impl DeliveryLogPage {
         [("", "All"), ("pending", "Waiting"), ("sent", "Sent"), ("failed", "Failed")];
 }
 
-async fn log(
-    caller: AdminCaller,
-    Query(query): Query<TableQuery>,
-    Query(asked): Query<LogQuery>,
-) -> FormResult {
+async fn log(caller: AdminCaller, list: ListRequest) -> FormResult {
     let store = &caller.store;
-    let mut filter =
-        DeliveryFilter { state: parse_choice("state", &asked.state)?, ..DeliveryFilter::default() };
-    if !asked.destination.is_empty() {
-        filter.destination = Some(destinations::destination(store, &asked.destination).await?.id);
-    }
-    let lines = deliveries(store, &filter, MAX_LOG_LINES).await?;
+    let lines = deliveries(list.store(), &log_filter(&caller, &list).await?, MAX_LOG_LINES).await?;
     let is_cut = lines.len() >= MAX_LOG_LINES as usize;
-    let table = TableView::new(lines, query, LOG_HEADS);
-    let table = table.with_filter("destination", &asked.destination).with_filter("state", &asked.state);
+    let table = TableView::new(lines, &list, LOG_HEADS).await?;
+
     let mut destinations = vec![(String::new(), "All".to_owned())];
     destinations
         .extend(destinations::destinations(store, None).await?.into_iter().map(|line| (line.id, line.name)));
-    let page = DeliveryLogPage {
-        frame: caller.frame(),
-        zone: store.zone.clone(),
-        table,
-        asked,
-        destinations,
-        is_cut,
-    };
+    let page =
+        DeliveryLogPage { frame: caller.frame(), zone: store.zone.clone(), table, destinations, is_cut };
     page.table.export("deliveries", DELIVERY_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}
+
+/// The parameters `destination` and `state` of the log.
+async fn log_filter(caller: &AdminCaller, list: &ListRequest) -> Result<DeliveryFilter, ActionError> {
+    let state = parse_choice("state", list.address.value("state"))?;
+    let destination = match list.address.value("destination") {
+        "" => None,
+        wanted => Some(crate::delivery::destinations::destination(&caller.store, wanted).await?.id),
+    };
+    Ok(DeliveryFilter { destination, state, before: None })
 }

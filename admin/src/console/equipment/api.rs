@@ -1,23 +1,22 @@
 //! The API for the managed flag and the equipment ID of devices.
 
 use axum::Json;
-use axum::extract::{Path, Query};
-use axum::response::Response;
+use axum::extract::Path;
 use quire_web::api::ApiErrorBody;
 use serde::Deserialize;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
 use crate::console::equipment::{MAX_IMPORT_BYTES, MAX_SELECTION_BYTES, read_file};
 use crate::console::error::AdminApiError;
+use crate::console::list::{ListRequest, ListResult, PageParams};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::equipment::import::{self, EquipmentImport};
 use crate::equipment::{
     EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, equipment_of, set_equipment,
 };
+use crate::list::ListFilter;
 use crate::model::ActionError;
-use crate::model::href::percent_encode;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -29,50 +28,17 @@ pub(super) fn routes() -> RouteTable {
         .body_limit(MAX_IMPORT_BYTES)
 }
 
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct EquipmentParams {
-    /// Only the site of this name.
-    site: Option<String>,
-    /// Only managed devices, or only the others.
-    managed: Option<bool>,
-    /// Objects on a page: 1,000 by default, 10,000 at most.
-    limit: Option<u32>,
-    /// Where to continue, from the `Link` header of the page before.
-    after: Option<String>,
-}
-
 /// List devices with their managed flag and equipment ID.
-#[utoipa::path(get, path = "/api/v1/equipment", tag = "equipment", params(EquipmentParams),
+#[utoipa::path(get, path = "/api/v1/equipment", tag = "equipment", params(ListFilter, PageParams),
     responses((status = 200, description = "One page of devices, by site and id", body = [EquipmentLine]),
               (status = 404, description = "No such site", body = ApiErrorBody)))]
-async fn list_equipment(
-    caller: AdminCaller,
-    Query(params): Query<EquipmentParams>,
-) -> Result<Response, AdminApiError> {
-    let EquipmentParams { site, managed, limit, after } = params;
-    if let Some(site) = &site
-        && !caller.store.knows_site(site).await?
-    {
-        return Err(ActionError::no_site(site).into());
-    }
-    let cursor = |after: String| {
-        let parsed = after.split_once('.').and_then(|(key, id)| Some((key.parse().ok()?, id.to_owned())));
-        parsed.ok_or_else(|| {
-            ActionError::Invalid("`after` is not from the Link header of this listing".to_owned())
-        })
-    };
-    let (limit, after) =
-        (limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE), after.map(cursor).transpose()?);
-    let query = EquipmentQuery { site, managed, after, limit: Some(limit), device: None };
-    let lines = equipment(&caller.store, &query).await?;
-    let next = lines.get(limit as usize - 1).map(|last| {
-        let site = query.site.map(|site| format!("site={}&", percent_encode(&site))).unwrap_or_default();
-        let managed = managed.map(|managed| format!("managed={managed}&")).unwrap_or_default();
-        format!("{site}{managed}limit={limit}&after={}.{}", last.site_key, percent_encode(&last.device))
-    });
-    Ok(list_response(&lines, next))
+async fn list_equipment(list: ListRequest) -> ListResult {
+    let after = list.cursor(|after| {
+        after.split_once('.').and_then(|(key, id)| Some((key.parse().ok()?, id.to_owned())))
+    })?;
+    let lines =
+        equipment(&list.scope, &EquipmentQuery { after, limit: Some(list.limit()?), device: None }).await?;
+    list.respond_with_cursor(&lines, |last| format!("{}.{}", last.site_key, last.device))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -13,7 +13,7 @@ use axum::response::{Html, IntoResponse as _, Response};
 use quire_web::{Notice, counted};
 use serde::Deserialize;
 
-use crate::console::table::csv_download;
+use crate::console::list::CsvDownload;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::equipment::import::{EquipmentImport, ImportedRow, import_equipment};
 use crate::equipment::sheet::{self, MAX_SHEET_BYTES, MAX_SHEET_ROWS, SheetRow};
@@ -200,7 +200,7 @@ async fn import(
     };
     let result = import_equipment(&caller.store, &rows, action == "import").await?;
     if action == "download" {
-        return csv_download("import", IMPORTED_ROWS, &result.rows);
+        return CsvDownload::of(&caller.store, "import", IMPORTED_ROWS, &result.rows);
     }
     let rows = serde_json::to_string(&rows).map_err(anyhow::Error::from)?;
     Ok(Html(ImportPage { frame: caller.frame(), result: Some(result), rows }.render()?).into_response())

@@ -1,20 +1,19 @@
 //! The API of exports and their layouts.
 
 use axum::Json;
-use axum::extract::{Path, Query};
+use axum::extract::Path;
 use axum::http::StatusCode;
-use axum::response::Response;
 use quire_web::api::ApiErrorBody;
-use serde::Deserialize;
-use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::console::billing::UsageParams;
-use crate::console::error::{AdminApiError, ManageResult};
+use crate::console::error::ManageResult;
 use crate::console::exports::{FileParams, file_response};
+use crate::console::list::{CustomerParams, ListRequest, ListResult};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::export::layouts::{LayoutChange, LayoutLine, layouts, save_layout};
 use crate::export::{self, columns};
+use crate::list::ListFilter;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -26,46 +25,13 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(change_layout, remove_layout))
 }
 
-/// Rejects unknown parameters: ignoring a filter would give a wrong bill.
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "`UsageParams` and `FileParams` read the values")]
-struct ExportParams {
-    /// The billing periods that end in this month, such as `2026-12`; by default the last whole month.
-    month: Option<String>,
-    /// The beginning of another period, in place of `month`.
-    from: Option<String>,
-    /// Its end.
-    to: Option<String>,
-    /// Only the customer of this name.
-    customer: Option<String>,
-    /// Only the site of this name.
-    site: Option<String>,
-    /// `yes` for managed devices only, `no` for the others.
-    managed: Option<String>,
-    /// Only devices that match these words.
-    q: Option<String>,
-    /// `csv` (the default) or `xlsx`.
-    format: Option<String>,
-    /// The id or name of a layout; by default the standard columns.
-    layout: Option<String>,
-    /// `comma`, `semicolon`, `tab` or `pipe`; by default that of the layout.
-    delimiter: Option<String>,
-}
-
 /// Download usage as a file.
-#[utoipa::path(get, path = "/api/v1/usage/export", tag = "exports", params(ExportParams),
+#[utoipa::path(get, path = "/api/v1/usage/export", tag = "exports", params(UsageParams, ListFilter, FileParams),
     responses((status = 200, description = "One line for each device", content((String = "text/csv"),
                   (String = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"))),
               (status = 404, description = "No such customer, site or layout", body = ApiErrorBody)))]
-async fn export_usage(
-    caller: AdminCaller,
-    _: Query<ExportParams>,
-    Query(usage): Query<UsageParams>,
-    Query(file): Query<FileParams>,
-) -> ManageResult<Response> {
-    file_response(&caller, &usage, &file, false).await.map_err(AdminApiError::from)
+async fn export_usage(caller: AdminCaller, list: ListRequest) -> ListResult {
+    Ok(file_response(&caller, &list, &list.address.parse()?, false).await?)
 }
 
 /// List the columns that a layout can have.
@@ -76,10 +42,10 @@ async fn list_export_columns() -> Json<Vec<String>> {
 }
 
 /// List the shared layouts and those of the caller's customers.
-#[utoipa::path(get, path = "/api/v1/layouts", tag = "exports",
+#[utoipa::path(get, path = "/api/v1/layouts", tag = "exports", params(CustomerParams),
     responses((status = 200, description = "Layouts, by name", body = [LayoutLine])))]
-async fn list_layouts(caller: AdminCaller) -> ManageResult<Json<Vec<LayoutLine>>> {
-    Ok(Json(layouts(&caller.store).await?))
+async fn list_layouts(list: ListRequest) -> ManageResult<Json<Vec<LayoutLine>>> {
+    Ok(Json(list.scope.keep(layouts(list.store()).await?).await?))
 }
 
 /// Add a layout. A shared one needs access to all customers.

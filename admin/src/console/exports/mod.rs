@@ -11,13 +11,16 @@ use axum::extract::Query;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use crate::billing::report::usage_report;
 use crate::clock;
 use crate::console::billing::UsageParams;
 use crate::console::error::is_browser;
+use crate::console::list::ListAddress;
+use crate::console::list::ListRequest;
+use crate::console::list::{TableColumn, TableView};
 use crate::console::pages::{FormResult, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::export::layouts::{self, LAYOUT_COLUMNS, LayoutLine, export_style};
 use crate::export::spool::{export_usage, file_name, stream_file};
@@ -40,11 +43,15 @@ pub(super) fn routes() -> RouteTable {
 }
 
 /// The query keys that say how a file is written.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, IntoParams)]
 #[serde(default)]
+#[into_params(parameter_in = Query)]
 struct FileParams {
+    /// `csv` (the default) or `xlsx`.
     format: String,
+    /// The id or name of a layout; by default the standard columns.
     layout: String,
+    /// `comma`, `semicolon`, `tab` or `pipe`; by default that of the layout.
     delimiter: String,
 }
 
@@ -58,7 +65,7 @@ pub(super) fn layout_choices(layouts: &[LayoutLine]) -> Vec<(String, String)> {
 #[template(path = "exports/download.html")]
 struct ExportPage {
     frame: PageFrame,
-    usage: UsageParams,
+    address: ListAddress,
     file: FileParams,
     month: String,
     customers: Vec<(String, String)>,
@@ -68,32 +75,21 @@ struct ExportPage {
 impl ExportPage {
     /// The filters of the usage page that this form has no field for: key, label and value.
     fn kept_filters(&self) -> Vec<(&'static str, &'static str, &str)> {
-        let UsageParams { from, to, site, q, only, .. } = &self.usage;
-        let all = [
-            ("from", "From", from),
-            ("to", "To", to),
-            ("site", "Site", site),
-            ("q", "Search", q),
-            ("only", "Only", only),
-        ];
-        let given = all.into_iter().filter(|(.., value)| !value.is_empty());
-        given.map(|(key, label, value)| (key, label, value.as_str())).collect()
+        let all = [("from", "From"), ("to", "To"), ("site", "Site"), ("q", "Search"), ("only", "Only")];
+        let all = all.into_iter().map(|(key, label)| (key, label, self.address.value(key)));
+        all.filter(|(.., value)| !value.is_empty()).collect()
     }
 }
 
-async fn show(
-    caller: AdminCaller,
-    Query(mut usage): Query<UsageParams>,
-    Query(file): Query<FileParams>,
-) -> FormResult {
-    let store = &caller.store;
-    if !usage.customer.is_empty() {
-        usage.customer = store.customer(&usage.customer).await?.name;
+async fn show(caller: AdminCaller, list: ListRequest, Query(file): Query<FileParams>) -> FormResult {
+    let (store, usage, mut address) = (&caller.store, list.address.parse::<UsageParams>()?, list.address);
+    if let Some(customer) = &list.filter.customer {
+        address.set("customer", &store.customer(customer).await?.name);
     }
     let mut customers = vec![(String::new(), "All customers".to_owned())];
     customers.extend(store.customers().await?.into_iter().map(|line| (line.name.clone(), line.name)));
     let (month, layouts) = (usage.month(store)?.short(), layout_choices(&layouts::layouts(store).await?));
-    render(&ExportPage { frame: caller.frame(), usage, file, month, customers, layouts })
+    render(&ExportPage { frame: caller.frame(), address, file, month, customers, layouts })
 }
 
 #[derive(Template)]
@@ -103,8 +99,8 @@ struct LayoutsPage {
     table: TableView<LayoutLine>,
 }
 
-async fn list_layouts(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let table = TableView::new(layouts::layouts(&caller.store).await?, query, LAYOUT_HEADS);
+async fn list_layouts(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let table = TableView::new(layouts::layouts(list.store()).await?, &list, LAYOUT_HEADS).await?;
     let page = LayoutsPage { frame: caller.frame(), table };
     page.table.export("layouts", LAYOUT_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
@@ -112,24 +108,20 @@ async fn list_layouts(caller: AdminCaller, Query(query): Query<TableQuery>) -> F
 async fn download(
     caller: AdminCaller,
     headers: HeaderMap,
-    Query(usage): Query<UsageParams>,
+    list: ListRequest,
     Query(file): Query<FileParams>,
 ) -> FormResult {
-    file_response(&caller, &usage, &file, is_browser(&headers)).await
+    file_response(&caller, &list, &file, is_browser(&headers)).await
 }
 
 /// What `quire-admin usage --format csv` prints.
-async fn download_csv(
-    caller: AdminCaller,
-    headers: HeaderMap,
-    Query(usage): Query<UsageParams>,
-) -> FormResult {
-    file_response(&caller, &usage, &FileParams::default(), is_browser(&headers)).await
+async fn download_csv(caller: AdminCaller, headers: HeaderMap, list: ListRequest) -> FormResult {
+    file_response(&caller, &list, &FileParams::default(), is_browser(&headers)).await
 }
 
 async fn file_response(
     caller: &AdminCaller,
-    usage: &UsageParams,
+    list: &ListRequest,
     file: &FileParams,
     byte_order_mark: bool,
 ) -> Result<Response, PageError> {
@@ -138,7 +130,8 @@ async fn file_response(
     let delimiter: Option<CsvDelimiter> = parse_choice("delimiter", &file.delimiter)?;
     let mut style = export_style(store, format, Some(&file.layout), delimiter).await?;
     style.byte_order_mark = byte_order_mark;
-    let query = usage.query(store)?;
+    let usage: UsageParams = list.address.parse()?;
+    let query = usage.query(store, &list.filter)?;
     let report = usage_report(store, &query, clock::now()).await?;
     let export = export_usage(store, &report, style).await?;
     let is_month = usage.from.is_empty() && usage.to.is_empty();

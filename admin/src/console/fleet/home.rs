@@ -8,7 +8,8 @@ use crate::clock;
 use crate::console::alerts::list::TO_DO_HREF;
 use crate::console::pages::{DeviceOnPage, PageResult};
 use crate::console::{AdminCaller, PageFrame};
-use crate::fleet::home::{self, HOME_ROWS, HomeSummary};
+use crate::fleet::home::{self, HomeSummary};
+use crate::list::SUMMARY_ROWS;
 use crate::model::SiteLine;
 use crate::model::href::{device_href, site_href};
 
@@ -61,7 +62,7 @@ impl HomePage {
 
     /// Those with problems, and then others while there is room.
     fn first_sites(&self) -> &[SiteLine] {
-        self.home.all_sites.chunks(HOME_ROWS as usize).next().unwrap_or_default()
+        self.home.all_sites.chunks(SUMMARY_ROWS as usize).next().unwrap_or_default()
     }
 
     fn summary(&self) -> String {

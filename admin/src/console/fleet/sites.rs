@@ -9,7 +9,7 @@ use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::console::table::{TableColumn, TableQuery, TableView, csv_download, natural_key};
+use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView, natural_key};
 use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::list::columns::SITES;
 use crate::model::SiteLine;
@@ -34,8 +34,6 @@ pub(super) struct SiteListFilter {
     show: String,
     /// Only the sites at which a node runs this.
     version: String,
-    /// `csv` downloads all matching sites.
-    format: String,
 }
 
 /// What the list shows of a site, and so what it is searched and sorted by.
@@ -114,7 +112,7 @@ struct SitesPage {
 
 pub(super) async fn show(
     caller: AdminCaller,
-    Query(query): Query<TableQuery>,
+    list: ListRequest,
     Query(filter): Query<SiteListFilter>,
 ) -> Result<Response, PageError> {
     let now = clock::now();
@@ -125,7 +123,7 @@ pub(super) async fn show(
         let leader = leaders.remove(&line.name);
         SiteOnPage::new(line, leader)
     };
-    let sites: Vec<SiteOnPage> = caller.store.current_sites(now).await?.into_iter().map(on_page).collect();
+    let sites: Vec<SiteOnPage> = list.store().current_sites(now).await?.into_iter().map(on_page).collect();
     let mut versions = BTreeMap::<String, u64>::new();
     for version in sites.iter().flat_map(|site| &site.version) {
         *versions.entry(version.clone()).or_default() += 1;
@@ -147,14 +145,12 @@ pub(super) async fn show(
         devices: sites.iter().map(|site| site.devices).sum(),
         readings: sites.iter().map(|site| site.readings).sum(),
         pending: sites.iter().filter_map(|site| site.pending).sum(),
-        table: TableView::new(sites.into_iter().filter(is_shown).collect(), query, SITE_COLUMNS)
-            .with_filter("show", &filter.show)
-            .with_filter("version", &filter.version),
+        table: TableView::new(sites.into_iter().filter(is_shown).collect(), &list, SITE_COLUMNS).await?,
         filter,
     };
-    if page.filter.format == "csv" {
+    if list.address.is_csv() {
         let lines: Vec<&SiteLine> = page.table.all_rows().iter().map(|site| &site.line).collect();
-        return csv_download("sites", SITES, &lines);
+        return CsvDownload::of(list.store(), "sites", SITES, &lines);
     }
     Ok(Html(page.render()?).into_response())
 }

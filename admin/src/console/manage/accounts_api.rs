@@ -10,6 +10,7 @@ use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;
+use crate::console::list::{CustomerParams, ListRequest};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::model::ActionError;
 use crate::store::accounts::sessions::SessionLine;
@@ -65,10 +66,10 @@ async fn get_caller(caller: AdminCaller) -> ManageResult<Json<CallerRights>> {
 }
 
 /// List the users whose customers are all the caller's.
-#[utoipa::path(get, path = "/api/v1/users", tag = "users",
+#[utoipa::path(get, path = "/api/v1/users", tag = "users", params(CustomerParams),
     responses((status = 200, description = "Users, by email address", body = [UserLine])))]
-async fn list_users(caller: AdminCaller) -> ManageResult<Json<Vec<UserLine>>> {
-    Ok(Json(caller.store.users().await?))
+async fn list_users(list: ListRequest) -> ManageResult<Json<Vec<UserLine>>> {
+    Ok(Json(list.scope.keep(list.store().users().await?).await?))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -209,10 +210,10 @@ async fn end_session(
 }
 
 /// List the tokens whose customers are all the caller's.
-#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens",
+#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", params(CustomerParams),
     responses((status = 200, description = "Tokens without their secrets, oldest first", body = [TokenLine])))]
-async fn list_tokens(caller: AdminCaller) -> ManageResult<Json<Vec<TokenLine>>> {
-    Ok(Json(caller.store.api_tokens(clock::now()).await?))
+async fn list_tokens(list: ListRequest) -> ManageResult<Json<Vec<TokenLine>>> {
+    Ok(Json(list.scope.keep(list.store().api_tokens(clock::now()).await?).await?))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -1,14 +1,14 @@
 //! The pages of customers: their list, and one customer with its sites.
 
 use askama::Template;
-use axum::extract::{Form, Path, Query};
+use axum::extract::{Form, Path};
 use quire_web::Notice;
 use serde::Deserialize;
 
 use crate::clock;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::customer_href;
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::CUSTOMERS;
 use crate::model::SiteLine;
@@ -42,23 +42,23 @@ struct CustomersPage {
     problem: String,
 }
 
-async fn list_page(caller: &AdminCaller, query: TableQuery) -> Result<CustomersPage, PageError> {
-    let table = TableView::new(caller.store.customers().await?, query, COLUMNS);
+async fn list_page(caller: &AdminCaller, list: &ListRequest) -> Result<CustomersPage, PageError> {
+    let table = TableView::new(list.store().customers().await?, list, COLUMNS).await?;
     Ok(CustomersPage { frame: caller.frame(), table, typed: String::new(), problem: String::new() })
 }
 
-async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let page = list_page(&caller, query).await?;
+async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = list_page(&caller, &list).await?;
     page.table.export("customers", CUSTOMERS)?.map_or_else(|| render(&page), Ok)
 }
 
-async fn add(caller: AdminCaller, Form(form): Form<NameForm>) -> FormResult {
+async fn add(caller: AdminCaller, list: ListRequest, Form(form): Form<NameForm>) -> FormResult {
     match caller.store.add_customer(&form.name, clock::now()).await {
         Ok(name) => {
             Ok(Notice::success(format!("Added the customer {name}.")).redirect(&customer_href(&name)))
         }
         Err(error) => {
-            let page = list_page(&caller, TableQuery::default()).await?;
+            let page = list_page(&caller, &list).await?;
             render_again(error, |problem| CustomersPage { typed: form.name, problem, ..page })
         }
     }

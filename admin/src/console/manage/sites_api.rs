@@ -10,6 +10,7 @@ use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::{AdminApiError, ManageResult};
+use crate::console::list::{CustomerParams, ListRequest};
 use crate::console::manage::sites::connection_string;
 use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable};
 use crate::model::SiteLine;
@@ -37,10 +38,10 @@ struct CustomerName {
 }
 
 /// List customers.
-#[utoipa::path(get, path = "/api/v1/customers", tag = "customers",
+#[utoipa::path(get, path = "/api/v1/customers", tag = "customers", params(CustomerParams),
     responses((status = 200, description = "The caller's customers, by name", body = [CustomerLine])))]
-async fn list_customers(caller: AdminCaller) -> ManageResult<Json<Vec<CustomerLine>>> {
-    Ok(Json(caller.store.customers().await?))
+async fn list_customers(list: ListRequest) -> ManageResult<Json<Vec<CustomerLine>>> {
+    Ok(Json(list.scope.keep(list.store().customers().await?).await?))
 }
 
 /// Add a customer. Needs an admin of all customers.

@@ -1,14 +1,14 @@
 //! The page on which admins create and revoke API tokens.
 
 use askama::Template;
-use axum::extract::{Form, Path, Query};
+use axum::extract::{Form, Path};
 use quire_proto::id::Millis;
 use quire_web::Notice;
 
 use crate::clock;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, RightsFields, field};
 use crate::console::pages::{FormResult, render, render_again};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::TOKENS;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, TokenLine, parse_ttl};
@@ -45,14 +45,14 @@ struct TokensPage {
 
 async fn list_page(
     caller: &AdminCaller,
-    query: TableQuery,
+    list: &ListRequest,
     fields: &PostedFields,
 ) -> Result<TokensPage, PageError> {
     let now = clock::now();
     Ok(TokensPage {
         frame: caller.frame(),
         now,
-        table: TableView::new(caller.store.api_tokens(now).await?, query, COLUMNS),
+        table: TableView::new(list.store().api_tokens(now).await?, list, COLUMNS).await?,
         typed: field(fields, "name").to_owned(),
         ttl: Some(field(fields, "ttl")).filter(|ttl| !ttl.is_empty()).unwrap_or(DEFAULT_TTL).to_owned(),
         rights: RightsFields::posted(caller, fields).await?,
@@ -60,8 +60,8 @@ async fn list_page(
     })
 }
 
-async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let page = list_page(&caller, query, &Vec::new()).await?;
+async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = list_page(&caller, &list, &Vec::new()).await?;
     page.table.export("tokens", TOKENS)?.map_or_else(|| render(&page), Ok)
 }
 
@@ -74,8 +74,8 @@ struct NewTokenPage {
     console_url: String,
 }
 
-async fn create(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
-    let page = list_page(&caller, TableQuery::default(), &fields).await?;
+async fn create(caller: AdminCaller, list: ListRequest, Form(fields): Form<PostedFields>) -> FormResult {
+    let page = list_page(&caller, &list, &fields).await?;
     let created = async {
         let (rights, ttl) = (page.rights.rights()?, parse_ttl(&page.ttl)?);
         caller

@@ -1,15 +1,15 @@
 //! The pages on which admins invite, change and remove users, and end their sessions.
 
 use askama::Template;
-use axum::extract::{Form, Path, Query};
+use axum::extract::{Form, Path};
 use quire_proto::id::Millis;
 use quire_web::Notice;
 use serde::Deserialize;
 
 use crate::clock;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, RightsFields, field};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::USERS;
 use crate::model::href::percent_encode;
@@ -53,26 +53,26 @@ struct UsersPage {
 
 async fn list_page(
     caller: &AdminCaller,
-    query: TableQuery,
+    list: &ListRequest,
     fields: &PostedFields,
 ) -> Result<UsersPage, PageError> {
     Ok(UsersPage {
         frame: caller.frame(),
         now: clock::now(),
-        table: TableView::new(caller.store.users().await?, query, COLUMNS),
+        table: TableView::new(list.store().users().await?, list, COLUMNS).await?,
         typed: field(fields, "email").to_owned(),
         rights: RightsFields::posted(caller, fields).await?,
         problem: String::new(),
     })
 }
 
-async fn list(caller: AdminCaller, Query(query): Query<TableQuery>) -> FormResult {
-    let page = list_page(&caller, query, &Vec::new()).await?;
+async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = list_page(&caller, &list, &Vec::new()).await?;
     page.table.export("users", USERS)?.map_or_else(|| render(&page), Ok)
 }
 
-async fn invite(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
-    let page = list_page(&caller, TableQuery::default(), &fields).await?;
+async fn invite(caller: AdminCaller, list: ListRequest, Form(fields): Form<PostedFields>) -> FormResult {
+    let page = list_page(&caller, &list, &fields).await?;
     let added =
         async { caller.store.add_user(&page.typed, &page.rights.rights()?, None, clock::now()).await }.await;
     match added {

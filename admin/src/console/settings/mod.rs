@@ -29,8 +29,8 @@ use crate::console::pages::find_site;
 use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
 use crate::database::AdminStoreError;
 use crate::jobs::{
-    JobFilter, JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, check_settings, recent_jobs,
-    site_status, wait_for_job,
+    JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, check_settings, settings_jobs, site_status,
+    wait_for_job,
 };
 use crate::model::href::site_href;
 use crate::model::{ActionError, SiteLine};
@@ -39,7 +39,7 @@ use crate::store::AdminStore;
 /// How long a page waits for a connected site's answer. After that, the list of changes shows the result.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Changes that a site's page lists.
-const LISTED_CHANGES: usize = 3;
+const LISTED_CHANGES: u32 = 3;
 
 pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
@@ -138,17 +138,6 @@ fn form_problems(bad: BadSettings) -> Vec<FormProblem> {
         .collect()
 }
 
-/// The latest settings jobs of one site or of all, newest first.
-async fn recent_changes(
-    store: &AdminStore,
-    site: Option<&str>,
-    count: usize,
-) -> Result<Vec<JobLine>, AdminStoreError> {
-    let jobs =
-        recent_jobs(store, &JobFilter { site, search: Some("settings"), ..JobFilter::default() }).await?;
-    Ok(jobs.into_iter().filter(|job| job.kind == "settings").take(count).collect())
-}
-
 #[derive(Template)]
 #[template(path = "settings/site.html")]
 struct SiteSettingsPage<'a> {
@@ -166,7 +155,7 @@ async fn render(
     target: &SettingsTarget,
     editor: String,
 ) -> Result<Html<String>, PageError> {
-    let changes = recent_changes(&caller.store, Some(&target.site.name), LISTED_CHANGES).await?;
+    let changes = settings_jobs(&caller.store, Some(&target.site.name), LISTED_CHANGES).await?;
     let refusal = target.why_refused(target.reported().is_some());
     Ok(Html(
         SiteSettingsPage { frame: caller.frame(), now: clock::now(), target, refusal, changes, editor }
@@ -229,7 +218,7 @@ async fn warnings(
     if adds_networks_to_credentials(&reported.toml, draft.masked_text()) {
         warnings.push(CREDENTIALS_WARNING.to_owned());
     }
-    if recent_changes(store, Some(&target.site.name), LISTED_CHANGES).await?.iter().any(JobLine::is_open) {
+    if settings_jobs(store, Some(&target.site.name), LISTED_CHANGES).await?.iter().any(JobLine::is_open) {
         let text =
             "An earlier change still waits for this site. If the site applies that one, it refuses this one.";
         warnings.push(text.to_owned());

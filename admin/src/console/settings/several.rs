@@ -18,11 +18,10 @@ use crate::clock;
 use crate::console::frame::PageFrame;
 use crate::console::settings::{
     CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_text, form_problems, owner,
-    recent_changes,
 };
 use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
 use crate::database::{AdminStoreError, fold_case};
-use crate::jobs::{JobLine, SettingsUpdate};
+use crate::jobs::{JobLine, SettingsUpdate, settings_jobs};
 use crate::model::href::{percent_encode, site_href};
 use crate::model::{ActionError, SiteLine};
 use crate::store::AdminStore;
@@ -31,7 +30,7 @@ const CHOICE_PATH: &str = "/settings";
 const EDITOR_PATH: &str = "/settings/merge";
 /// Sites with a checkbox, and sites whose diff the review shows. A search narrows the list down.
 const MAX_LISTED_SITES: usize = 200;
-const LISTED_CHANGES: usize = 50;
+const LISTED_CHANGES: u32 = 50;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -95,7 +94,7 @@ async fn choose(
 ) -> Result<Html<String>, PageError> {
     let choice = SiteChoice(query);
     let sites = choice.listed(&caller.store).await?;
-    let changes = recent_changes(&caller.store, None, LISTED_CHANGES).await?;
+    let changes = settings_jobs(&caller.store, None, LISTED_CHANGES).await?;
     Ok(Html(
         ChoicePage { frame: caller.frame(), now: clock::now(), search: choice.search(), sites, changes }
             .render()?,

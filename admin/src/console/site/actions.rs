@@ -7,7 +7,7 @@ use axum::response::{IntoResponse as _, Redirect};
 use quire_web::Notice;
 
 use crate::clock;
-use crate::console::jobs::{return_href, with_job};
+use crate::console::job_view::{return_href, with_job};
 use crate::console::pages::find_site;
 use crate::console::site::SiteResult;
 use crate::console::{AdminCaller, sentence};

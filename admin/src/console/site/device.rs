@@ -11,7 +11,7 @@ use serde::Deserialize;
 use crate::console::alerts::list::device_alerts;
 use crate::console::equipment::equipment_form;
 use crate::console::fleet::charts::DeviceCharts;
-use crate::console::jobs::{self, FollowedJob, JobView, with_job};
+use crate::console::job_view::{self, FollowedJob, JobView, with_job};
 use crate::console::pages::find_device;
 use crate::console::site::{SiteHeader, SiteResult, actions, render};
 use crate::console::supplies::cells::supplies_panel;
@@ -20,12 +20,13 @@ use crate::database::fold_case;
 use crate::fleet::history::{device_history, period_days};
 use crate::fleet::silence::why_silent;
 use crate::jobs::{DeviceEdit, JobFilter, JobKind, recent_jobs};
+use crate::list::{ListPage, SUMMARY_ROWS};
 use crate::model::DeviceLine;
 use crate::model::href::device_href;
+use crate::store::ListScope;
 
 /// Readings on the page. The charts show the earlier ones.
 const MAX_HISTORY_ROWS: u32 = 20;
-const JOBS_SHOWN: i64 = 5;
 /// Length limit of a name, a location and an asset number, as the site enforces it.
 const MAX_VALUE_BYTES: usize = 255;
 
@@ -98,13 +99,11 @@ pub(super) async fn show(
     }
     let history = caller.store.history(&head.site.name, &device.id, MAX_HISTORY_ROWS).await?;
     let readings: Vec<JsonRow> = history.iter().map(JsonRow::of).collect();
-    let latest_jobs = JobFilter {
-        site: Some(&head.site.name),
-        device: Some(&device.id),
-        limit: JOBS_SHOWN,
-        ..JobFilter::default()
-    };
-    let jobs = jobs::views(&caller, recent_jobs(&caller.store, &latest_jobs).await?).await?;
+    let of_device = JobFilter { device: Some(device.id.clone()), ..JobFilter::default() };
+    let scope = ListScope::new(&caller.store, Some(&head.site.name));
+    let jobs =
+        job_view::views(&caller, recent_jobs(&scope, &of_device, ListPage::first(SUMMARY_ROWS)).await?)
+            .await?;
     let (store, site, now) = (&caller.store, head.site.name.as_str(), head.now);
     let supplies = supplies_panel(store, site, &id, caller.can_operate(), now).await?;
     let days = period_days(chosen.period.as_deref())?;

@@ -3,11 +3,11 @@
 use askama::Template;
 use axum::extract::{Path, Query};
 
-use crate::console::fleet::list::{self, DeviceList, DeviceListPaging};
-use crate::console::jobs::FollowedJob;
+use crate::console::fleet::list::{self, DeviceList};
+use crate::console::job_view::FollowedJob;
+use crate::console::list::ListRequest;
 use crate::console::site::{SiteHeader, SiteResult, render};
 use crate::console::{AdminCaller, PageFrame};
-use crate::fleet::filter::DeviceFilter;
 
 #[derive(Template)]
 #[template(path = "site/devices.html")]
@@ -21,13 +21,12 @@ pub(super) async fn show(
     caller: AdminCaller,
     Path(site): Path<String>,
     Query(followed): Query<FollowedJob>,
-    Query(filter): Query<DeviceFilter>,
-    Query(paging): Query<DeviceListPaging>,
+    request: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/devices", &followed).await?;
-    if paging.format == "csv" {
-        return list::download(&caller, Some(&head.site), filter).await;
+    if request.address.is_csv() {
+        return list::download(request, Some(&head.site)).await;
     }
-    let list = DeviceList::load(&caller, Some((&head.site, head.privacy.mask)), filter, &paging).await?;
+    let list = DeviceList::load(&caller, Some((&head.site, head.privacy.mask)), request).await?;
     render(&DevicesPage { frame: caller.frame(), head, list })
 }

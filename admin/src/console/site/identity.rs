@@ -8,15 +8,15 @@ use quire_web::JsonRow;
 use quire_web::columns::Column;
 use serde::Deserialize;
 
-use crate::console::jobs::FollowedJob;
+use crate::console::job_view::FollowedJob;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{DeviceOnPage, find_device};
 use crate::console::site::{SiteHeader, SiteResult, device, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageError, PageFrame, sentence};
 use crate::jobs::{DevicePart, device_parts};
+use crate::list::{ListPage, PAGE_ROWS};
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
-const CASES_PER_PAGE: usize = 20;
 /// Devices that are shown of one case or decision, and that are offered for a merge.
 const DEVICES_SHOWN: usize = 10;
 
@@ -29,7 +29,7 @@ const DECISION_CSV: &[Column] =
 #[serde(default)]
 pub(super) struct CasePageQuery {
     /// The page of the cases, from 0.
-    cases: usize,
+    cases: u32,
 }
 
 struct CaseOnPage {
@@ -50,8 +50,8 @@ struct DuplicatesPage {
     frame: PageFrame,
     head: SiteHeader,
     cases: Vec<CaseOnPage>,
-    earlier: Option<usize>,
-    later: Option<usize>,
+    earlier: Option<u32>,
+    later: Option<u32>,
     table: TableView<ReportedDecision>,
     /// The devices of each decision on the page.
     decided: Vec<Vec<DeviceOnPage>>,
@@ -75,19 +75,19 @@ pub(super) async fn show_duplicates(
     Path(site): Path<String>,
     Query(followed): Query<FollowedJob>,
     Query(paging): Query<CasePageQuery>,
-    Query(query): Query<TableQuery>,
+    list: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/duplicates", &followed).await?;
     let (all, decisions) =
         head.report().map(|report| (report.duplicates.clone(), report.decisions.clone())).unwrap_or_default();
-    let table = TableView::new(decisions, query, DECISION_COLUMNS);
+    let table = TableView::new(decisions, &list, DECISION_COLUMNS).await?;
     if let Some(file) = table.export("decisions", DECISION_CSV)? {
         return Ok(file);
     }
-    let last = all.len().saturating_sub(1) / CASES_PER_PAGE;
-    let page = paging.cases.min(last);
+    let asked = ListPage { limit: PAGE_ROWS, offset: paging.cases.saturating_mul(PAGE_ROWS) };
+    let shown = asked.within(all.len() as u64);
     let (mut cases, mut decided) = (Vec::new(), Vec::new());
-    for line in all.into_iter().skip(page * CASES_PER_PAGE).take(CASES_PER_PAGE) {
+    for line in shown.of(&all).iter().cloned() {
         cases.push(CaseOnPage {
             devices: known_devices(&caller, &head.site.name, &line.devices).await?,
             line,
@@ -96,7 +96,8 @@ pub(super) async fn show_duplicates(
     for decision in table.rows() {
         decided.push(known_devices(&caller, &head.site.name, &decision.devices).await?);
     }
-    let (earlier, later) = (page.checked_sub(1), (page < last).then_some(page + 1));
+    let (page, has_next) = (shown.offset / PAGE_ROWS, all.len() > (shown.offset + PAGE_ROWS) as usize);
+    let (earlier, later) = (page.checked_sub(1), has_next.then_some(page + 1));
     render(&DuplicatesPage { frame: caller.frame(), head, cases, earlier, later, table, decided })
 }
 
@@ -118,7 +119,7 @@ struct DeviceIdentityPage {
 pub(super) async fn show_device(
     caller: AdminCaller,
     Path((site, id)): Path<(String, String)>,
-    Query(query): Query<TableQuery>,
+    list: ListRequest,
 ) -> SiteResult {
     let (mut head, device) = device::load(&caller, (&site, &id), &FollowedJob::default()).await?;
     // A merge may end this device's id, and that page has the button to undo it.
@@ -126,7 +127,7 @@ pub(super) async fn show_device(
     let device_href = std::mem::replace(&mut head.back, duplicates);
     let matching = DeviceQuery {
         site: Some(head.site.name.clone()),
-        text: Some(query.q.trim().to_owned()).filter(|text| !text.is_empty()),
+        text: Some(list.address.value("q").trim().to_owned()).filter(|text| !text.is_empty()),
         // A printer that is listed twice has often left the list under its old address.
         all: true,
         order: DeviceOrder::Model,
@@ -142,7 +143,7 @@ pub(super) async fn show_device(
         device_href,
         device: JsonRow::of(&device),
         id: device.id,
-        search: query.q,
+        search: list.address.value("q").to_owned(),
         has_more: others.len() > DEVICES_SHOWN,
         others: others.iter().take(DEVICES_SHOWN).map(DeviceOnPage::of).collect(),
         parts,

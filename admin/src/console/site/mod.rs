@@ -18,7 +18,7 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::SiteReport;
 
 use crate::clock;
-use crate::console::jobs::{self, FollowedJob, JobView};
+use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::pages::find_site;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::jobs::{SiteStatus, site_status};
@@ -95,7 +95,7 @@ impl SiteHeader {
         let href = site_href(&site.name);
         Ok(SiteHeader {
             // Loaded first: the page must not show a job as done beside the data from before it.
-            followed: jobs::followed(caller, followed).await?.filter(|view| view.job.site == site.name),
+            followed: job_view::followed(caller, followed).await?.filter(|view| view.job.site == site.name),
             status: site_status(&caller.store, site.key).await?.ok_or(PageError::NotFound)?,
             privacy: site_privacy_by_name(&caller.store, &site.name).await?,
             successor: caller.store.successor(site.key).await?,

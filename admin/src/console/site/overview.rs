@@ -9,19 +9,20 @@ use quire_web::columns::Column;
 use serde::Serialize;
 
 use crate::bundles::bundles;
-use crate::console::jobs::{self, FollowedJob, JobView};
+use crate::console::job_view::{self, FollowedJob, JobView};
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::DeviceOnPage;
 use crate::console::site::{SiteHeader, SiteResult, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame};
 use crate::jobs::{JobFilter, recent_jobs};
+use crate::list::{ListPage, SUMMARY_ROWS};
 use crate::model::href::site_href;
+use crate::store::ListScope;
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
 /// Rows of the lists that have a tab of their own.
 const NETWORKS_SHOWN: usize = 10;
 const DEVICES_SHOWN: u32 = 10;
-const JOBS_SHOWN: i64 = 5;
 
 /// The columns of `device_row` in `look.html`.
 const DEVICE_COLUMNS: [TableColumn; 8] = [
@@ -159,12 +160,13 @@ pub(super) async fn show(
         limit: DEVICES_SHOWN,
         ..DeviceQuery::default()
     };
-    let latest_jobs = JobFilter { site: Some(name), limit: JOBS_SHOWN, ..JobFilter::default() };
+    let scope = ListScope::new(&caller.store, Some(name));
+    let latest_jobs = recent_jobs(&scope, &JobFilter::default(), ListPage::first(SUMMARY_ROWS)).await?;
     let mut networks = NetworkOnPage::all(&head);
     let network_count = networks.len();
     networks.truncate(NETWORKS_SHOWN);
     let devices = caller.store.devices(&first_devices).await?.iter().map(DeviceOnPage::of).collect();
-    let jobs = jobs::views(&caller, recent_jobs(&caller.store, &latest_jobs).await?).await?;
+    let jobs = job_view::views(&caller, latest_jobs).await?;
     let bundle =
         bundles(&caller.store, Some(name)).await?.pop().map(|bundle| (bundle.id, bundle.received_at));
     render(&SiteOverviewPage { frame: caller.frame(), head, networks, network_count, devices, jobs, bundle })
@@ -182,13 +184,13 @@ pub(super) async fn show_networks(
     caller: AdminCaller,
     Path(site): Path<String>,
     Query(followed): Query<FollowedJob>,
-    Query(query): Query<TableQuery>,
+    list: ListRequest,
 ) -> SiteResult {
     let mut head = SiteHeader::load(&caller, &site, "/networks", &followed).await?;
-    let table = TableView::new(NetworkOnPage::all(&head), query, NETWORK_COLUMNS);
+    let table = TableView::new(NetworkOnPage::all(&head), &list, NETWORK_COLUMNS).await?;
     if let Some(file) = table.export("networks", NETWORK_CSV)? {
         return Ok(file);
     }
-    head.back.push_str(&table.current_href());
+    head.back = table.address.current_href();
     render(&SiteNetworksPage { frame: caller.frame(), head, table })
 }

@@ -8,9 +8,9 @@ use quire_proto::upstream::ReportedProfile;
 use quire_web::Notice;
 use quire_web::columns::Column;
 
-use crate::console::jobs::FollowedJob;
+use crate::console::job_view::FollowedJob;
+use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::site::{SiteHeader, SiteResult, actions, render};
-use crate::console::table::{TableColumn, TableQuery, TableView};
 use crate::console::{AdminCaller, PageFrame, sentence};
 use crate::jobs::{JobKind, MAX_SCRIPT_BYTES};
 
@@ -49,11 +49,11 @@ pub(super) async fn show(
     caller: AdminCaller,
     Path(site): Path<String>,
     Query(followed): Query<FollowedJob>,
-    Query(query): Query<TableQuery>,
+    list: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/profiles", &followed).await?;
     let profiles = head.report().map(|report| report.profiles.clone()).unwrap_or_default();
-    let table = TableView::new(profiles, query, PROFILE_COLUMNS);
+    let table = TableView::new(profiles, &list, PROFILE_COLUMNS).await?;
     match table.export("profiles", PROFILE_CSV)? {
         Some(file) => Ok(file),
         None => render(&ProfilesPage { frame: caller.frame(), head, table }),

@@ -1,21 +1,18 @@
 //! Supplies, their orders and replaced cartridges in the HTTP API.
 
 use axum::Json;
-use axum::extract::Query;
-use axum::http::StatusCode;
-use axum::response::Response;
 use quire_web::api::ApiErrorBody;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use crate::clock;
-use crate::console::api::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, list_response};
 use crate::console::error::AdminApiError;
+use crate::console::list::{ListRequest, ListResult, PageParams};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
+use crate::list::ListFilter;
 use crate::supplies::{
-    self, CartridgeLine, OrderAction, SupplyFilter, SupplyLine, SupplyName, SupplyStage, cartridges,
-    change_orders,
+    CartridgeLine, OrderAction, SupplyFilter, SupplyLine, SupplyName, SupplyStage, change_orders,
 };
 
 type ApiResult<T> = Result<T, AdminApiError>;
@@ -28,42 +25,24 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(undo_supply_orders))
 }
 
-/// The size of the requested page. `foreign` is a parameter of the other listing, and whether it was given.
-fn page_size(filter: &SupplyFilter, foreign: (&str, bool)) -> ApiResult<u32> {
-    match [foreign, ("format", filter.download.is_some())].into_iter().find(|(_, is_given)| *is_given) {
-        Some((name, _)) => {
-            Err(AdminApiError(StatusCode::BAD_REQUEST, format!("this listing does not know `{name}`")))
-        }
-        None => Ok(filter.limit.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE)),
-    }
-}
-
-fn respond(lines: &[impl Serialize], filter: SupplyFilter, limit: u32) -> Response {
-    let after = filter.after.unwrap_or(0).checked_add(limit).filter(|_| lines.len() == limit as usize);
-    let next = after.map(|after| SupplyFilter { after: Some(after), limit: Some(limit), ..filter });
-    list_response(lines, next.map(|next| next.query_string()))
-}
-
-/// List supplies with their forecasts.
+/// List supplies with their forecasts, by default of managed devices.
 #[utoipa::path(get, path = "/api/v1/supplies", tag = "supplies",
-    params(SupplyFilter,
+    params(ListFilter, SupplyFilter, PageParams,
            ("show" = inline(Option<SupplyStage>), Query, description = "By default `open`: those that are not ordered")),
     responses((status = 200, description = "Supplies, the most urgent first", body = [SupplyLine])))]
-async fn list_supplies(caller: AdminCaller, Query(filter): Query<SupplyFilter>) -> ApiResult<Response> {
-    let limit = page_size(&filter, ("early", filter.early))?;
-    let (lines, _) = supplies::supplies(&caller.store, &filter.query(Some(limit))?, clock::now()).await?;
-    Ok(respond(&lines, filter, limit))
+async fn list_supplies(list: ListRequest) -> ListResult {
+    let query = list.address.parse::<SupplyFilter>()?.query(list.page()?)?;
+    list.respond(&crate::supplies::supplies(&list.scope, &query, clock::now()).await?.0)
 }
 
 /// List replaced cartridges with the pages that they gave.
 #[utoipa::path(get, path = "/api/v1/supplies/cartridges", tag = "supplies",
-    params(SupplyFilter,
+    params(ListFilter, SupplyFilter, PageParams,
            ("early" = Option<bool>, Query, description = "Only those replaced with 20 % or more left")),
     responses((status = 200, description = "Cartridges, the latest replacement first", body = [CartridgeLine])))]
-async fn list_cartridges(caller: AdminCaller, Query(filter): Query<SupplyFilter>) -> ApiResult<Response> {
-    let limit = page_size(&filter, ("show", filter.show.is_some()))?;
-    let (lines, _) = cartridges(&caller.store, &filter.query(Some(limit))?, clock::now()).await?;
-    Ok(respond(&lines, filter, limit))
+async fn list_cartridges(list: ListRequest) -> ListResult {
+    let query = list.address.parse::<SupplyFilter>()?.query(list.page()?)?;
+    list.respond(&crate::supplies::cartridges(&list.scope, &query, clock::now()).await?.0)
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -4,31 +4,26 @@
 mod api;
 pub(super) mod cells;
 
-use std::io::{BufWriter, Seek as _, Write as _};
-
-use anyhow::Context as _;
 use askama::Template;
-use axum::body::Body;
-use axum::extract::{Form, Query};
+use axum::extract::Form;
 use axum::response::{Html, IntoResponse as _, Response};
 use quire_proto::reading::SupplyKind;
 use quire_web::{JsonRow, Notice, grouped};
 
 use crate::clock;
+use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableColumn, TableHead};
 use crate::console::supplies::cells::PageClock;
-use crate::console::table::{TableHead, csv_headers};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
-use crate::export::spool::stream_file;
+use crate::list::ListPage;
 use crate::list::columns::{CARTRIDGES, SUPPLIES};
-use crate::list::writer::{ListingFormat, ListingWriter, UTF8_BOM};
 use crate::model::ActionError;
+use crate::model::choice::word_of;
 use crate::model::href::{device_href, percent_encode};
 use crate::supplies::{
-    self, CartridgeLine, EARLY_PERCENT, OrderAction, SupplyCount, SupplyFilter, SupplyLine, SupplyName,
-    SupplySort, SupplyStage, change_orders, each_cartridge, each_supply, has_uncomputed_supplies,
+    CartridgeLine, EARLY_PERCENT, OrderAction, SupplyCount, SupplyFilter, SupplyLine, SupplyName,
+    SupplyQuery, SupplyStage, change_orders, each_cartridge, each_supply, has_uncomputed_supplies,
 };
 
-const ROWS_PER_PAGE: u32 = 100;
 const SUPPLIES_PATH: &str = "/supplies";
 const CARTRIDGES_PATH: &str = "/supplies/cartridges";
 
@@ -37,13 +32,13 @@ type PostedSupplies = Form<Vec<(String, String)>>;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
-        .get(SUPPLIES_PATH, RouteAccess::Viewer, |caller, filter| show(caller, filter, SUPPLIES_PATH))
-        .get(CARTRIDGES_PATH, RouteAccess::Viewer, |caller, filter| show(caller, filter, CARTRIDGES_PATH))
-        .post("/supplies/order", RouteAccess::Operator, |caller, filter, form| {
-            change(caller, filter, form, OrderAction::Order)
+        .get(SUPPLIES_PATH, RouteAccess::Viewer, show)
+        .get(CARTRIDGES_PATH, RouteAccess::Viewer, show)
+        .post("/supplies/order", RouteAccess::Operator, |caller, list, form| {
+            change(caller, list, form, OrderAction::Order)
         })
-        .post("/supplies/undo-order", RouteAccess::Operator, |caller, filter, form| {
-            change(caller, filter, form, OrderAction::Undo)
+        .post("/supplies/undo-order", RouteAccess::Operator, |caller, list, form| {
+            change(caller, list, form, OrderAction::Undo)
         })
         .merge(api::routes())
 }
@@ -54,7 +49,7 @@ pub(super) fn routes() -> RouteTable {
 struct SuppliesPage {
     frame: PageFrame,
     clock: PageClock,
-    path: &'static str,
+    address: ListAddress,
     filter: SupplyFilter,
     customers: Vec<String>,
     supplies: Vec<SupplyLine>,
@@ -67,40 +62,46 @@ struct SuppliesPage {
 type FilterChoice = (&'static str, &'static str, Vec<(String, String)>);
 
 impl SuppliesPage {
+    /// That of this page, to which a button returns.
+    fn query(&self) -> String {
+        self.address.query(&[("page", self.address.value("page"))])
+    }
+
     fn lists_cartridges(&self) -> bool {
-        self.path == CARTRIDGES_PATH
+        self.address.path == CARTRIDGES_PATH
     }
 
     fn is_stage(&self, stage: SupplyStage) -> bool {
         !self.lists_cartridges() && self.filter.show.unwrap_or_default() == stage
     }
 
-    fn value(&self, name: &str) -> String {
-        self.filter.pairs().into_iter().find(|pair| pair.0 == name).map(|pair| pair.1).unwrap_or_default()
-    }
-
     /// Whether a filter hides rows.
     fn is_narrowed(&self) -> bool {
-        let names = ["q", "customer", "site", "device", "kind", "within", "after"];
-        names.iter().any(|name| !self.value(name).is_empty()) || self.value("managed") == "no"
+        self.address.has_any(["q", "customer", "site", "device", "kind", "within", "page"])
+            || self.address.value("managed") == "no"
     }
 
     fn unfiltered_href(&self) -> String {
-        let filter =
-            SupplyFilter { show: self.filter.show, early: self.filter.early, ..SupplyFilter::default() };
-        href(self.path, &filter)
+        let filters = self.address.kept(["show", "early"]).into_iter().map(|(key, _)| key);
+        self.address.without(filters.collect::<Vec<_>>())
     }
 
     /// Address and label of each list, and whether it is this one. The filters stay.
     fn tabs(&self) -> Vec<(String, &'static str, bool)> {
-        let base = SupplyFilter { after: None, sort: None, desc: false, within: None, ..self.filter.clone() };
-        let supplies = |stage, label| {
-            let filter = SupplyFilter { show: Some(stage), early: false, ..base.clone() };
-            (href(SUPPLIES_PATH, &filter), label, self.is_stage(stage))
+        let href = |path, show: &str, early| {
+            self.address.at(path).href(&[
+                ("sort", ""),
+                ("desc", ""),
+                ("within", ""),
+                ("show", show),
+                ("early", early),
+            ])
         };
+        let supplies =
+            |stage, label| (href(SUPPLIES_PATH, &word_of(&stage), ""), label, self.is_stage(stage));
         let cartridges = |early, label| {
-            let filter = SupplyFilter { show: None, early, ..base.clone() };
-            (href(CARTRIDGES_PATH, &filter), label, self.lists_cartridges() && self.filter.early == early)
+            let is_here = self.lists_cartridges() && self.filter.early == early;
+            (href(CARTRIDGES_PATH, "", if early { "true" } else { "" }), label, is_here)
         };
         vec![
             supplies(SupplyStage::Open, "Not ordered"),
@@ -133,7 +134,7 @@ impl SuppliesPage {
         ];
         for (name, _, options) in &mut choices {
             // A value that was typed into the address stays selected.
-            let value = self.value(name);
+            let value = self.address.value(name).to_owned();
             if !value.is_empty() && !options.iter().any(|option| option.0 == value) {
                 options.push((value.clone(), value));
             }
@@ -142,39 +143,33 @@ impl SuppliesPage {
     }
 
     fn heads(&self) -> Vec<TableHead> {
-        let own: &[_] = match self.lists_cartridges() {
-            true => &[
-                (SupplySort::Pages, "Pages", "number"),
-                (SupplySort::Level, "Left", "number"),
-                (SupplySort::Date, "Replaced", "extra"),
-            ],
-            false => &[(SupplySort::Level, "Level", "extra"), (SupplySort::Date, "Days left", "")],
+        let own: &[TableColumn] = match self.lists_cartridges() {
+            true => {
+                &[("pages", "Pages", "number"), ("level", "Left", "number"), ("date", "Replaced", "extra")]
+            }
+            false => &[("level", "Level", "extra"), ("date", "Days left", "")],
         };
         let shared = [
-            (SupplySort::Part, "Supply", ""),
-            (SupplySort::Device, "Device", "extra"),
-            (SupplySort::Customer, "Customer", "extra"),
-            (SupplySort::Location, "Location", "extra"),
+            ("part", "Supply", ""),
+            ("device", "Device", "extra"),
+            ("customer", "Customer", "extra"),
+            ("location", "Location", "extra"),
         ];
-        let head = |&(sort, label, class): &(SupplySort, &'static str, &'static str)| {
-            let is_sorted = self.filter.sort.unwrap_or_default() == sort;
-            let other = SupplyFilter {
-                sort: Some(sort),
-                desc: is_sorted && !self.filter.desc,
-                after: None,
-                ..self.filter.clone()
-            };
-            // Replacements begin with the latest.
-            let falls = self.filter.desc != (self.lists_cartridges() && sort == SupplySort::Date);
-            let direction = if falls { "descending" } else { "ascending" };
-            TableHead {
-                label,
-                class,
-                href: href(self.path, &other),
-                sorted: if is_sorted { direction } else { "none" },
-            }
-        };
-        shared.iter().chain(own).map(head).collect()
+        let mut address = self.address.clone();
+        address.set("sort", &word_of(&self.filter.sort.unwrap_or_default()));
+        let mut heads: Vec<TableHead> = shared.iter().chain(own).map(|column| address.head(column)).collect();
+        // Replacements begin with the latest.
+        if let Some(date) = heads.last_mut().filter(|date| self.lists_cartridges() && date.sorted != "none") {
+            date.sorted = if self.filter.desc { "ascending" } else { "descending" };
+        }
+        heads
+    }
+
+    fn pager(&self) -> ListPager {
+        let page = self.address.page();
+        let is_full = self.supplies.len() + self.cartridges.len() == page.limit as usize;
+        let has_more = self.count.capped || u64::from(page.offset) + u64::from(page.limit) < self.count.count;
+        self.address.pager(page, is_full && has_more)
     }
 
     fn summary(&self) -> String {
@@ -193,50 +188,25 @@ impl SuppliesPage {
         let more = if capped { "More than " } else { "" };
         format!("{more}{} {}{which}", grouped(&count), if count == 1 { one } else { many })
     }
-
-    fn csv_href(&self) -> String {
-        href(
-            self.path,
-            &SupplyFilter { download: Some("csv".to_owned()), after: None, ..self.filter.clone() },
-        )
-    }
-
-    fn previous_href(&self) -> Option<String> {
-        let after = self.filter.after.filter(|after| *after > 0)?.saturating_sub(ROWS_PER_PAGE);
-        Some(href(self.path, &SupplyFilter { after: (after > 0).then_some(after), ..self.filter.clone() }))
-    }
-
-    fn next_href(&self) -> Option<String> {
-        let after = self.filter.after.unwrap_or(0).checked_add(ROWS_PER_PAGE)?;
-        let is_full = self.supplies.len() + self.cartridges.len() == ROWS_PER_PAGE as usize;
-        (is_full && (self.count.capped || u64::from(after) < self.count.count))
-            .then(|| href(self.path, &SupplyFilter { after: Some(after), ..self.filter.clone() }))
-    }
 }
 
-fn href(path: &str, filter: &SupplyFilter) -> String {
-    format!("{path}?{}", filter.query_string()).trim_end_matches('?').to_owned()
-}
-
-async fn show(
-    caller: AdminCaller,
-    Query(filter): Query<SupplyFilter>,
-    path: &'static str,
-) -> SupplyPageResult {
-    let (store, now, query) = (&caller.store, clock::now(), filter.query(Some(ROWS_PER_PAGE))?);
-    if filter.download.is_some() {
-        return download(&caller, &filter, path).await;
+async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
+    let (store, now, filter) = (&caller.store, clock::now(), list.address.parse::<SupplyFilter>()?);
+    if list.address.is_csv() {
+        return download(&list, &filter.query(ListPage::ALL)?).await;
     }
-    let (mut supplies, mut cartridges) = (Vec::new(), Vec::new());
+    let (query, mut supplies, mut cartridges) = (filter.query(list.address.page())?, Vec::new(), Vec::new());
     let count;
-    match path {
-        CARTRIDGES_PATH => (cartridges, count) = supplies::cartridges(store, &query, now).await?,
-        _ => (supplies, count) = supplies::supplies(store, &query, now).await?,
+    match list.address.path.as_str() {
+        CARTRIDGES_PATH => {
+            (cartridges, count) = crate::supplies::cartridges(&list.scope, &query, now).await?
+        }
+        _ => (supplies, count) = crate::supplies::supplies(&list.scope, &query, now).await?,
     }
     let page = SuppliesPage {
         frame: caller.frame(),
         clock: PageClock { now, zone: store.zone.clone() },
-        path,
+        address: list.address,
         filter,
         customers: store.customers().await?.into_iter().map(|customer| customer.name).collect(),
         supplies,
@@ -247,22 +217,16 @@ async fn show(
     Ok(Html(page.render()?).into_response())
 }
 
-/// The list has no size limit, so it goes through an unnamed file.
-async fn download(caller: &AdminCaller, filter: &SupplyFilter, path: &str) -> SupplyPageResult {
-    let (store, now, query) = (&caller.store, clock::now(), filter.query(None)?);
-    let (name, columns) =
-        if path == CARTRIDGES_PATH { ("cartridges", CARTRIDGES) } else { ("supplies", SUPPLIES) };
-    let mut file = tempfile::tempfile_in(&store.dir).context("make a file in the data directory")?;
-    file.write_all(UTF8_BOM).context("begin the file")?;
-    let mut writer = ListingWriter::new(ListingFormat::Csv, columns.csv, BufWriter::new(&mut file))?;
-    let written = match path {
-        CARTRIDGES_PATH => each_cartridge(store, &query, now, |line| writer.line(line)).await,
-        _ => each_supply(store, &query, now, |line| writer.line(line)).await,
+async fn download(list: &ListRequest, query: &SupplyQuery) -> SupplyPageResult {
+    let (scope, of_cartridges) = (&list.scope, list.address.path == CARTRIDGES_PATH);
+    let (name, columns) = if of_cartridges { ("cartridges", CARTRIDGES) } else { ("supplies", SUPPLIES) };
+    let mut file = CsvDownload::new(list.store(), columns.csv)?;
+    let written = match of_cartridges {
+        true => each_cartridge(scope, query, clock::now(), |line| file.line(line)).await,
+        false => each_supply(scope, query, clock::now(), |line| file.line(line)).await,
     };
     written.map_err(|error| error.downcast::<ActionError>().map_or_else(PageError::from, PageError::from))?;
-    writer.finish()?;
-    file.rewind().context("go back to the file's beginning")?;
-    Ok((csv_headers(name), Body::from_stream(stream_file(file))).into_response())
+    file.finish(name)
 }
 
 /// The value of a `supply` field: the site's name, the device's id and the index, with slashes between them.
@@ -275,7 +239,7 @@ fn parse_supply(value: &str) -> Option<SupplyName> {
 /// Returns to the list with these filters, or to the device's page if the form has the field `on_device`.
 async fn change(
     caller: AdminCaller,
-    Query(filter): Query<SupplyFilter>,
+    list: ListRequest,
     Form(fields): PostedSupplies,
     action: OrderAction,
 ) -> SupplyPageResult {
@@ -283,7 +247,10 @@ async fn change(
     let named: Vec<SupplyName> =
         named.collect::<Option<_>>().ok_or(PageError::BadRequest("the form names no supply"))?;
     let device = named.first().filter(|_| fields.iter().any(|field| field.0 == "on_device"));
-    let back = device.map_or_else(|| href(SUPPLIES_PATH, &filter), |one| device_href(&one.site, &one.device));
+    let back = device.map_or_else(
+        || list.address.at(SUPPLIES_PATH).current_href(),
+        |one| device_href(&one.site, &one.device),
+    );
     let notice = match change_orders(&caller.store, action, &named, clock::now()).await {
         Ok(count) => Notice::success(action.report(count)),
         Err(_) if named.is_empty() => {

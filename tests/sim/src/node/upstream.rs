@@ -1,7 +1,7 @@
 //! Simulated upstream link, and a model of the Web Admin.
 //!
 //! The link mirrors the node's `upstream` and uses the real send window. The Web Admin's database cannot run
-//! here, so [`SimAdmin`] admits links and stores readings by the rules of `admin/src/link/intake.rs`.
+//! here, so [`SimAdmin`] admits links and stores readings by the rules of `admin/src/intake/`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,0 +1,152 @@
+//! A job in the words of a page, and the job whose state a page follows.
+
+use std::collections::BTreeMap;
+
+use quire_proto::id::Millis;
+use quire_web::JsonRow;
+use serde::Deserialize;
+
+use crate::clock;
+use crate::console::pages::find_device;
+use crate::console::{AdminCaller, PageError, sentence};
+use crate::jobs::{self, JobLine, SiteStatus, site_status};
+use crate::model::href::{device_href, percent_encode};
+use crate::privacy::tables;
+
+/// The query parameter that names the job whose state a page shows at its top.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct FollowedJob {
+    pub(super) job: String,
+}
+
+/// The address of a page that follows a job; the page itself for an empty id.
+pub(super) fn with_job(href: &str, id: &str) -> String {
+    let separator = if href.contains('?') { '&' } else { '?' };
+    if id.is_empty() { href.to_owned() } else { format!("{href}{separator}job={}", percent_encode(id)) }
+}
+
+/// The `back` field of a form, if it names a page of this console that has buttons.
+pub(super) fn return_href(back: &str) -> Option<&str> {
+    let is_local = ["/sites/", "/jobs", "/usage/"].iter().any(|start| back.starts_with(start));
+    (is_local && back.bytes().all(|byte| byte.is_ascii_graphic())).then_some(back)
+}
+
+/// A job in the words of a page.
+pub(super) struct JobView {
+    pub(super) job: JobLine,
+    /// With devices by model and serial number instead of their ids.
+    pub(super) title: String,
+    /// The page of the job's device.
+    pub(super) device_href: Option<String>,
+    /// The result, or what an open job waits for.
+    pub(super) text: String,
+    /// The time that completes `text`, in RFC 3339; empty if it needs none.
+    pub(super) due: String,
+}
+
+impl JobView {
+    /// The CSS class of the state.
+    pub(super) fn tone(&self) -> &'static str {
+        match self.job.state.as_str() {
+            "done" => "good",
+            "failed" => "bad",
+            _ => "warn",
+        }
+    }
+
+    pub(super) fn has_bundle(&self) -> bool {
+        let forgotten = self.job.detail.as_deref() == Some(tables::FORGOTTEN_RESULT);
+        self.job.kind == "bundle" && self.job.state == "done" && !forgotten
+    }
+}
+
+/// The job that a page follows, if it is in the caller's scope.
+pub(super) async fn followed(
+    caller: &AdminCaller,
+    query: &FollowedJob,
+) -> Result<Option<JobView>, PageError> {
+    if query.job.is_empty() {
+        return Ok(None);
+    }
+    let job = jobs::job(&caller.store, &query.job).await?;
+    Ok(views(caller, job.into_iter().collect()).await?.pop())
+}
+
+/// Looks up the devices that jobs name, and the sites for which they wait.
+pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Vec<JobView>, PageError> {
+    let mut statuses: BTreeMap<String, Option<SiteStatus>> = BTreeMap::new();
+    let mut views = Vec::with_capacity(jobs.len());
+    for job in jobs {
+        let (mut title, mut href) = (job.title(), None);
+        for id in named_devices(&job) {
+            let Some(device) = find_device(caller, &job.site, id).await? else { continue };
+            let name = JsonRow::of(&device).title();
+            title = title.replace(id, &format!("{name} ({})", device.serial.as_deref().unwrap_or(id)));
+            href = Some(device_href(&job.site, id));
+        }
+        if job.is_open() && !statuses.contains_key(&job.site) {
+            let status = match caller.store.site_key(&job.site).await? {
+                Some(key) => site_status(&caller.store, key).await?,
+                None => None,
+            };
+            statuses.insert(job.site.clone(), status);
+        }
+        let (text, due) = match statuses.get(&job.site) {
+            Some(Some(status)) if job.is_open() => describe_wait(&job, status, clock::now()),
+            _ => (describe_result(&job), String::new()),
+        };
+        views.push(JobView { job, title, device_href: href, text, due });
+    }
+    Ok(views)
+}
+
+/// The devices in a job's argument, as they were given.
+fn named_devices(job: &JobLine) -> Vec<&str> {
+    match (job.kind.as_str(), job.argument.split_once(' ')) {
+        ("read" | "device", _) => vec![job.argument.as_str()],
+        ("identity", Some(("merge" | "split", devices))) => devices.split(" and ").collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// What an open job waits for, and the time that completes the sentence.
+fn describe_wait(job: &JobLine, status: &SiteStatus, now: Millis) -> (String, String) {
+    let check_in = status.next_check_in.as_deref().filter(|_| !status.connected);
+    let is_ahead = check_in.and_then(|at| at.parse::<Millis>().ok()).is_some_and(|at| at > now);
+    let text = match check_in {
+        None if status.connected && job.kind == "read" => "The site is reading the device.",
+        None if status.connected => "The site is working on it.",
+        _ if !job.can_cancel() => "The site has the job, and reports the result when it connects again.",
+        Some(at) if is_ahead => {
+            return ("The site picks it up at its next check-in,".to_owned(), at.to_owned());
+        }
+        Some(at) => {
+            return ("The site picks it up when it connects. Its check-in was due".to_owned(), at.to_owned());
+        }
+        None if status.last_contact.is_none() => "The site picks it up when it first connects.",
+        None => "The site is not connected. It picks the job up when it connects again.",
+    };
+    (text.to_owned(), String::new())
+}
+
+fn describe_result(job: &JobLine) -> String {
+    let detail = job.detail.as_deref().unwrap_or_default();
+    if let Some(meters) = job.result.as_ref().filter(|meters| !meters.counters.is_empty()) {
+        let meters = JsonRow::of(meters).meters();
+        let named: Vec<String> =
+            meters.iter().map(|meter| format!("{} {}", meter.name, meter.value)).collect();
+        return sentence(&named.join(", "));
+    }
+    match (job.kind.as_str(), job.state.as_str()) {
+        ("bundle", "done") => "The bundle is ready.".to_owned(),
+        ("sweep", "done") if detail.ends_with(" 0 units") => "The site has no network to sweep.".to_owned(),
+        ("sweep", "done") => "The sweep has started.".to_owned(),
+        ("device", "done") => sentence(detail.split_once(": ").map_or(detail, |(_, changes)| changes)),
+        ("identity", "done") if job.argument.starts_with("merge ") => "They are one device now.".to_owned(),
+        ("identity", "done") if job.argument.starts_with("split ") => "It is two devices now.".to_owned(),
+        ("identity", "done") if job.argument.starts_with("keep ") => "The case is closed.".to_owned(),
+        _ if detail.is_empty() => String::new(),
+        _ => sentence(detail),
+    }
+}

@@ -1,0 +1,131 @@
+//! The request for a list, and the API's paging.
+//!
+//! If a listing goes on, the `Link` header (RFC 8288) holds the query of the next page. It repeats every parameter, because a
+//! link that begins with `?` replaces the whole query (RFC 3986, section 5.2.2).
+
+use axum::Json;
+use axum::extract::FromRequestParts;
+use axum::http::header;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse as _, Response};
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+use utoipa::openapi::path::{Parameter, ParameterIn};
+
+use crate::console::AdminCaller;
+use crate::console::error::{AdminApiError, refusal};
+use crate::console::list::address::ListAddress;
+use crate::database::strip_nul;
+use crate::list::{ListFilter, ListPage};
+use crate::model::ActionError;
+use crate::store::{AdminStore, ListScope};
+
+/// Objects in a response by default, and at most. Each is about 2 KiB.
+const DEFAULT_LIMIT: u32 = 1000;
+const MAX_LIMIT: u32 = 10_000;
+
+pub(crate) type ListResult = Result<Response, AdminApiError>;
+
+/// The paging of the API.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct PageParams {
+    /// Objects on a page: 1,000 by default, 10,000 at most.
+    limit: Option<u32>,
+    /// Where to continue, from the `Link` header of the page before.
+    after: Option<String>,
+}
+
+/// Documents [`ListFilter`] for a listing whose rows belong to no site.
+pub(crate) struct CustomerParams;
+
+impl IntoParams for CustomerParams {
+    fn into_params(location: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
+        ListFilter::into_params(location).into_iter().filter(|parameter| parameter.name != "site").collect()
+    }
+}
+
+/// A request for a list whose site and customer are known to the caller.
+pub(crate) struct ListRequest {
+    pub(crate) address: ListAddress,
+    pub(crate) filter: ListFilter,
+    pub(crate) scope: ListScope,
+}
+
+impl<S: Sync> FromRequestParts<S> for ListRequest {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
+        let caller =
+            AdminCaller::from_request_parts(parts, state).await.map_err(|status| status.into_response())?;
+        let resolve = async {
+            let mut address = ListAddress::of(&parts.uri)?;
+            let filter: ListFilter = address.parse()?;
+            // Forms offer one spelling.
+            address.set("managed", filter.managed.map_or("", |managed| managed.word()));
+            Ok(ListRequest { scope: ListScope::of(&caller.store, &filter).await?, address, filter })
+        };
+        resolve.await.map_err(|error| refusal(&parts.uri, error))
+    }
+}
+
+impl ListRequest {
+    /// Restricted to the chosen customer.
+    pub(crate) fn store(&self) -> &AdminStore {
+        &self.scope.store
+    }
+
+    /// The API's page size.
+    pub(crate) fn limit(&self) -> Result<u32, ActionError> {
+        Ok(self.address.parse::<PageParams>()?.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT))
+    }
+
+    /// Where a listing continues, as `parse` understands it; `None` is the beginning.
+    pub(crate) fn cursor<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, ActionError> {
+        let wrong = || {
+            ActionError::Invalid("`after` is not from the Link header of a page of this listing".to_owned())
+        };
+        self.address.parse::<PageParams>()?.after.map(|after| parse(&after).ok_or_else(wrong)).transpose()
+    }
+
+    /// The rows that the API asks for, in a listing whose cursor is an offset.
+    pub(crate) fn page(&self) -> Result<ListPage, ActionError> {
+        Ok(ListPage { limit: self.limit()?, offset: self.cursor(|after| after.parse().ok())?.unwrap_or(0) })
+    }
+
+    /// Responds with the lines of [`Self::page`].
+    pub(crate) fn respond<T: Serialize>(&self, lines: &[T]) -> ListResult {
+        let page = self.page()?;
+        self.respond_with_cursor(lines, |_| page.offset.saturating_add(page.limit).to_string())
+    }
+
+    /// Responds with lines. If they fill the page, the next one begins after the `cursor` of the last.
+    pub(crate) fn respond_with_cursor<T: Serialize>(
+        &self,
+        lines: &[T],
+        cursor: impl FnOnce(&T) -> String,
+    ) -> ListResult {
+        let (mut response, limit) = (Json(lines).into_response(), self.limit()?);
+        if let Some(last) = lines.last().filter(|_| lines.len() >= limit as usize) {
+            let next = self.address.query(&[("limit", limit.to_string().as_str()), ("after", &cursor(last))]);
+            if let Ok(link) = format!("<?{next}>; rel=\"next\"").parse() {
+                response.headers_mut().insert(header::LINK, link);
+            }
+        }
+        Ok(response)
+    }
+
+    /// Responds with the requested page of a listing that is wholly in memory.
+    pub(crate) fn respond_from<T: Serialize>(&self, all: &[T]) -> ListResult {
+        let page = self.page()?;
+        let is_last = all.len() <= page.offset.saturating_add(page.limit) as usize;
+        if is_last { Ok(Json(page.of(all)).into_response()) } else { self.respond(page.of(all)) }
+    }
+}
+
+/// Parses the cursor of a device listing: id and registration of the previous page's last device. With an
+/// offset, a device that leaves the list between two pages would cause another to be skipped.
+pub(crate) fn parse_cursor(after: &str) -> Option<(String, i64)> {
+    let (id, key) = after.rsplit_once('.')?;
+    Some((strip_nul(id), key.parse().ok()?))
+}

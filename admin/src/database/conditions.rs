@@ -1,0 +1,102 @@
+//! The one builder for the `WHERE` clause of a list.
+//!
+//! A statement has only the conditions that are set, because neither database uses an index for one of the form
+//! `$1 IS NULL OR …`. Conditions consist of literals: what users type is bound.
+
+use sqlx::any::{AnyArguments, AnyRow};
+use sqlx::query::QueryAs;
+use sqlx::{Any, AssertSqlSafe, FromRow};
+
+use crate::database::DatabaseKind;
+use crate::database::values::{escaped_pattern, strip_nul};
+
+/// The value of a parameter.
+#[derive(Clone, Debug)]
+pub(crate) enum SqlValue {
+    Number(i64),
+    Text(String),
+}
+
+impl From<i64> for SqlValue {
+    fn from(number: i64) -> Self {
+        SqlValue::Number(number)
+    }
+}
+
+impl From<&str> for SqlValue {
+    fn from(text: &str) -> Self {
+        SqlValue::Text(strip_nul(text))
+    }
+}
+
+/// Conditions that must all hold, and the parameters of their statement.
+#[derive(Clone, Debug)]
+pub(crate) struct SqlConditions {
+    kind: DatabaseKind,
+    conditions: Vec<String>,
+    values: Vec<SqlValue>,
+}
+
+impl SqlConditions {
+    pub(crate) fn new(kind: DatabaseKind) -> Self {
+        SqlConditions { kind, conditions: Vec::new(), values: Vec::new() }
+    }
+
+    /// Adds a parameter, and returns its placeholder.
+    pub(crate) fn bind(&mut self, value: impl Into<SqlValue>) -> String {
+        self.values.push(value.into());
+        format!("${}", self.values.len())
+    }
+
+    pub(crate) fn and(&mut self, condition: impl Into<String>) {
+        self.conditions.push(condition.into());
+    }
+
+    /// Adds a condition in which `?` stands for the value, if there is a value.
+    pub(crate) fn and_if(&mut self, condition: &str, value: Option<impl Into<SqlValue>>) {
+        if let Some(value) = value {
+            let placeholder = self.bind(value);
+            self.and(condition.replace('?', &placeholder));
+        }
+    }
+
+    /// The expression that a text contains a search term, in the form that the database evaluates fastest.
+    pub(crate) fn contains(&mut self, text: &str, term: &str) -> String {
+        match self.kind {
+            DatabaseKind::Sqlite => {
+                format!("({text}) LIKE {} ESCAPE '\\'", self.bind(&*escaped_pattern(term)))
+            }
+            DatabaseKind::Postgres => format!("strpos({text}, {}) > 0", self.bind(term)),
+        }
+    }
+
+    /// Requires a search term in a text.
+    pub(crate) fn and_contains(&mut self, text: &str, term: &str) {
+        let condition = self.contains(text, term);
+        self.and(condition);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.conditions.is_empty()
+    }
+
+    pub(crate) fn has_parameters(&self) -> bool {
+        !self.values.is_empty()
+    }
+
+    /// What follows `WHERE`.
+    pub(crate) fn sql(&self) -> String {
+        if self.is_empty() { "1 = 1".to_owned() } else { self.conditions.join(" AND ") }
+    }
+
+    /// A statement with the parameters bound.
+    pub(crate) fn query<R>(&self, sql: AssertSqlSafe<String>) -> QueryAs<'static, Any, R, AnyArguments>
+    where
+        R: for<'r> FromRow<'r, AnyRow>,
+    {
+        self.values.iter().fold(sqlx::query_as(sql), |query, value| match value {
+            SqlValue::Number(number) => query.bind(*number),
+            SqlValue::Text(text) => query.bind(text.clone()),
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! The filters that every list takes, and the part of a list that is shown at a time.
+
+use std::str::FromStr;
+
+use serde::Deserialize;
+
+use crate::database::SqlConditions;
+use crate::model::choice::parse_managed;
+
+/// Rows on a page of the console.
+pub(crate) const PAGE_ROWS: u32 = 100;
+
+/// Rows of a list that another page summarises, such as Home.
+pub(crate) const SUMMARY_ROWS: u32 = 5;
+
+/// Which devices' rows are listed. A row that is not about a device counts as managed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub enum ManagedFilter {
+    /// Managed or not.
+    #[default]
+    All,
+    /// Only managed ones.
+    Yes,
+    /// Only the others.
+    No,
+}
+
+impl ManagedFilter {
+    pub(crate) fn admits(self, is_managed: bool) -> bool {
+        self == Self::All || is_managed == (self == Self::Yes)
+    }
+
+    /// Adds the condition on a `flag` that is 1 for a managed device.
+    pub(crate) fn narrow(self, conditions: &mut SqlConditions, flag: &str) {
+        if self != Self::All {
+            conditions.and(format!("{flag} = {}", i64::from(self == Self::Yes)));
+        }
+    }
+
+    pub(crate) fn word(self) -> &'static str {
+        ["all", "yes", "no"][self as usize]
+    }
+}
+
+impl FromStr for ManagedFilter {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text.to_ascii_lowercase().as_str(), parse_managed(text)) {
+            ("all", _) => Ok(Self::All),
+            (_, Ok(true)) => Ok(Self::Yes),
+            (_, Ok(false)) => Ok(Self::No),
+            (_, Err(_)) => Err("`managed` is `yes`, `no` or `all`".to_owned()),
+        }
+    }
+}
+
+impl TryFrom<String> for ManagedFilter {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+/// The filters of every list.
+#[derive(Clone, Debug, Default, Deserialize, clap::Args, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ListFilter {
+    /// Only the site of this name
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
+    /// Only the customer of this name
+    #[arg(long, value_name = "NAME")]
+    pub customer: Option<String>,
+    /// Only managed devices (yes or true), only the others (no or false), or all
+    #[arg(long, value_name = "yes|no|all", num_args = 0..=1, default_missing_value = "yes")]
+    #[param(value_type = Option<String>)]
+    pub managed: Option<ManagedFilter>,
+}
+
+/// Consecutive rows of a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListPage {
+    /// How many at most.
+    pub limit: u32,
+    /// How many come before them.
+    pub offset: u32,
+}
+
+impl ListPage {
+    /// The whole list.
+    pub const ALL: ListPage = ListPage::first(u32::MAX);
+
+    /// The beginning of a list.
+    pub const fn first(limit: u32) -> Self {
+        ListPage { limit, offset: 0 }
+    }
+
+    /// With one more row, which shows whether a next page exists.
+    pub(crate) fn with_next(self) -> Self {
+        ListPage { limit: self.limit.saturating_add(1), ..self }
+    }
+
+    /// The same page, or the last one if the list has become shorter since a link was made.
+    pub(crate) fn within(self, total: u64) -> Self {
+        let last = u32::try_from(total.saturating_sub(1)).unwrap_or(u32::MAX);
+        ListPage { offset: self.offset.min(last - last % self.limit.max(1)), ..self }
+    }
+
+    /// These rows of a list that is in memory.
+    pub(crate) fn of<T>(self, rows: &[T]) -> &[T] {
+        let rest = rows.get(self.offset as usize..).unwrap_or_default();
+        &rest[..rest.len().min(self.limit as usize)]
+    }
+
+    /// The end of a statement that selects these rows.
+    pub(crate) fn sql(self, conditions: &mut SqlConditions) -> String {
+        let [limit, offset] = [self.limit, self.offset].map(|number| conditions.bind(i64::from(number)));
+        format!("LIMIT {limit} OFFSET {offset}")
+    }
+}

@@ -1,0 +1,83 @@
+//! The filters of every list, resolved: what each query for a list starts from.
+//!
+//! The filter by customer is the customer scope. A list then has the rows that a user of that one customer would see.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use crate::database::{AdminStoreError, SqlConditions, fold_case};
+use crate::list::{ListFilter, ManagedFilter};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::scope::CustomerScope;
+use crate::store::sites::CURRENT_SITES_SQL;
+
+/// What a list may show.
+#[derive(Clone, Debug)]
+pub struct ListScope {
+    /// Restricted to the chosen customer.
+    pub(crate) store: AdminStore,
+    pub(crate) site: Option<String>,
+    /// `None` leaves the choice to the list.
+    pub(crate) managed: Option<ManagedFilter>,
+}
+
+impl ListScope {
+    /// All that a handle sees, or that of one site.
+    pub fn new(store: &AdminStore, site: Option<&str>) -> Self {
+        ListScope { store: store.clone(), site: site.map(str::to_owned), managed: None }
+    }
+
+    /// What a user asks for.
+    ///
+    /// # Errors
+    /// [`ActionError::NotFound`] for a site or a customer that the handle does not see.
+    pub async fn of(store: &AdminStore, filter: &ListFilter) -> Result<Self, ActionError> {
+        let [site, customer] =
+            [&filter.site, &filter.customer].map(|name| name.as_deref().filter(|name| !name.is_empty()));
+        let mut scope = ListScope { managed: filter.managed, ..ListScope::new(store, site) };
+        if let Some(site) = site
+            && !store.knows_site(site).await?
+        {
+            return Err(ActionError::no_site(site));
+        }
+        if let Some(customer) = customer {
+            scope.store.scope = Arc::new(CustomerScope::one(store.customer(customer).await?.key));
+        }
+        Ok(scope)
+    }
+
+    /// The conditions for rows whose site's key is the expression `site`, and for whose device `managed` is 1 or 0. The
+    /// statement must pass [`AdminStore::scoped`] and join `sites`.
+    pub(crate) fn conditions(&self, site: &str, managed: &str) -> SqlConditions {
+        let mut conditions = SqlConditions::new(self.store.kind);
+        // A subquery, so that an index that begins with the site is used.
+        let of_site = format!("{site} IN (SELECT key FROM sites WHERE folded = ?)");
+        conditions.and_if(&of_site, self.site.as_deref().map(fold_case).as_deref());
+        self.managed.unwrap_or_default().narrow(&mut conditions, managed);
+        conditions
+    }
+
+    /// Filters lines that were loaded through [`Self::store`], by their JSON keys `site` and `device`.
+    pub(crate) async fn keep<T: Serialize>(&self, mut lines: Vec<T>) -> Result<Vec<T>, AdminStoreError> {
+        let (managed, folded) = (self.managed.unwrap_or_default(), self.site.as_deref().map(fold_case));
+        if managed == ManagedFilter::All && folded.is_none() {
+            return Ok(lines);
+        }
+        let unmanaged = sqlx::query_as(self.store.scoped(format!(
+            "SELECT s.name, e.device FROM equipment e JOIN sites s ON s.key = e.site
+             WHERE e.managed = 0 AND {CURRENT_SITES_SQL}"
+        )));
+        let unmanaged: HashSet<(String, String)> =
+            unmanaged.fetch_all(&self.store.read).await?.into_iter().collect();
+        lines.retain(|line| {
+            let json = serde_json::to_value(line).unwrap_or_default();
+            let [site, device] = ["site", "device"].map(|key| json[key].as_str().map(str::to_owned));
+            site.as_ref().zip(folded.as_ref()).is_none_or(|(site, wanted)| fold_case(site) == *wanted)
+                && managed.admits(site.zip(device).is_none_or(|device| !unmanaged.contains(&device)))
+        });
+        Ok(lines)
+    }
+}
