@@ -14,6 +14,7 @@ use crate::billing::{bills, schedule};
 use crate::database::{AdminStoreError, fold_case, int};
 use crate::model::ActionError;
 use crate::store::AdminStore;
+use crate::store::sites::lock_site;
 use crate::{equipment, secret};
 
 /// The beginning of a manual device's id. The ids that sites give have no hyphen.
@@ -194,8 +195,7 @@ async fn adopt(
     site: i64,
     (manual, reported): (&str, &str),
 ) -> Result<bool, sqlx::Error> {
-    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
-    lock.bind(site).execute(&mut **tx).await?;
+    lock_site(tx, site).await?;
     let delete = sqlx::query(
         "DELETE FROM manual_devices WHERE site = $1 AND id = $2
              AND EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)",

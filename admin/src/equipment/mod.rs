@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 use crate::database::{AdminStoreError, fold_case, value_rows};
 use crate::list::ListPage;
 use crate::model::ActionError;
-use crate::store::sites::CURRENT_SITES_SQL;
+use crate::store::sites::{CURRENT_SITES_SQL, lock_site};
 use crate::store::{AdminStore, ListScope};
 
 /// Length limit of an equipment ID.
@@ -203,8 +203,7 @@ async fn write_equipment(
     }
     let mut tx = store.begin().await?;
     for (site, edits) in sites {
-        let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
-        lock.bind(site).execute(&mut *tx).await?;
+        lock_site(&mut tx, site).await?;
         upsert(&mut tx, site, &edits).await?;
         let mut detail: Vec<String> =
             edits.iter().take(AUDITED_DEVICES).map(|(line, edit)| edit.describe(line)).collect();

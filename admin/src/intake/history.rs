@@ -21,6 +21,7 @@ use crate::intake::identity;
 use crate::model::LinkError;
 use crate::model::period::{self, DAY_MS, Period};
 use crate::store::AdminStore;
+use crate::store::sites::lock_cluster;
 
 /// How long every reading is kept. At 1.1 KB each, 10,000 devices read hourly need 25 GB for this, plus
 /// 4 GB a year for daily readings. Without thinning, each year would need 100 GB.
@@ -180,13 +181,7 @@ pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStore
         return Ok(true);
     }
     // Whoever writes for a site is alone with it.
-    sqlx::query(
-        "UPDATE sites SET reading_count = reading_count
-         WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
-    )
-    .bind(site)
-    .execute(&mut *tx)
-    .await?;
+    lock_cluster(&mut tx, site).await?;
     for row in &old {
         let day = period::day_of(Millis(uint(row.at_ms)), &store.zone);
         let stored = load_day(&mut tx, (site, &row.device), day).await?;

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::database::{AdminStoreError, int};
 use crate::privacy::tables::{ForgetCursor, Forgetting, STEPS};
 use crate::store::AdminStore;
+use crate::store::sites::lock_cluster;
 
 /// Interval between checks for a site with something to forget.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -135,13 +136,7 @@ async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     }
     let mut tx = store.begin().await?;
     // Locks out the site's batches, and other servers that forget.
-    sqlx::query(
-        "UPDATE sites SET reading_count = reading_count
-         WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
-    )
-    .bind(site)
-    .execute(&mut *tx)
-    .await?;
+    lock_cluster(&mut tx, site).await?;
     let row: ProgressRow =
         sqlx::query_as("SELECT forget, since_ms, step, after_key, after_id FROM privacy WHERE site = $1")
             .bind(site)

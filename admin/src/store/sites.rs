@@ -8,7 +8,16 @@ use crate::model::device::silent_before;
 use crate::model::{ActionError, SiteLine, format_time};
 use crate::store::AdminStore;
 
-/// Locks a site's row, as its stream does before it writes an alert.
+/// Locks the rows of all registrations of a site's cluster.
+pub(crate) async fn lock_cluster(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    let lock = sqlx::query(
+        "UPDATE sites SET reading_count = reading_count
+         WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
+    );
+    lock.bind(site).execute(&mut **tx).await.map(drop)
+}
+
+/// Locks a site's row, as its stream does before it writes.
 pub(crate) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
     let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
     lock.bind(site).execute(&mut **tx).await.map(drop)

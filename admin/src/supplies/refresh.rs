@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint, value_rows};
 use crate::store::AdminStore;
+use crate::store::sites::lock_site;
 use crate::supplies::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartridge, forecast};
 use crate::supplies::history::SupplyHistory;
 use crate::supplies::part_number::part_number;
@@ -185,8 +186,7 @@ async fn refresh_step(store: &AdminStore, site: i64, latest: i64) -> Result<bool
 async fn queue_all_devices(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
     let mut tx = store.begin().await?;
     // The site's row keeps intake out, and so a merge.
-    let lock = sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1");
-    lock.bind(site).execute(&mut *tx).await?;
+    lock_site(&mut tx, site).await?;
     let begin = "INSERT INTO supply_progress (site, through_key, version)
          VALUES ($1, (SELECT coalesce(max(key), 0) FROM readings), 0) ON CONFLICT (site) DO NOTHING";
     if sqlx::query(begin).bind(site).execute(&mut *tx).await?.rows_affected() > 0 {

@@ -7,13 +7,13 @@ use sqlx::{Any, Transaction};
 
 use crate::database::{AdminStoreError, int};
 use crate::model::ActionError;
+use crate::model::period::DAY_MS;
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::users::{COUNT_ADMINS_SQL, NewUserRow, UserLine, check_email, count_admins};
 use crate::store::accounts::{AdminRole, GrantedCustomers};
 
-const DAY_MS: u64 = 86_400_000;
 /// Long enough for a colleague who is away for some days.
 const INVITATION_TTL_MS: u64 = 7 * DAY_MS;
 /// Of the other links.
