@@ -15,7 +15,7 @@ use crate::clock;
 use crate::list::ListPage;
 use crate::list::columns::{ALERT_EXPORT, ALERT_LIST, ALERT_PREVIEW, ALERT_RULE_RESULTS, ALERT_RULES};
 use crate::list::writer::{ListingFormat, print_line};
-use crate::store::AdminStore;
+use crate::store::{AdminStore, ListScope};
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -60,7 +60,8 @@ struct SelectedAlerts {
 pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow::Result<()> {
     let (action, alerts, duration) = match &args.command {
         None => {
-            let (scope, format) = (args.list.scope(store).await?, args.list.format);
+            let (scope, format) =
+                (ListScope::of(store, &args.list.filter.without_blanks()).await?, args.list.format);
             let alerts = filtered_alerts(&scope, &args.filter, ListPage::ALL, clock::now()).await?;
             let columns = if format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
             return print(format, columns, &alerts);

@@ -96,7 +96,7 @@ pub(super) async fn list_devices(store: &AdminStore, options: &DeviceListOptions
     let (scope, format) = (options.list.scope(store).await?, options.list.format);
     let query = options.filter.query(&scope)?;
     let mut printer = ListingWriter::new(format, &columns::device_columns(format), buffered())?;
-    scope.store.each_device(&query, |device| printer.line(device)).await?;
+    store.each_device(&query, |device| printer.line(device)).await?;
     printer.finish()
 }
 

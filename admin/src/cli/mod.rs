@@ -105,6 +105,8 @@ enum Command {
         list: List,
         #[command(flatten)]
         filter: ReadingFilter,
+        #[command(flatten)]
+        zone: Zone,
     },
     /// List alerts, open ones first, or acknowledge, snooze and annotate them
     Alerts(alerts::AlertsArgs),
@@ -337,7 +339,11 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::History(options) => fleet::list_history(place.open().await?, options).await,
         Command::Equipment { command } => equipment::run(&place.open().await?, command).await,
         Command::Supplies(args) => supplies::run(&place.open().await?, args).await,
-        Command::Readings { list, filter } => list_readings(&place.open().await?, list, filter).await,
+        Command::Readings { list, filter, zone } => {
+            let mut store = place.open().await?;
+            store.zone = zone.time_zone.clone();
+            list_readings(&store, list, filter).await
+        }
         Command::Links(list) => list_links(place, list).await,
         Command::Jobs(list) => {
             print(list.format, JOBS, &crate::jobs::jobs(&list.scope(&place.open().await?).await?).await?)

@@ -11,7 +11,7 @@ use crate::clock;
 use crate::list::ListPage;
 use crate::list::columns::{self, CARTRIDGES, SUPPLIES};
 use crate::list::writer::{ListingWriter, print_line};
-use crate::store::AdminStore;
+use crate::store::{AdminStore, ListScope};
 use crate::supplies::{
     OrderAction, SupplyFilter, SupplyName, SupplyStage, change_orders, each_cartridge, each_supply,
     refresh_supplies_of,
@@ -69,7 +69,7 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
         Some(SuppliesCommand::UndoOrder(named)) => change(store, OrderAction::Undo, named).await,
         Some(SuppliesCommand::Cartridges { list, filter, only_early }) => {
             let query = SupplyFilter { early: *only_early, ..filter.clone() }.query(ListPage::ALL)?;
-            let scope = list.scope(store).await?;
+            let scope = ListScope::of(store, &list.filter.without_blanks()).await?;
             refresh(store, scope.site.as_deref()).await?;
             let mut writer = writer(CARTRIDGES, list.format)?;
             each_cartridge(&scope, &query, clock::now(), |line| writer.line(line)).await?;
@@ -78,7 +78,7 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
         None => {
             let query =
                 SupplyFilter { show: Some(args.stage), ..args.filter.clone() }.query(ListPage::ALL)?;
-            let scope = args.list.scope(store).await?;
+            let scope = ListScope::of(store, &args.list.filter.without_blanks()).await?;
             refresh(store, scope.site.as_deref()).await?;
             let mut writer = writer(SUPPLIES, args.list.format)?;
             each_supply(&scope, &query, clock::now(), |line| writer.line(line)).await?;

@@ -43,11 +43,12 @@ pub(crate) struct DeviceFilter {
 }
 
 impl DeviceFilter {
-    /// The query for [`ListScope::store`], without a limit. It fails for an unknown word.
+    /// The query for [`ListScope::caller`], without a limit. It fails for an unknown word.
     pub(crate) fn query(&self, scope: &ListScope) -> Result<DeviceQuery, ActionError> {
         let statuses = Status::ALL.iter().map(|status| (status.word(), *status));
         Ok(DeviceQuery {
             site: scope.site.clone(),
+            customer: scope.customer,
             managed: scope.managed.unwrap_or_default(),
             text: self.q.clone().filter(|text| !text.trim().is_empty()),
             status: choose("status", self.status.as_deref(), statuses)?,

@@ -80,6 +80,14 @@ pub struct ListFilter {
     pub managed: Option<ManagedFilter>,
 }
 
+impl ListFilter {
+    /// With an empty name taken for "all", as alerts and supplies do.
+    pub(crate) fn without_blanks(&self) -> Self {
+        let given = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
+        ListFilter { site: given(&self.site), customer: given(&self.customer), managed: self.managed }
+    }
+}
+
 /// Consecutive rows of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListPage {

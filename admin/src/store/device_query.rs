@@ -20,6 +20,8 @@ pub struct DeviceQuery {
     /// A site's name.
     pub site: Option<String>,
 
+    /// A customer's key.
+    pub customer: Option<i64>,
     /// One device, whether or not it is in the reports.
     pub id: Option<String>,
     /// Also those that left the reports.
@@ -163,6 +165,9 @@ impl<'q> DeviceSql<'q> {
         if query.silent {
             sites += " AND s.revoked_at_ms IS NULL";
         }
+        if let Some(customer) = query.customer {
+            sites += &format!(" AND c.key = {}", self.conditions.bind(customer));
+        }
         if let Some(site) = &query.site {
             let name = self.conditions.bind(&*fold_case(site));
             sites += &format!(" AND s.folded = {name}");
@@ -174,7 +179,7 @@ impl<'q> DeviceSql<'q> {
             }
         }
         // `+ 0` keeps SQLite from going site by site where that narrows nothing.
-        let narrows = query.id.is_some() || query.silent || !is_unrestricted;
+        let narrows = query.customer.is_some() || query.id.is_some() || query.silent || !is_unrestricted;
         let by_site =
             self.kind == DatabaseKind::Postgres || (narrows && query.site.is_none() && query.after.is_none());
         self.conditions.and(format!("x.site{} IN ({sites})", if by_site { "" } else { " + 0" }));
@@ -251,8 +256,6 @@ impl DeviceQuery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::audit::AuditActor;
-    use crate::store::scope::CustomerScope;
 
     /// How SQLite carries out the statement for a page.
     async fn steps(store: &AdminStore, query: &DeviceQuery) -> String {
@@ -275,6 +278,7 @@ mod tests {
             (DeviceQuery { order: DeviceOrder::Total, ..all.clone() }, "CO-ROUTINE x\nSCAN x\n"),
             (DeviceQuery { silent: true, ..all.clone() }, "device_list_by_heard"),
             (DeviceQuery { new: true, ..all.clone() }, "device_list_by_first_seen"),
+            (DeviceQuery { customer: Some(1), ..all }, "(site=?)"),
             (site.clone(), "device_list_by_site_and_title (site=?)"),
             (DeviceQuery { descending: true, ..site.clone() }, "device_list_by_site_and_title (site=?)"),
             (DeviceQuery { text, ..site.clone() }, "SEARCH x USING PRIMARY KEY (site=?)"),
@@ -288,9 +292,7 @@ mod tests {
             assert!(steps.contains(step), "{query:?}: {steps}");
             assert!(steps.contains("SEARCH d USING PRIMARY KEY (site=? AND id=?)"), "{query:?}: {steps}");
         }
-        let of_customer = store.restricted(CustomerScope::one(1), AuditActor::command_line());
-        let steps = steps(&of_customer, &all).await;
-        assert!(steps.contains("(site=?)"), "{steps}");
+
         store.close().await;
     }
 }

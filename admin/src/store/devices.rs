@@ -158,7 +158,8 @@ impl AdminStore {
         let (sql, conditions) = if query.all || query.is_narrowed() {
             DeviceSql::new(query, self, clock::now()).count()
         } else {
-            let conditions = ListScope::new(self, query.site.as_deref()).conditions("s.key", "1");
+            let mut conditions = ListScope::new(self, query.site.as_deref()).conditions("s.key", "1");
+            conditions.and_if("s.customer = ?", query.customer);
             let sum = "SELECT CAST(coalesce(sum(s.device_count), 0) AS BIGINT) FROM sites s";
             (format!("{sum} WHERE {CURRENT_SITES_SQL} AND {}", conditions.sql()), conditions)
         };

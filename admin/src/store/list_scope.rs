@@ -19,6 +19,9 @@ use crate::store::sites::CURRENT_SITES_SQL;
 pub struct ListScope {
     /// Restricted to the chosen customer.
     pub(crate) store: AdminStore,
+    /// The caller's own handle, and the key of the chosen customer, for a list that must see who has a site now.
+    pub(crate) caller: AdminStore,
+    pub(crate) customer: Option<i64>,
     pub(crate) site: Option<String>,
     /// `None` leaves the choice to the list.
     pub(crate) managed: Option<ManagedFilter>,
@@ -27,7 +30,13 @@ pub struct ListScope {
 impl ListScope {
     /// All that a handle sees, or that of one site.
     pub fn new(store: &AdminStore, site: Option<&str>) -> Self {
-        ListScope { store: store.clone(), site: site.map(str::to_owned), managed: None }
+        ListScope {
+            store: store.clone(),
+            caller: store.clone(),
+            customer: None,
+            site: site.map(str::to_owned),
+            managed: None,
+        }
     }
 
     /// What a user asks for.
@@ -35,16 +44,16 @@ impl ListScope {
     /// # Errors
     /// [`ActionError::NotFound`] for a site or a customer that the handle does not see.
     pub async fn of(store: &AdminStore, filter: &ListFilter) -> Result<Self, ActionError> {
-        let [site, customer] =
-            [&filter.site, &filter.customer].map(|name| name.as_deref().filter(|name| !name.is_empty()));
+        let site = filter.site.as_deref();
         let mut scope = ListScope { managed: filter.managed, ..ListScope::new(store, site) };
         if let Some(site) = site
             && !store.knows_site(site).await?
         {
             return Err(ActionError::no_site(site));
         }
-        if let Some(customer) = customer {
-            scope.store.scope = Arc::new(CustomerScope::one(store.customer(customer).await?.key));
+        if let Some(name) = &filter.customer {
+            let key = store.customer(name).await?.key;
+            (scope.store.scope, scope.customer) = (Arc::new(CustomerScope::one(key)), Some(key));
         }
         Ok(scope)
     }

@@ -5,6 +5,7 @@ use prost::Message as _;
 use quire_admin::console::route_list;
 use quire_admin::equipment::{EquipmentEdit, set_equipment};
 use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::sites::revoke_site;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::convert;
 use quire_proto::id::Millis;
@@ -102,6 +103,19 @@ async fn lists_are_filtered_by_managed_and_by_customer() {
 }
 
 #[tokio::test]
+async fn the_devices_of_a_cluster_are_listed_only_for_its_present_customer() {
+    let dir = tempfile::tempdir().unwrap();
+    let (admin, client, _streams) = dealer(dir.path()).await;
+    revoke_site(&admin.store, "South", now()).await.unwrap();
+    let (cluster_id, later) = (format!("{:16}", "South"), Millis(now().0 + 1));
+    EnrolledSite::of_customer(&admin.store, Some("Default"), "West", cluster_id.as_bytes(), later)
+        .await
+        .unwrap();
+    assert!(values(&client, "devices?customer=Other", "id").await.is_empty());
+    admin.stop().await;
+}
+
+#[tokio::test]
 async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, client, _streams) = dealer(dir.path()).await;
@@ -140,6 +154,22 @@ async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
         }
     }
     assert!(lists >= 30, "{lists} lists");
+    for (request, status) in [
+        ("GET /api/v1/devices?customer=", 404),
+        ("GET /api/v1/readings?site=", 404),
+        ("GET /api/v1/readings?after=", 400),
+        ("GET /api/v1/alerts?customer=", 200),
+        ("GET /api/v1/supplies?early=false", 200),
+        ("GET /devices?customer=", 200),
+        ("POST /api/v1/tokens?customer=Other", 400),
+    ] {
+        let body = if request.starts_with("POST") {
+            r#"{"name": "t", "role": "viewer", "all_customers": true}"#
+        } else {
+            ""
+        };
+        assert_eq!(client.send(request, body).await.status, status, "{request}");
+    }
     admin.stop().await;
 }
 

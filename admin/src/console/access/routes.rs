@@ -110,8 +110,9 @@ impl RouteTable {
             ];
             let mut handler = routes.2.clone();
             if access != RouteAccess::Public {
-                let documented =
-                    operations.iter().flat_map(|(_, operation)| query_parameters(&json!(operation)));
+                let documented = operations
+                    .iter()
+                    .flat_map(|(method, operation)| query_parameters(method, path, &json!(operation)));
                 handler =
                     handler.route_layer(from_fn_with_state(documented.collect(), refuse_other_parameters));
             }
@@ -202,33 +203,59 @@ pub(super) const DESCRIPTION: ApiDescription = ApiDescription {
     failure: ("503", "The database failed"),
 };
 
-/// The name of each query parameter of an operation, and whether it is any text.
-fn query_parameters(operation: &Value) -> Vec<(String, bool)> {
-    let parameters =
-        operation["parameters"].as_array().into_iter().flatten().filter(|it| it["in"] == "query");
-    let is_text = |schema: &Value| schema["type"] == "string" && schema.get("enum").is_none();
-    parameters
-        .map(|it| (it["name"].as_str().unwrap_or_default().to_owned(), is_text(&it["schema"])))
+/// A query parameter in the document.
+struct KnownParameter {
+    method: Method,
+    name: String,
+    may_be_blank: bool,
+}
+
+/// Listings that have always taken a blank site or customer for "all". The others refuse it, so that a script with an unset
+/// variable does not get every customer's data.
+const LENIENT_PATHS: [&str; 3] = ["/api/v1/alerts", "/api/v1/supplies", "/api/v1/usage"];
+
+fn query_parameters(method: &Method, path: &str, operation: &Value) -> Vec<KnownParameter> {
+    let is_lenient = LENIENT_PATHS.iter().any(|lenient| path.starts_with(lenient));
+    let known = |parameter: &Value| {
+        let (name, schema) = (parameter["name"].as_str().unwrap_or_default(), &parameter["schema"]);
+        let may_be_blank = match name {
+            "after" => false,
+            "site" | "customer" => is_lenient,
+            _ => schema["type"] == "string" && schema.get("enum").is_none(),
+        };
+        KnownParameter { method: method.clone(), name: name.to_owned(), may_be_blank }
+    };
+    operation["parameters"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|it| it["in"] == "query")
+        .map(known)
         .collect()
 }
 
 /// Refuses a parameter that the document does not name: ignoring a mistyped filter would give a wrong answer.
 async fn refuse_other_parameters(
-    State(documented): State<Arc<[(String, bool)]>>,
+    State(all): State<Arc<[KnownParameter]>>,
     request: Request,
     next: Next,
 ) -> Response {
-    if documented.is_empty() {
+    let method = if request.method() == Method::HEAD { Method::GET } else { request.method().clone() };
+    let known: Vec<&KnownParameter> = all.iter().filter(|known| known.method == method).collect();
+    if known.is_empty() {
         return refuse_parameters(request, next).await;
     }
     let given = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
     for (name, value) in given.0 {
-        let why = match documented.iter().find(|known| known.0 == name) {
-            None => format!("{} does not know `{name}`", request.uri().path()),
-            Some((_, false)) if value.trim().is_empty() => format!("`{name}` needs a value"),
-            Some(_) => continue,
+        let error = match known.iter().find(|known| known.name == name) {
+            None => ActionError::Invalid(format!("{} does not know `{name}`", request.uri().path())),
+            Some(known) if known.may_be_blank || !value.trim().is_empty() => continue,
+            Some(_) if name == "site" || name == "customer" => {
+                ActionError::NotFound(format!("no {name} has an empty name"))
+            }
+            Some(_) => ActionError::Invalid(format!("`{name}` needs a value")),
         };
-        return refusal(request.uri(), ActionError::Invalid(why));
+        return refusal(request.uri(), error);
     }
     next.run(request).await
 }

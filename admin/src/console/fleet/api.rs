@@ -38,10 +38,12 @@ async fn list_devices(list: ListRequest) -> ListResult {
     let query =
         DeviceQuery { limit: list.limit()?, ..list.address.parse::<DeviceFilter>()?.query(&list.scope)? };
     if query.order != DeviceOrder::Id || query.descending {
-        return list
-            .respond(&list.store().devices(&DeviceQuery { offset: list.page()?.offset, ..query }).await?);
+        return list.respond(
+            &list.scope.caller.devices(&DeviceQuery { offset: list.page()?.offset, ..query }).await?,
+        );
     }
-    let devices = list.store().devices(&DeviceQuery { after: list.cursor(parse_cursor)?, ..query }).await?;
+    let devices =
+        list.scope.caller.devices(&DeviceQuery { after: list.cursor(parse_cursor)?, ..query }).await?;
     list.respond_with_cursor(&devices, |last| format!("{}.{}", last.id, last.key))
 }
 

@@ -96,8 +96,7 @@ impl DeviceList {
         let mut query = DeviceQuery { limit, offset, ..query };
         let names = async { if site.is_some() { Ok(Vec::new()) } else { store.sites_with_devices().await } };
         let makes = store.device_makes(site.map(|site| site.key));
-        let ((lines, total), names, makes) =
-            tokio::try_join!(list.store().device_page(&mut query), names, makes)?;
+        let ((lines, total), names, makes) = tokio::try_join!(store.device_page(&mut query), names, makes)?;
         let mut choices = if site.is_some() { Vec::new() } else { place_choices(names, &list.filter) };
         let statuses = Status::ALL.iter().map(|status| status.word().to_owned()).collect();
         let managed = [(ManagedFilter::Yes, "Managed"), (ManagedFilter::No, "Not managed")]
@@ -192,7 +191,7 @@ fn parse(
 pub(crate) async fn download(list: ListRequest, site: Option<&SiteLine>) -> FormResult {
     let (list, _, query) = parse(list, site)?;
     let mut file = CsvDownload::new(list.store(), &device_columns(ListingFormat::Csv))?;
-    list.store().each_device(&query, |line| file.line(line)).await?;
+    list.scope.caller.each_device(&query, |line| file.line(line)).await?;
     file.finish("devices")
 }
 

@@ -13,7 +13,7 @@ use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView, nat
 use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::list::columns::SITES;
 use crate::model::SiteLine;
-use crate::model::href::{customer_href, percent_encode, site_href};
+use crate::model::href::{customer_href, site_href};
 
 const SITE_COLUMNS: &[TableColumn] = &[
     ("site", "Site", ""),
@@ -108,6 +108,12 @@ struct SitesPage {
     devices: u64,
     readings: u64,
     pending: u64,
+}
+
+impl SitesPage {
+    fn tab_href(&self, show: &str, version: &str) -> String {
+        self.table.address.href(&[("q", ""), ("show", show), ("version", version)])
+    }
 }
 
 pub(super) async fn show(

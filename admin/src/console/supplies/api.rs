@@ -11,6 +11,7 @@ use crate::console::error::AdminApiError;
 use crate::console::list::{ListRequest, ListResult, PageParams};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::list::ListFilter;
+use crate::model::ActionError;
 use crate::supplies::{
     CartridgeLine, OrderAction, SupplyFilter, SupplyLine, SupplyName, SupplyStage, change_orders,
 };
@@ -28,10 +29,14 @@ pub(super) fn routes() -> RouteTable {
 /// List supplies with their forecasts, by default of managed devices.
 #[utoipa::path(get, path = "/api/v1/supplies", tag = "supplies",
     params(ListFilter, SupplyFilter, PageParams,
-           ("show" = inline(Option<SupplyStage>), Query, description = "By default `open`: those that are not ordered")),
+           ("show" = inline(Option<SupplyStage>), Query, description = "By default `open`: those that are not ordered"),
+        ("early" = Option<bool>, Query, description = "Only `false`: supplies in use were not replaced")),
     responses((status = 200, description = "Supplies, the most urgent first", body = [SupplyLine])))]
 async fn list_supplies(list: ListRequest) -> ListResult {
     let query = list.address.parse::<SupplyFilter>()?.query(list.page()?)?;
+    if query.early {
+        return Err(ActionError::Invalid("this listing does not know `early`".to_owned()).into());
+    }
     list.respond(&crate::supplies::supplies(&list.scope, &query, clock::now()).await?.0)
 }
 

@@ -77,7 +77,8 @@ impl SuppliesPage {
 
     /// Whether a filter hides rows.
     fn is_narrowed(&self) -> bool {
-        self.address.has_any(["q", "customer", "site", "device", "kind", "within", "page"])
+        self.address.has_any(["q", "customer", "site", "device", "kind", "within"])
+            || self.address.page().offset > 0
             || self.address.value("managed") == "no"
     }
 
