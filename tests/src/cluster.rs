@@ -1,8 +1,8 @@
 //! Test harness for a cluster of real processes.
 //!
-//! It uses only the documented interfaces (docs/commands.md): `quire node`, the other `quire` commands and
-//! `quire-admin`. Every wait polls the programs; there are no fixed sleeps. Each cluster has its own loopback
-//! address, so parallel tests share no port. Dropping a cluster leaves no process behind.
+//! It acts by the commands of docs/commands.md, and reads listings from the control socket and the HTTP API. Every wait
+//! polls; there are no fixed sleeps. Each cluster has its own loopback address, so parallel tests share no port.
+//! Dropping a cluster leaves no process behind.
 //!
 //! API: [`TestCluster::start`] (nodes that have formed a cluster), [`TestCluster::start_admin`],
 //! [`TestCluster::enroll`], [`TestCluster::apply`], [`TestCluster::status`], [`TestCluster::list`],
@@ -13,6 +13,7 @@ use crate::process::{
     ChildProcess, CommandOutput, free_tcp_port, http_get, interrupted, print_stderr, run, wait,
 };
 pub use crate::status::{ParsedMember, ParsedStatus, ParsedUpstream, query_node, query_node_with_timeout};
+use crate::status::{query_admin, query_control_socket};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -29,6 +30,26 @@ pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 pub const TRANSITION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a node to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Commands that print one path of the control socket as it is. [`TestCluster::list`] asks for that path instead.
+pub const NODE_LISTINGS: &[(&[&str], &str)] = &[
+    (&["alerts"], "/api/v1/alerts"),
+    (&["audit"], "/api/v1/audit"),
+    (&["certificates"], "/control/certificates"),
+    (&["decisions"], "/api/v1/decisions"),
+    (&["devices"], "/api/v1/devices"),
+    (&["events"], "/api/v1/events"),
+    (&["members"], "/api/v1/members"),
+    (&["reachability"], "/api/v1/reachability"),
+    (&["readings"], "/api/v1/readings"),
+    (&["review"], "/api/v1/review"),
+    (&["script", "list"], "/control/scripts"),
+    (&["segments"], "/api/v1/segments"),
+    (&["status"], "/api/v1/status"),
+    (&["units"], "/api/v1/units"),
+];
+/// Commands of `quire-admin` that print the API's listing of the same name. [`TestCluster::admin_list`] asks the API instead.
+pub const ADMIN_LISTINGS: &[&str] = &["alerts", "bundles", "devices", "jobs", "links", "readings"];
 
 /// Where the programs under test are.
 #[derive(Debug, Clone)]
@@ -99,6 +120,7 @@ pub struct TestAdmin {
     /// Where people reach it.
     pub console: SocketAddr,
     process: ChildProcess,
+    is_killed: bool,
 }
 
 /// Real processes that form one cluster.
@@ -385,28 +407,37 @@ impl TestCluster {
         self.programs_of(name).quire(&[&["--data-dir", &data], args].concat())
     }
 
-    /// Runs `quire --data-dir D ARGS` against the first running node.
-    pub fn quire_any(&self, args: &[&str]) -> Result<CommandOutput> {
-        let node = self.nodes.iter().find(|node| node.process.is_some()).context("no node runs")?;
-        self.quire(&node.name, args)
+    fn first_running(&self) -> Result<&str> {
+        Ok(&self.nodes.iter().find(|node| node.process.is_some()).context("no node runs")?.name)
     }
 
-    /// A listing as JSON from the first running node: `["devices"]`, `["units"]`, `["readings"]`.
+    /// Runs `quire --data-dir D ARGS` against the first running node.
+    pub fn quire_any(&self, args: &[&str]) -> Result<CommandOutput> {
+        self.quire(self.first_running()?, args)
+    }
+
+    /// What a command prints as JSON on the first running node: `["devices"]`, `["units"]`, `["readings"]`.
     pub fn list(&self, what: &[&str]) -> Result<Vec<Value>> {
-        self.quire_any(&[what, &["--format", "json"]].concat())?.json()
+        self.list_of(self.first_running()?, what)
+    }
+
+    /// What a command prints as JSON on one node. One of [`NODE_LISTINGS`] starts no process.
+    pub fn list_of(&self, name: &str, what: &[&str]) -> Result<Vec<Value>> {
+        match NODE_LISTINGS.iter().find(|(command, _)| *command == what) {
+            Some((_, path)) => query_control_socket(&self.node(name)?.data, path, COMMAND_TIMEOUT),
+            None => self.quire(name, &[what, &["--format", "json"]].concat())?.json(),
+        }
     }
 
     /// One node's status.
     pub fn status_of(&self, name: &str) -> Result<ParsedStatus> {
-        let rows = self.quire(name, &["status", "--format", "json"])?.json()?;
-        let row = rows.into_iter().next().context("`status` printed nothing")?;
-        serde_json::from_value(row).context("read `status`")
+        let row = self.list_of(name, &["status"])?.pop().context("the status is empty")?;
+        serde_json::from_value(row).context("read the status")
     }
 
     /// The status by the first running node.
     pub fn status(&self) -> Result<ParsedStatus> {
-        let node = self.nodes.iter().find(|node| node.process.is_some()).context("no node runs")?;
-        self.status_of(&node.name)
+        self.status_of(self.first_running()?)
     }
 
     /// The status by the first node that answers, for when a process may have been killed from outside.
@@ -440,13 +471,15 @@ impl TestCluster {
             ensure!(status == 200, "/readyz says {status}");
             Ok(())
         })?;
-        self.admin = Some(TestAdmin { data, listen, console, process });
+        self.admin = Some(TestAdmin { data, listen, console, process, is_killed: false });
         Ok(())
     }
 
     /// `kill -9` for the Web Admin.
     pub fn kill_admin(&mut self) -> Result<()> {
-        self.admin.as_mut().context("no Web Admin runs")?.process.kill();
+        let admin = self.admin.as_mut().context("no Web Admin runs")?;
+        admin.process.kill();
+        admin.is_killed = true;
         Ok(())
     }
 
@@ -461,9 +494,16 @@ impl TestCluster {
         )
     }
 
-    /// A listing of the Web Admin as JSON: `devices`, `readings`, `links`.
+    /// A listing of the Web Admin as JSON: `devices`, `readings`, `links`. One of [`ADMIN_LISTINGS`] starts no process, unless the
+    /// Web Admin was killed, is placed elsewhere or is of another release.
     pub fn admin_list(&self, what: &str) -> Result<Vec<Value>> {
-        self.quire_admin(&[what, "--format", "json"])?.json()
+        let is_plain = !self.places.contains_key("admin") && !self.other_programs.contains_key("admin");
+        match &self.admin {
+            Some(admin) if is_plain && !admin.is_killed && ADMIN_LISTINGS.contains(&what) => {
+                query_admin(admin.console, what, COMMAND_TIMEOUT)
+            }
+            _ => self.quire_admin(&[what, "--format", "json"])?.json(),
+        }
     }
 
     /// Has a site do something by a job of the Web Admin; gives the job once the site has said how it ended.

@@ -1,17 +1,20 @@
-//! The parts of a node's status output that tests need, and direct queries to its control socket.
+//! The parts of a node's status output that tests need, and queries to a node's control socket and the Web Admin's API.
 //!
-//! API: [`ParsedStatus`], and [`query_node`] for frequent polling.
+//! Tests poll with these queries, because starting a process for each poll would be most of the load.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 /// Default timeout for a node's response.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Pages of one listing of the Web Admin, at most.
+const MAX_PAGES: usize = 1_000;
 
 /// `status --format json`, as far as tests need it.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -85,7 +88,7 @@ pub fn normalize_model(model: &str, vendor: &str) -> String {
 }
 
 /// Fetches a listing (`status`, `units`, `readings?since=…`) from the control socket of the node that runs on
-/// `data`. Starting a process for each poll would be most of the load.
+/// `data`.
 ///
 /// # Errors
 /// When the node does not respond within half a second, or not with JSON.
@@ -98,21 +101,71 @@ pub fn query_node(data: &Path, what: &str) -> Result<Vec<Value>> {
 /// # Errors
 /// When the node does not respond in time, or not with JSON.
 pub fn query_node_with_timeout(data: &Path, what: &str, timeout: Duration) -> Result<Vec<Value>> {
-    let mut stream =
-        UnixStream::connect(data.join("control.sock")).context("connect to the control socket")?;
+    query_control_socket(data, &format!("/api/v1/{what}"), timeout)
+}
+
+/// Like [`query_node_with_timeout`], for any path of the control socket.
+pub(crate) fn query_control_socket(data: &Path, path: &str, timeout: Duration) -> Result<Vec<Value>> {
+    let stream = UnixStream::connect(data.join("control.sock")).context("connect to the control socket")?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
-    // HTTP/1.0: the end of the stream is the end of the answer, without chunks.
-    write!(
-        stream,
-        "GET /api/v1/{what} HTTP/1.0\r\nHost: localhost\r\nAccept: application/x-ndjson\r\nConnection: close\r\n\r\n"
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).context("read the answer")?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP")?;
-    ensure!(head.split(' ').nth(1) == Some("200"), "{what}: {head}");
-    body.lines()
-        .filter(|line| !line.trim().is_empty())
-        .map(|line| serde_json::from_str(line).with_context(|| format!("{what} is {line:?}")))
-        .collect()
+    Ok(get_rows(stream, path)?.1)
+}
+
+/// Fetches all pages of a listing from a Web Admin whose console is on a loopback address, where reading needs no login.
+pub(crate) fn query_admin(console: SocketAddr, what: &str, timeout: Duration) -> Result<Vec<Value>> {
+    let (mut all, mut query) = (Vec::new(), String::new());
+    for _ in 0..MAX_PAGES {
+        let stream = TcpStream::connect_timeout(&console, timeout).context("connect to the Web Admin")?;
+        stream.set_read_timeout(Some(timeout))?;
+        let (head, rows) = get_rows(stream, &format!("/api/v1/{what}{query}"))?;
+        let link = head.lines().find(|line| line.starts_with("link: ") && line.contains("rel=\"next\""));
+        let next = link.and_then(|line| line.split(['<', '>']).nth(1)).filter(|_| !rows.is_empty());
+        all.extend(rows);
+        let Some(next) = next else { return Ok(all) };
+        next.clone_into(&mut query);
+    }
+    bail!("{what} has more than {MAX_PAGES} pages")
+}
+
+/// The head of a GET's response, and its rows: the items of a JSON array, or one JSON object a line.
+fn get_rows(mut stream: impl Read + Write, path: &str) -> Result<(String, Vec<Value>)> {
+    // The Web Admin takes HTTP/1.0 for a proxy's request, which needs a token.
+    let headers = "Host: localhost\r\nAccept: application/x-ndjson, application/json\r\nConnection: close";
+    stream.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).context("read the answer")?;
+    let (head, body) = split_text(&answer, b"\r\n\r\n").context("no HTTP")?;
+    let body = if head.contains("transfer-encoding: chunked") { join_chunks(body)? } else { body.to_vec() };
+    let body = String::from_utf8(body)?;
+    ensure!(head.split(' ').nth(1) == Some("200"), "{path}: {head}\n{body}");
+    let mut rows = Vec::new();
+    for value in serde_json::Deserializer::from_str(&body).into_iter() {
+        match value.with_context(|| format!("{path} is {body:?}"))? {
+            Value::Array(items) => rows.extend(items),
+            row => rows.push(row),
+        }
+    }
+    Ok((head.to_owned(), rows))
+}
+
+/// The text before the first `separator`, and the bytes after it.
+fn split_text<'a>(bytes: &'a [u8], separator: &[u8]) -> Option<(&'a str, &'a [u8])> {
+    let at = bytes.windows(separator.len()).position(|window| window == separator)?;
+    Some((str::from_utf8(&bytes[..at]).ok()?, &bytes[at + separator.len()..]))
+}
+
+/// Decodes a chunked body (RFC 9112, section 7.1). Fails if it is cut off.
+fn join_chunks(mut rest: &[u8]) -> Result<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some((size, data)) = split_text(rest, b"\r\n") {
+        let size = usize::from_str_radix(size, 16).context("read a chunk's size")?;
+        if size == 0 {
+            return Ok(body);
+        }
+        let Some((chunk, after)) = data.split_at_checked(size) else { break };
+        body.extend_from_slice(chunk);
+        rest = after.get(2..).unwrap_or_default();
+    }
+    bail!("the answer broke off")
 }

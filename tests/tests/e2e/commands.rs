@@ -1,9 +1,11 @@
 //! Tests of the command line's messages: each must tell a first-time user what happened and what to do next.
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster, settings};
+use quire_tests::cluster::{ADMIN_LISTINGS, NODE_LISTINGS, TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{CommandOutput, free_udp_port, http_get, wait};
+use serde_json::Value;
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
@@ -37,6 +39,7 @@ fn commands_say_what_happened_and_what_to_do() -> Result<()> {
     of_devices(&cluster)?;
     of_files(&cluster)?;
     metrics_are_described(&cluster)?;
+    listings_equal_the_apis(&mut cluster)?;
     says(cluster.quire_any(&["drain", "n2"])?, &["n2 is drained"])?;
     says(cluster.quire_any(&["resume", "n2"])?, &["n2 gets work again"])?;
     cluster.kill("n2")?;
@@ -109,6 +112,40 @@ fn of_files(cluster: &TestCluster) -> Result<()> {
     ensure!(again.code == 1 && again.stderr.contains("--force"), "{again:?}");
     ensure!(std::fs::read(&file).context("read the backup")? == before, "it was replaced");
     cluster.quire_any(&["backup", &file, "--force"])?.ok().map(drop)
+}
+
+/// The other tests read these listings from the control socket and the API, without the commands.
+fn listings_equal_the_apis(cluster: &mut TestCluster) -> Result<()> {
+    // An alert, a job and a bundle, so that their listings have a row.
+    let rule = "[[alert]]\nname = \"any\"\nwhen = 'cluster.devices > 0'\nnotify = [\"upstream\"]\n";
+    cluster.apply(&(std::fs::read_to_string(cluster.scratch("settings.toml"))? + rule))?;
+    cluster.start_admin()?;
+    cluster.enroll("site")?;
+    cluster.job("site", &["bundle"])?;
+
+    for (command, path) in NODE_LISTINGS {
+        wait(&format!("{command:?} to print {path}"), TRANSITION_TIMEOUT, || {
+            let printed = cluster.quire_any(&[command, &["--format", "json"][..]].concat())?.json()?;
+            ensure_same_keys(&printed, &cluster.list(command)?)
+        })?;
+    }
+    for command in ADMIN_LISTINGS {
+        wait(&format!("`quire-admin {command}` to print the API's listing"), TRANSITION_TIMEOUT, || {
+            let printed = cluster.quire_admin(&[command, "--format", "json"])?.json()?;
+            ensure!(!printed.is_empty(), "it printed nothing");
+            ensure_same_keys(&printed, &cluster.admin_list(command)?)
+        })?;
+    }
+    Ok(())
+}
+
+/// Compares each row's id and keys. Other values, such as ages, change between two requests.
+fn ensure_same_keys(printed: &[Value], served: &[Value]) -> Result<()> {
+    let outline = |row: &Value| {
+        (row["id"].clone(), row.as_object().map(|row| row.keys().cloned().collect::<BTreeSet<_>>()))
+    };
+    ensure!(printed.iter().map(outline).eq(served.iter().map(outline)), "{printed:?} is not {served:?}");
+    Ok(())
 }
 
 fn metrics_are_described(cluster: &TestCluster) -> Result<()> {

@@ -351,7 +351,7 @@ fn nodes_share_the_routers_and_the_nearest_has_the_unit() -> Result<()> {
     })?;
     let all: BTreeSet<String> = printers(3).into_keys().collect();
     wait("every printer", LAB_TIMEOUT, || {
-        let devices = cluster.quire("n2", &["devices", "--format", "json"])?.json()?;
+        let devices = cluster.list_of("n2", &["devices"])?;
         let found: BTreeSet<String> =
             devices.iter().filter_map(|device| device["address"].as_str().map(ToOwned::to_owned)).collect();
         ensure!(found == all, "{found:?}");
@@ -371,7 +371,7 @@ fn a_wrong_password_is_tried_once_a_pass_at_a_router_and_the_right_one_opens_it(
     cluster.apply(&format!("{}{community}{keys}", settings("hops = 2")))?;
     let known = printers(2);
     wait("the printers two routers away", LAB_TIMEOUT, || {
-        let devices = cluster.quire("n2", &["devices", "--format", "json"])?.json()?;
+        let devices = cluster.list_of("n2", &["devices"])?;
         let found = devices.iter().filter_map(|device| device["address"].as_str());
         let found: BTreeSet<&str> = found.collect();
         ensure!(known.keys().all(|address| found.contains(address.as_str())), "{found:?}");

@@ -22,7 +22,7 @@ fn fleet(third: u8) -> Result<(Fleet, String)> {
 
 /// What `quire certificates` says on a node.
 fn certificates(cluster: &TestCluster, node: &str) -> Result<Value> {
-    let said = cluster.quire(node, &["certificates", "--format", "json"])?.json()?;
+    let said = cluster.list_of(node, &["certificates"])?;
     said.into_iter().next().context("`certificates` printed nothing")
 }
 

@@ -34,7 +34,7 @@ const SITE: &str = "demo site";
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 fn scripts(cluster: &TestCluster, node: &str) -> Result<Vec<Value>> {
-    cluster.quire(node, &["script", "list", "--format", "json"])?.json()
+    cluster.list_of(node, &["script", "list"])
 }
 
 /// The versions of the script as a node has them, each with its state.

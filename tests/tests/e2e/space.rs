@@ -11,7 +11,7 @@ use quire_tests::process::{free_udp_port, http_get, wait};
 use serde_json::Value;
 
 fn row(cluster: &TestCluster, name: &str) -> Result<Value> {
-    let rows = cluster.quire("n1", &["members", "--format", "json"])?.json()?;
+    let rows = cluster.list_of("n1", &["members"])?;
     rows.into_iter().find(|row| row["name"] == name).context("no such member")
 }
 
