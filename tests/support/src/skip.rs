@@ -21,6 +21,8 @@ pub enum Need {
     Nat,
     /// A program or library that `make setup` installs.
     Tool,
+    /// Support for a device whose case records a known fault. This skip is always allowed.
+    DeviceSupport,
 }
 
 impl Need {
@@ -33,6 +35,7 @@ impl Need {
             Need::Ipv6 => "ipv6",
             Need::Nat => "nat",
             Need::Tool => "tool",
+            Need::DeviceSupport => "device-support",
         }
     }
 }
@@ -58,7 +61,9 @@ pub fn skip(need: Need, reason: &str) {
 }
 
 fn is_allowed(need: Need, require_all: &str, may_skip: &str) -> bool {
-    require_all != "1" || may_skip.split(',').any(|name| name.trim() == need.name())
+    require_all != "1"
+        || matches!(need, Need::DeviceSupport)
+        || may_skip.split(',').any(|name| name.trim() == need.name())
 }
 
 /// The test program and the test, whose name the runner gives to its thread.

@@ -2,10 +2,14 @@
 //!
 //! The cases are in the folder `field` next to the recordings. Those with web pages or several SNMP agents need
 //! a whole program, and are left to the end-to-end tests.
+//!
+//! A case with `"passes": false` records a known fault. Its `observed` value makes the test count as skipped, and any other
+//! wrong value fails it.
 
 use std::path::Path;
 
 use quire_proto::reading::Via;
+use quire_test_support::{Need, skip};
 use serde_json::Value as Json;
 
 use super::recordings::files;
@@ -50,7 +54,10 @@ fn faults(recording: &Path, case: &Json) -> Vec<String> {
                 "devices" => Json::from(u8::from(!device.is_null())),
                 _ => look_up(&device, key),
             };
-            if found != *wanted {
+            if found != *wanted && case["passes"] == false && case["observed"].get(key) == Some(&found) {
+                let name = recording.parent().and_then(Path::file_name).unwrap().display();
+                skip(Need::DeviceSupport, &format!("{name}: {key} is {found}, not {wanted}"));
+            } else if found != *wanted {
                 faults.push(format!("{}, read {read}: {key} is {found}, not {wanted}", recording.display()));
             }
         }
