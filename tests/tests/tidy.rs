@@ -41,6 +41,9 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["cli", "sim", "lib", "main"],
 ];
 
+/// Imports from axum that any module of the Web Admin may have: the URI parser, and the trait with `LimitedListener::accept`.
+const NOT_HANDLERS: &[&str] = &["use axum::http::Uri;", "use axum::serve::Listener as _;"];
+
 const WINDOWS: &str = "node/platform/src/windows";
 
 /// Lines in one file, without comments and tests.
@@ -221,8 +224,11 @@ fn only_the_console_has_handlers_and_only_the_intake_adds_readings() {
     let mut broken = Vec::new();
     for (text, home) in [("axum::", "console"), ("askama::", "console"), ("INTO readings", "intake")] {
         for file in sources(&src).iter().filter(|file| module_of(&src, file) != home) {
-            let lines = product_lines(file).into_iter().filter(|(_, line)| line.contains(text));
-            broken.extend(lines.map(|(n, _)| format!("{}:{n}: `{text}` belongs in {home}", file.display())));
+            let mut lines = product_lines(file);
+            lines.retain(|(_, line)| line.contains(text) && !NOT_HANDLERS.contains(&line.as_str()));
+            broken.extend(
+                lines.iter().map(|(n, _)| format!("{}:{n}: `{text}` belongs in {home}", file.display())),
+            );
         }
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));

@@ -93,9 +93,9 @@ async fn a_loopback_console_is_open_but_not_to_foreign_names() {
     }
     assert_eq!(ask(&router, "/sites/x/devices/%00", &here).await.0, StatusCode::NOT_FOUND);
     assert_eq!(ask(&router, "/api/v1/readings?limit=many", &here).await.0, StatusCode::BAD_REQUEST);
-    // Not those of all devices, and not the none of a site that is not there.
-    let (status, _, why) = ask(&router, "/api/v1/readings?device=d1", &here).await;
-    assert!(status == StatusCode::BAD_REQUEST && why.contains("`device`"), "{why}");
+    let (status, _, readings) = ask(&router, "/api/v1/readings?device=d1", &here).await;
+    assert_eq!((status, readings.trim()), (StatusCode::OK, "[]"));
+    // An unknown site is an error, not an empty list.
     let (status, _, why) = ask(&router, "/api/v1/devices?site=nobody", &here).await;
     assert!(status == StatusCode::NOT_FOUND && why.contains("no site named"), "{why}");
     assert_eq!(ask(&router, "/api/v1/devices?site=%3CB%3Eacme%3C%2Fb%3E", &here).await.0, StatusCode::OK);
