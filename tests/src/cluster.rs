@@ -175,7 +175,7 @@ impl Ports {
 
 impl TestCluster {
     /// Starts the first of `names` with `--init demo`, joins the others and waits until every node sees all
-    /// of them alive and a leader.
+    /// of them alive and a leader, and the cluster has all its voters.
     pub fn start(names: &[&str]) -> Result<TestCluster> {
         let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
         cluster.form(names)?;
@@ -189,6 +189,11 @@ impl TestCluster {
         for name in others {
             self.join(name)?;
         }
+        self.await_voters(match names.len() {
+            5.. => 5,
+            3.. => 3,
+            _ => 1,
+        })?;
         self.await_all_alive()
     }
 
@@ -323,7 +328,7 @@ impl TestCluster {
         })
     }
 
-    /// Waits until so many nodes vote: a new one learns first.
+    /// Waits until so many nodes vote, not counting a witness. Until then, the cluster does not survive the loss of its first node.
     pub fn await_voters(&self, count: usize) -> Result<()> {
         wait(&format!("{count} voters"), TRANSITION_TIMEOUT, || {
             let members = self.status()?.members;

@@ -57,7 +57,6 @@ fn a_cluster_probes_every_address_first_and_a_new_owner_goes_on_with_the_second_
     let lab = DirectLab::loopback()?;
     let far = network(&lab)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
-    cluster.await_voters(3)?;
     let segment = format!("{}/22", lab.first_address());
     cluster.apply(&settings(&segment, far.spec.port, 900))?;
     let units = wait("all first passes", TRANSITION_TIMEOUT, || {

@@ -65,6 +65,7 @@ fn scenario(stack: &Stack) -> Result<()> {
         let members = status["members"].as_array().context("read the members")?;
         ensure!(members.len() == NODES.len(), "{} members", members.len());
         ensure!(members.iter().all(|m| m["alive"] == true), "a member is not alive: {status}");
+        ensure!(members.iter().all(|m| m["role"] == "voter"), "a member does not vote: {status}");
         leader_of(&status)
     })?;
 

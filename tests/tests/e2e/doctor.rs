@@ -47,8 +47,6 @@ fn of_cluster(found: &[Value]) -> Vec<&Value> {
 fn doctor_tells_a_healthy_cluster_from_a_sick_one() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.apply(&settings(&["127.26.0.0/30"], 1161, 400))?;
-    // A cluster of learners loses no quorum with them.
-    cluster.await_voters(3)?;
     wait("a healthy cluster", TRANSITION_TIMEOUT, || {
         let (_, found) = doctor(&cluster, "n1")?;
         ensure!(of_cluster(&found).is_empty(), "{:#?}", of_cluster(&found));

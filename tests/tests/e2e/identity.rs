@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 /// Three voters, the third one's data directory, and where a copy of it may go.
 fn three() -> Result<(TestCluster, PathBuf, PathBuf)> {
     let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
-    cluster.await_voters(3)?;
     let (data, copied) = (cluster.node("n3")?.data.clone(), cluster.scratch("copy"));
     Ok((cluster, data, copied))
 }

@@ -300,7 +300,6 @@ fn deny(site: &Site) -> Result<()> {
 #[test]
 fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
     let mut site = Site::start(&["n1", "n2", "n3"], 63)?;
-    site.cluster.await_voters(3)?;
     let (_printer, dead) = (site.printer(5, "SERIAL0005", 50_000)?, site.printer(6, "SERIAL0006", 1)?);
     site.connect(2)?;
 

@@ -18,7 +18,6 @@ fn another_leads(cluster: &TestCluster, not: &str) -> Result<String> {
 #[test]
 fn a_leader_hands_over_before_it_is_drained_or_stopped() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
-    cluster.await_voters(3)?;
     let drained = cluster.leader()?;
     cluster.quire_any(&["drain", &drained])?.ok()?;
     let second = another_leads(&cluster, &drained)?;
@@ -38,7 +37,6 @@ fn a_leader_hands_over_before_it_is_drained_or_stopped() -> Result<()> {
 fn a_new_leader_does_not_count_on_a_host_that_was_off_before() -> Result<()> {
     const NODES: [&str; 3] = ["n1", "n2", "n3"];
     let cluster = TestCluster::start(&NODES)?;
-    cluster.await_voters(3)?;
     let old = cluster.leader()?;
     let others: Vec<&str> = NODES.into_iter().filter(|name| *name != old).collect();
     let (new, off) = (others[0], others[1]);

@@ -70,7 +70,6 @@ fn a_node_that_was_off_asks_nobody_who_was_excluded_meanwhile() -> Result<()> {
     let fleet =
         Fleet::start(&FleetSpec { base, port, printers: PRINTERS, others: 0, ..FleetSpec::default() })?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
-    cluster.await_voters(3)?;
     let allowed = settings(&["127.36.0.0/28"], port, 500);
     cluster.apply(&allowed)?;
     let owner = wait("a node that has read all devices", TRANSITION_TIMEOUT, || {

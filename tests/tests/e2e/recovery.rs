@@ -78,7 +78,6 @@ fn one_node_of_three_goes_on_alone() -> Result<()> {
     ensure!(told.code == 1 && told.stderr.contains("has quorum"), "{}", told.stderr);
     ensure!(cluster.quire("n1", &["recover"])?.code == 2, "it asks for no word");
     // One that is stopped asks the others.
-    cluster.await_voters(3)?;
     cluster.stop("n3")?;
     let told = cluster.quire("n3", &["recover", "--i-have-lost-quorum"])?;
     ensure!(told.code == 1 && told.stderr.contains("a quorum without this node"), "{}", told.stderr);

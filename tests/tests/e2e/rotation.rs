@@ -81,7 +81,6 @@ fn devices(cluster: &TestCluster) -> Result<()> {
 fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
     let (_fleet, settings) = fleet(1)?;
     let mut cluster = TestCluster::start(&ALL)?;
-    cluster.await_voters(3)?;
     let first = settled(&cluster, &ALL)?;
     ensure!(first["cluster_key"]["generation"] == 1 && first["cluster_key"]["since"].is_null(), "{first}");
     let old_token = cluster.token()?;
@@ -146,7 +145,6 @@ fn joins(cluster: &mut TestCluster, old_token: &str) -> Result<()> {
 fn a_node_that_was_away_comes_back_and_a_removed_one_does_not() -> Result<()> {
     let (_fleet, settings) = fleet(2)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3", "n4"])?;
-    cluster.await_voters(3)?;
     cluster.apply(&settings)?;
     settled(&cluster, &ALL)?;
     let backup = cluster.scratch("before.backup").display().to_string();

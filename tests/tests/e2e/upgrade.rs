@@ -42,7 +42,6 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         cluster.set_programs(name, old_programs()?);
     }
     cluster.form(&NODES)?;
-    cluster.await_voters(3)?;
     cluster.start_admin()?;
     cluster.enroll(SITE)?;
     let settings = settings(&["127.91.0.0/28", "127.91.1.0/28", "127.91.2.0/28"], port, 500);

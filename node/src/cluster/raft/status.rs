@@ -49,6 +49,9 @@ pub struct RaftStatus {
     pub quorum: bool,
     /// Who votes; while the membership changes, the old and the new voters.
     pub voters: BTreeSet<NodeId>,
+    /// The voters after the last finished membership change. Operators are shown these, because new voters cannot
+    /// replace a lost majority of the old ones until the change is finished.
+    pub settled_voters: BTreeSet<NodeId>,
     /// Who receives the log without a vote.
     pub learners: BTreeSet<NodeId>,
     /// A membership change is under way.
@@ -80,6 +83,7 @@ impl RaftStatus {
             applied: _,
             quorum,
             voters,
+            settled_voters,
             learners,
             changing,
             joint_target: halfway,
@@ -88,6 +92,7 @@ impl RaftStatus {
         } = self;
         (role, leader, term, quorum) == (&other.role, &other.leader, &other.term, &other.quorum)
             && (voters, learners, changing) == (&other.voters, &other.learners, &other.changing)
+            && *settled_voters == other.settled_voters
             && (halfway, gone, failed) == (&other.joint_target, &other.down_nodes, &other.failed)
     }
 
@@ -107,6 +112,12 @@ impl RaftStatus {
 fn failure_reason(metrics: &RaftMetrics<TypeConfig>, feed: &ChangeFeed) -> Option<String> {
     let stopped = || metrics.running_state.as_ref().err().map(ToString::to_string);
     feed.fatal_error().map(str::to_owned).or_else(stopped)
+}
+
+/// The voters of the committed configuration; of a joint one, the old voters.
+fn settled_voters(metrics: &RaftMetrics<TypeConfig>) -> BTreeSet<NodeId> {
+    let committed = metrics.committed_membership_config.membership().get_joint_config();
+    committed.first().into_iter().flatten().copied().map(NodeId).collect()
 }
 
 fn compute_status(
@@ -144,6 +155,7 @@ fn compute_status(
         applied: metrics.last_applied.map_or(0, |id| id.index),
         quorum,
         voters,
+        settled_voters: settled_voters(metrics),
         learners: membership.learner_ids().map(NodeId).collect(),
         changing: joint.len() > 1 || !agreed,
         joint_target: (joint.len() > 1 && agreed)
@@ -224,9 +236,30 @@ pub(crate) fn lag(raft: &Raft) -> BTreeMap<NodeId, u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use openraft::errors::Fatal;
 
     use super::*;
+    use crate::cluster::raft::{Membership, StoredMembership};
+
+    #[test]
+    fn new_voters_are_settled_once_the_final_configuration_is_committed() {
+        let stored = |configs: &[&[u64]]| {
+            let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
+            Arc::new(StoredMembership::new(None, Membership::new_with_defaults(configs, [1, 2, 3])))
+        };
+        let (old, joint, new) = (stored(&[&[1]]), stored(&[&[1], &[1, 2, 3]]), stored(&[&[1, 2, 3]]));
+        let mut metrics = RaftMetrics::<TypeConfig>::new_initial(1);
+        assert!(settled_voters(&metrics).is_empty());
+        for (committed, latest, voters) in
+            [(&old, &joint, 1), (&joint, &joint, 1), (&joint, &new, 1), (&new, &new, 3)]
+        {
+            metrics.committed_membership_config = Arc::clone(committed);
+            metrics.membership_config = Arc::clone(latest);
+            assert_eq!(settled_voters(&metrics), (1..=voters).map(NodeId).collect(), "{committed:?}");
+        }
+    }
 
     #[test]
     fn a_node_failed_for_what_ended_first() {

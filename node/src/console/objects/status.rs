@@ -251,7 +251,7 @@ fn member(
     let own = units.iter().filter(|unit| unit.node == member.id);
     let role = match () {
         () if member.witness => "witness",
-        () if standing.voters.contains(&id) => "voter",
+        () if standing.settled_voters.contains(&id) => "voter",
         () => "learner",
     };
     // The leader tells the others with its claim; what a node measured itself, it knows.

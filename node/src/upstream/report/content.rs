@@ -100,7 +100,8 @@ fn timestamp(at_ms: u64) -> String {
 }
 
 fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode> {
-    let (voters, hidden) = (cluster.watch_status().borrow().voters.clone(), HiddenAddresses::of(meta));
+    let voters = cluster.watch_status().borrow().settled_voters.clone();
+    let hidden = HiddenAddresses::of(meta);
     let node = |member: &Member| {
         let role = match member.witness {
             true => "witness",

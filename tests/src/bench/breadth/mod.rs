@@ -85,7 +85,6 @@ fn listed_by_cluster() -> Result<f64> {
     let lab = DirectLab::loopback()?;
     let far = lab.start_responder(lossy_network())?;
     let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
-    cluster.await_voters(3)?;
     let began = Instant::now();
     cluster.apply(&settings(&format!("{}/18", lab.first_address()), far.spec.port, 500))?;
     let seconds = wait("95 % of the printers", RUN_TIMEOUT, || {

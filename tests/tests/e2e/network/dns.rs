@@ -68,7 +68,6 @@ fn run_in_namespaces() -> Result<()> {
             .set_placement(name, ProgramPlacement { host: IpAddr::V4(HOST), namespace: None, environment });
     }
     cluster.form(&["n1", "n2", "n3"])?;
-    cluster.await_voters(3)?;
     cluster.apply(BASE_SETTINGS)?;
     cluster.start_admin()?;
     ensure!(dns_findings(&cluster)?.contains("3 host names resolve quickly"));

@@ -106,7 +106,6 @@ fn the_cluster_keeps_its_proxy_and_hides_the_password() -> Result<()> {
     ensure!(proxy.tunnels() >= 2, "enrolment and link: {}", proxy.process.tail());
 
     cluster.quire("n1", &["rotate", "key"])?.ok()?;
-    cluster.await_voters(3)?;
     let leader = cluster.leader()?;
     proxy.expect_link(&mut cluster, |cluster| cluster.kill(&leader))?;
     cluster.restart(&leader)?;
