@@ -19,6 +19,7 @@ use tonic::codec::CompressionEncoding;
 
 use crate::authority::AdminCa;
 use crate::billing::bills;
+use crate::billing::schedule::set_time_zone;
 use crate::bundles::clear_bundle_parts;
 use crate::console;
 use crate::data_dir::{EXTERNAL_DATABASE_MARKER, check_database_location, lock};
@@ -62,8 +63,8 @@ pub struct ServerOptions {
     pub login: bool,
     /// The console's URL and certificate.
     pub web: console::ConsoleOptions,
-    /// Where the days and months begin that people are shown the usage of.
-    pub time_zone: TimeZone,
+    /// The billing time zone to store; `None` keeps the stored one.
+    pub time_zone: Option<TimeZone>,
 }
 
 /// A running Web Admin.
@@ -96,8 +97,9 @@ impl Server {
         check_database_location(dir, options.database.as_ref())?;
         let opened = AdminStore::open(dir, options.database.as_ref()).await;
         let mut store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
-        store.zone = options.time_zone.clone();
         store.check_authority(&authority.pin()).await?;
+        let zone = options.time_zone.clone().unwrap_or_else(|| store.zone.clone());
+        set_time_zone(&mut store, &zone).await.context("store the time zone")?;
         store.clear_links().await.context("forget old links")?;
         clear_bundle_parts(&store);
         prepare_job_encryption(&store, &jobs::ServerJobKey::of(&authority))

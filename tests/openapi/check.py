@@ -300,6 +300,13 @@ def bill(admin):
     admin.call("DELETE /billing/meters/{site}/{device}/{date}", 204, device="REMOVED", date=today)
     admin.call("DELETE /billing/devices/{site}/{device}", 204, device="REMOVED")
     admin.call("POST /billing/checks", 204, {"site": site, "device": "UNREAD", "kind": "missing"})
+    typed = {"site": site, "device": "TYPED"}
+    admin.call("POST /billing/changes", 200, {**typed, "kind": "meters", "large_twice": True})
+    (effect,) = admin.call("POST /billing/adjustments", 200, {**typed, "mono": -5, "reason": "Test pages"})
+    assert effect["after"]["total"] == effect["before"]["total"] - 5, effect
+    admin.call("POST /customers/{customer}/contract", 200, {"preview": True}, customer=customer)
+    for listing in ("month-end", "statement"):
+        assert admin.call(f"GET /billing/{listing}", query={"month": today[:7]})
 
 
 def main():

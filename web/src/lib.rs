@@ -129,6 +129,11 @@ pub fn format_clock_offset(ahead_ms: i64) -> String {
     format!("{} {word}", format_duration(ahead_ms.unsigned_abs() / 1_000))
 }
 
+/// Like [`grouped`], for a number that may be negative.
+pub fn grouped_signed(number: &i64) -> String {
+    format!("{}{}", if *number < 0 { "−" } else { "" }, grouped(&number.unsigned_abs()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

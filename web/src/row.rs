@@ -87,7 +87,13 @@ impl JsonRow {
 
     /// A number with its thousands apart.
     pub fn number(&self, path: &str) -> String {
-        self.value(path).and_then(Value::as_u64).map(|number| grouped(&number)).unwrap_or_default()
+        let text = |value: &Value| {
+            value
+                .as_u64()
+                .map(|it| grouped(&it))
+                .or_else(|| value.as_i64().map(|it| crate::grouped_signed(&it)))
+        };
+        self.value(path).and_then(text).unwrap_or_default()
     }
 
     /// A number of things: `1 unit`, `7 units`.

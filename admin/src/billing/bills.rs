@@ -13,20 +13,18 @@ use std::time::Duration;
 
 use prost::Message as _;
 use quire_proto::id::Millis;
-use quire_proto::store::Tally;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 use tokio_util::sync::CancellationToken;
 
-use crate::billing::manual_devices::adopt_manual_devices;
-use crate::billing::report::{USAGE_SQL, UsageDbRow};
-use crate::billing::schedule::{self, SiteBilling, site_billing};
-use crate::billing::typed_chain::TypedSite;
-use crate::billing::typed_meters;
+use crate::billing::calendar::{SiteBilling, SitePeriod, lock_billing, site_billing};
+use crate::billing::contracts::archive_ended;
+use crate::billing::machine::refresh::{begin_due_terms, refresh_machines};
+use crate::billing::rows::{USAGE_SQL, UsageDbRow, has_histories, site_rows};
 use crate::clock;
 use crate::database::{self, AdminStoreError, int, uint};
-use crate::model::period::{Month, Period};
-use crate::model::{LinkError, tally};
-use crate::store::{AdminStore, delivery_queue, tallies};
+use crate::model::tally;
+use crate::store::sites::lock_site;
+use crate::store::{AdminStore, delivery_queue};
 
 /// Time after startup in which sites can deliver their backlog, before a period is finalised without it.
 const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -34,19 +32,21 @@ const FINALIZE_INTERVAL: Duration = Duration::from_secs(60);
 
 const INSERT_BILL_SQL: &str =
     "INSERT INTO bills (until_ms, from_ms, site, device, serial, vendor, model, name, location,
-    asset, equipment_id, managed, start_tally, end_tally, start_typed, end_typed)";
+    asset, equipment_id, managed, start_tally, end_tally, start_typed, end_typed, billing_meters, part, adjusted)";
 
 /// What follows the lines of site `$2` for the period that ends at `$1`. Its devices' next bills start where these
-/// ended. A device with typed meters may have been billed more than it used.
+/// ended. A device with a history may have been billed more than it used.
 const CLOSE_PERIOD_SQL: [&str; 3] = [
     "INSERT INTO billed (site, device, tally, through_ms, typed, shared)
      SELECT b.site, b.device, b.end_tally, CASE WHEN d.metered_at_ms < $1 THEN d.metered_at_ms ELSE $1 END,
-            b.end_typed, b.end_typed
+            b.end_typed, CASE WHEN b.device IN (SELECT device FROM devices_with_history WHERE site = $2) THEN 1 ELSE 0 END
      FROM bills b LEFT JOIN devices d ON d.site = b.site AND d.id = b.device WHERE b.until_ms = $1 AND b.site = $2
+         AND NOT EXISTS (SELECT 1 FROM bills l WHERE l.until_ms = $1 AND l.site = $2 AND l.device = b.device AND l.part > b.part)
      ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, through_ms = excluded.through_ms,
          typed = excluded.typed, shared = billed.shared | excluded.shared",
     "UPDATE typed_meters SET locked = 1 WHERE at_ms <= $1 AND site = $2 AND locked = 0",
-    "UPDATE sites SET ended_ms = $1 WHERE key = $2",
+    "UPDATE sites SET ended_ms = $1, ended_zone = (SELECT max(time_zone) FROM bill_periods WHERE until_ms = $1 AND site = $2)
+     WHERE key = $2",
 ];
 
 /// Stores the bills of periods that become final. It can be cancelled at any point: each step is a transaction.
@@ -59,7 +59,7 @@ pub(crate) async fn run_finalizing(
         loop {
             let step = match started.elapsed() >= CATCH_UP_PERIOD {
                 true => finalize_month(&store, clock::now()).await,
-                false => adopt_manual_devices(&store).await.map(|()| false),
+                false => update_machines(&store, clock::now()).await.map(|()| false),
             };
             let more = step.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot store the bills of a final period: trying again in a minute");
@@ -74,15 +74,21 @@ pub(crate) async fn run_finalizing(
     ("billing", Ok(()))
 }
 
+async fn update_machines(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    refresh_machines(store).await?;
+    begin_due_terms(store, now).await
+}
+
 /// Stores the bills of each customer's next period, if that has become final; false if none has. Several
 /// periods of a customer are due if no server ran for that long.
 ///
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
-    adopt_manual_devices(store).await?;
+    update_machines(store, now).await?;
+    archive_ended(store, now).await?;
     let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
-    if sites.iter().all(|site| due_period(store, site, (now, u64::MAX)).is_none()) {
+    if sites.iter().all(|site| due_period(site, (now, u64::MAX)).is_none()) {
         return Ok(false);
     }
     let read: Option<i64> = sqlx::query_scalar(
@@ -92,60 +98,85 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
     .fetch_one(&store.read)
     .await?;
     let times = (now, uint(read.unwrap_or(0)));
-    let due = sites.iter().filter(|site| due_period(store, site, times).is_some());
-    let customers: BTreeSet<i64> = due.map(|site| site.customer_key).collect();
-    for customer in &customers {
-        store_bills(store, *customer, times).await?;
+    let due = sites.iter().filter_map(|site| due_period(site, times));
+    let customers: BTreeSet<i64> = due.map(|of| of.customer_key).collect();
+    let mut any = false;
+    for customer in customers {
+        any |= store_bills(store, customer, times).await?;
     }
-    Ok(!customers.is_empty())
+    Ok(any)
 }
 
 /// A site's open period, if its time has come and any device was read since it began. So if this clock is
 /// months ahead, no more than one period is final too early.
-fn due_period(store: &AdminStore, site: &SiteBilling, (now, last_read_ms): (Millis, u64)) -> Option<Period> {
-    site.open_period(&store.zone)
-        .filter(|open| open.final_at(&store.zone) <= now && open.from.0 < last_read_ms)
+fn due_period(site: &SiteBilling, (now, last_read_ms): (Millis, u64)) -> Option<SitePeriod> {
+    site.open_period()
+        .filter(|open| open.final_at.is_some_and(|at| at <= now) && open.period.from.0 < last_read_ms)
 }
 
-/// Stores the bills of a customer's earliest due period, and queues their delivery.
-async fn store_bills(store: &AdminStore, customer: i64, times: (Millis, u64)) -> Result<(), AdminStoreError> {
+/// Stores the bills of a customer's earliest due period, and queues their delivery. False if it has none.
+async fn store_bills(
+    store: &AdminStore,
+    customer: i64,
+    times: (Millis, u64),
+) -> Result<bool, AdminStoreError> {
     let mut tx = store.begin().await?;
-    schedule::lock_customer_sites(&mut tx, customer).await?;
+    lock_billing(&mut tx).await?;
+    for site in site_billing(store, &mut tx, Some(customer)).await? {
+        lock_site(&mut tx, site.key).await?;
+    }
     // Another server may have been quicker, or the schedule may have changed.
     let sites = site_billing(store, &mut tx, Some(customer)).await?;
-    let due: Vec<(&SiteBilling, Period)> =
-        sites.iter().filter_map(|site| Some((site, due_period(store, site, times)?))).collect();
-    let Some(first) = due.iter().map(|due| due.1).min_by_key(|period| (period.to, period.from)) else {
-        return Ok(());
+    let mut due: Vec<SitePeriod> = sites.iter().filter_map(|site| due_period(site, times)).collect();
+    due.retain(|of| of.customer_key == customer);
+    let Some(first) = due.iter().map(|of| of.period).min_by_key(|period| (period.to, period.from)) else {
+        return Ok(false);
     };
-    let (month, mut lines) = (Month::of_period_end(first.to, &store.zone), 0);
-    for (site, period) in due.into_iter().filter(|due| due.1.to == first.to) {
-        lines += store_site_bills(&mut tx, site, (month, period)).await?;
+    due.retain(|of| of.period.to == first.to);
+    // A site that the customer bought belongs on this bill, but its former customer's closing bill comes first.
+    let is_waiting =
+        |site: &SiteBilling| site.open_period_of(customer).is_some_and(|of| of.period.to == first.to);
+    if sites.iter().filter(|site| is_waiting(site)).count() > due.len() {
+        return Ok(false);
+    }
+    let mut lines = 0;
+    for of in &due {
+        lines += store_site_bills(&mut tx, of, of.zone.iana_name().filter(|_| of.zone != store.zone)).await?;
     }
     if lines > 0 {
         delivery_queue::queue_bill(&mut tx, customer, first).await?;
     }
-    Ok(tx.commit().await?)
+    tx.commit().await?;
+    Ok(true)
 }
 
-/// Stores a site's usage since its last final period as the bills of `period`. Returns the number of lines.
+/// Stores a site's usage since its last final period as its bills. Returns the number of lines.
 async fn store_site_bills(
     tx: &mut Transaction<'_, Any>,
-    site: &SiteBilling,
-    (month, period): (Month, Period),
-) -> Result<usize, AdminStoreError> {
-    let (ended_ms, from_ms, until_ms) = (site.ended_ms.unwrap_or(0), int(period.from.0)?, int(period.to.0)?);
+    of: &SitePeriod,
+    own_zone: Option<&str>,
+) -> Result<u64, AdminStoreError> {
+    let (site, from_ms, until_ms) = (&of.site, int(of.period.from.0)?, int(of.period.to.0)?);
     let read = format!(
-        "{INSERT_BILL_SQL} SELECT $2, $6, $3, l.id, l.serial, l.vendor, l.model, l.name, l.location, l.asset,
-             l.equipment_id, l.managed, l.start_tally, l.end_tally, 0, 0
-         FROM ({USAGE_SQL}) l WHERE l.start_tally IS NOT NULL AND l.end_tally IS NOT NULL
-             AND NOT EXISTS (SELECT 1 FROM typed_meters m WHERE m.site = $3 AND m.device = l.id)"
+        "{INSERT_BILL_SQL} SELECT $2, $1, $3, l.id, l.serial, l.vendor, l.model, l.name, l.location, l.asset,
+             l.equipment_id, l.managed, l.start_tally, l.end_tally, 0, 0, $8, 0, NULL
+         FROM ({USAGE_SQL}) l WHERE l.start_tally IS NOT NULL AND l.end_tally IS NOT NULL AND l.has_history = 0"
     );
-    let read = sqlx::query(AssertSqlSafe(read)).bind(ended_ms).bind(until_ms).bind(site.key).bind("");
-    let stored = read.bind(i64::MAX).bind(from_ms).execute(&mut **tx).await?.rows_affected();
-    let typed = typed_rows(tx, site, (ended_ms, until_ms)).await?;
-    for row in &typed {
-        let sql = format!("{INSERT_BILL_SQL} VALUES {}", database::value_rows(1, 0, 16));
+    let read =
+        sqlx::query(AssertSqlSafe(read)).bind(from_ms).bind(until_ms).bind(site.key).bind("").bind(i64::MAX);
+    let read = read.bind(site.expected_until_ms()).bind(i64::from(site.is_active())).bind(of.meters.stored());
+    let stored = read.execute(&mut **tx).await?.rows_affected();
+    carry_credits_forward(tx, site.key, until_ms).await?;
+    let mut divided = Vec::new();
+    let mut keep = |row: UsageDbRow| {
+        divided.extend((row.has_history == 1).then_some(row));
+        Ok::<(), AdminStoreError>(())
+    };
+    if has_histories(tx, site.key).await? {
+        site_rows(tx, of, ("", i64::MAX), &mut keep).await?;
+    }
+    for row in &divided {
+        let sql = format!("{INSERT_BILL_SQL} VALUES {}", database::value_rows(1, 0, 19));
         let mut insert =
             sqlx::query(AssertSqlSafe(sql)).bind(until_ms).bind(from_ms).bind(site.key).bind(&row.id);
         for text in
@@ -153,42 +184,31 @@ async fn store_site_bills(
         {
             insert = insert.bind(text.clone());
         }
-        let insert = insert.bind(row.managed).bind(row.start_tally.clone()).bind(row.end_tally.clone());
-        insert.bind(row.start_typed.unwrap_or(0)).bind(row.end_typed).execute(&mut **tx).await?;
+        insert = insert
+            .bind(i64::from(row.managed == 1))
+            .bind(row.start_tally.clone())
+            .bind(row.end_tally.clone());
+        for number in [
+            row.start_typed.unwrap_or(0),
+            row.end_typed,
+            row.billing_meters.unwrap_or(of.meters.stored()),
+            row.part,
+        ] {
+            insert = insert.bind(number);
+        }
+        insert.bind(row.adjusted.clone()).execute(&mut **tx).await?;
     }
-    carry_credits_forward(tx, site.key, until_ms).await?;
+    let record = sqlx::query(
+        "INSERT INTO bill_periods (site, month, from_ms, until_ms, customer, time_zone) VALUES ($1, $2, $3, $4, $5, $6)
+         ON CONFLICT DO NOTHING",
+    );
+    let record = record.bind(site.key).bind(of.month().short()).bind(from_ms).bind(until_ms);
+    record.bind(of.customer_key).bind(own_zone.map(str::to_owned)).execute(&mut **tx).await?;
     for statement in CLOSE_PERIOD_SQL {
         sqlx::query(statement).bind(until_ms).bind(site.key).execute(&mut **tx).await?;
     }
     sqlx::query("DELETE FROM accepted_checks WHERE site = $1").bind(site.key).execute(&mut **tx).await?;
-    let record = sqlx::query(
-        "INSERT INTO bill_periods (site, month, from_ms, until_ms, customer) VALUES ($1, $2, $3, $4, $5)
-         ON CONFLICT (month, site) DO NOTHING",
-    );
-    let record = record.bind(site.key).bind(month.short()).bind(from_ms).bind(until_ms);
-    record.bind(site.customer_key).execute(&mut **tx).await?;
-    Ok(typed.len().saturating_add(usize::try_from(stored).unwrap_or(usize::MAX)))
-}
-
-/// The usage of a site's devices that have typed meters.
-async fn typed_rows(
-    tx: &mut Transaction<'_, Any>,
-    site: &SiteBilling,
-    (from_ms, until_ms): (i64, i64),
-) -> Result<Vec<UsageDbRow>, sqlx::Error> {
-    if !site.has_typed_meters() {
-        return Ok(Vec::new());
-    }
-    let mut typed = TypedSite::load(tx, site, (from_ms, until_ms)).await?;
-    let sql = format!(
-        "SELECT * FROM ({USAGE_SQL}) l WHERE l.id IN (SELECT device FROM typed_meters WHERE site = $3)"
-    );
-    let read = sqlx::query_as(AssertSqlSafe(sql)).bind(from_ms).bind(until_ms).bind(site.key).bind("");
-    let mut rows: Vec<UsageDbRow> = read.bind(i64::MAX).fetch_all(&mut **tx).await?;
-    rows.append(&mut typed.manual);
-    rows.iter_mut().for_each(|row| typed.apply(row));
-    rows.retain(|row| row.start_tally.is_some() && row.end_tally.is_some());
-    Ok(rows)
+    Ok(stored + divided.len() as u64)
 }
 
 /// Offsets what was billed too much against the usage since: one printer was taken for two devices, or a typed meter
@@ -217,97 +237,6 @@ async fn carry_credits_forward(
             .await?;
     }
     Ok(())
-}
-
-/// What a device had counted when billing of its site began. It is part of every tally, and of no bill.
-async fn tally_before_billing(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    device: &str,
-) -> Result<Tally, LinkError> {
-    let began: i64 = sqlx::query_scalar("SELECT coalesce(billed_from_ms, 0) FROM sites WHERE key = $1")
-        .bind(site)
-        .fetch_one(&mut **tx)
-        .await?;
-    Ok(tallies::neighbours(tx, site, device, began).await?.0.unwrap_or_default())
-}
-
-/// Removes the billed usage of some devices before readings move between them, and returns its sum for
-/// [`redistribute_billed`]. `None` if none of them had a bill.
-pub(crate) async fn take_billed(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    devices: &[&str],
-) -> Result<Option<Tally>, LinkError> {
-    let mut sum = None;
-    for device in devices {
-        let billed: Option<Vec<u8>> =
-            sqlx::query_scalar("DELETE FROM billed WHERE site = $1 AND device = $2 RETURNING tally")
-                .bind(site)
-                .bind(*device)
-                .fetch_optional(&mut **tx)
-                .await?;
-        if let Some(mut billed) = billed.as_deref().map(tally::decode) {
-            tally::deduct_from(&mut tally_before_billing(tx, site, device).await?, &mut billed);
-            tally::add_used(sum.get_or_insert_default(), &billed);
-        }
-    }
-    Ok(sum)
-}
-
-/// Distributes billed usage among the same devices after readings moved between them. Each gets what it
-/// had counted by the end of the last final period, and the last one gets the rest. So nothing is billed
-/// twice, and nothing else is left out. The last one also gets the typed meters of devices that are gone.
-pub(crate) async fn redistribute_billed(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    devices: &[&str],
-    billed: Option<Tally>,
-) -> Result<(), LinkError> {
-    if let [others @ .., last] = devices {
-        for other in others {
-            typed_meters::hand_over(tx, site, (other, last)).await?;
-        }
-    }
-    let Some(mut left) = billed else { return Ok(()) };
-    let ended = sqlx::query_scalar("SELECT coalesce(ended_ms, 0) FROM sites WHERE key = $1").bind(site);
-    let ended: i64 = ended.fetch_one(&mut **tx).await?;
-    for (n, device) in devices.iter().enumerate() {
-        let (before, after) = tallies::neighbours(tx, site, device, ended).await?;
-        // A device without readings is gone.
-        let Some(mut counted) = before.or(after) else { continue };
-        tally::add_used(&mut left, &tally_before_billing(tx, site, device).await?);
-        tally::deduct_from(&mut counted, &mut left);
-        if n + 1 == devices.len() {
-            tally::add_used(&mut counted, &left);
-        }
-        sqlx::query("INSERT INTO billed (site, device, tally, shared) VALUES ($1, $2, $3, 1)")
-            .bind(site)
-            .bind(*device)
-            .bind(counted.encode_to_vec())
-            .execute(&mut **tx)
-            .await?;
-    }
-    Ok(())
-}
-
-/// Adds what was billed for a manual device to the billed usage of the reported device that adopts it.
-pub(super) async fn add_billed(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    (manual, reported): (&str, &str),
-) -> Result<(), sqlx::Error> {
-    let take = sqlx::query_scalar("DELETE FROM billed WHERE site = $1 AND device = $2 RETURNING tally");
-    let taken: Option<Vec<u8>> = take.bind(site).bind(manual.to_owned()).fetch_optional(&mut **tx).await?;
-    let Some(mut sum) = taken.as_deref().map(tally::decode) else { return Ok(()) };
-    let own = sqlx::query_scalar("SELECT tally FROM billed WHERE site = $1 AND device = $2");
-    let own: Option<Vec<u8>> = own.bind(site).bind(reported.to_owned()).fetch_optional(&mut **tx).await?;
-    tally::add_used(&mut sum, &tally::decode(&own.unwrap_or_default()));
-    let put = sqlx::query(
-        "INSERT INTO billed (site, device, tally, shared, typed) VALUES ($1, $2, $3, 1, 1)
-         ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, shared = 1",
-    );
-    put.bind(site).bind(reported.to_owned()).bind(sum.encode_to_vec()).execute(&mut **tx).await.map(drop)
 }
 
 #[cfg(test)]

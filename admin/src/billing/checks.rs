@@ -10,17 +10,18 @@ use serde::{Deserialize, Serialize};
 use sqlx::AssertSqlSafe;
 use utoipa::ToSchema;
 
-use crate::billing::report::{
-    SitePeriod, UsagePeriod, UsageQuery, UsageReport, recently_typed_sql, usage_report,
-};
-use crate::billing::schedule::{self, site_billing};
+use crate::billing::calendar::{SiteBilling, SitePeriod, site_billing};
+use crate::billing::machine::placement::GapPayer;
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
+use crate::billing::rows::recently_typed_sql;
 use crate::billing::typed_input::is_unusual;
 use crate::billing::typed_meters::{lock_billed_site, metered_device};
+use crate::billing::unread::{self, OpenPlacement};
 use crate::billing::usage::{UsageLine, device_title};
 use crate::database::{self, AdminStoreError, fold_case, strip_nul, uint};
 use crate::jobs::site_status;
-use crate::list::{ManagedFilter, SUMMARY_ROWS};
-use crate::model::period::{self, DAY_MS, Month};
+use crate::list::SUMMARY_ROWS;
+use crate::model::period::{self, DAY_MS};
 use crate::model::{ActionError, format_time};
 use crate::store::AdminStore;
 
@@ -43,17 +44,23 @@ pub enum CheckKind {
     Jump,
     /// The printer may be billed twice.
     Duplicate,
+    /// Pages between two placements that no site read.
+    Unread,
+    /// It printed after it was recorded as removed.
+    Removed,
 }
 
 impl CheckKind {
-    pub(crate) const ALL: [CheckKind; 4] = [Self::Missing, Self::Reset, Self::Jump, Self::Duplicate];
+    pub(crate) const ALL: [CheckKind; 6] =
+        [Self::Missing, Self::Reset, Self::Jump, Self::Duplicate, Self::Unread, Self::Removed];
 
     pub(crate) fn word(self) -> &'static str {
-        ["missing", "reset", "jump", "duplicate"][self as usize]
+        ["missing", "reset", "jump", "duplicate", "unread", "removed"][self as usize]
     }
 
     pub(crate) fn label(self) -> &'static str {
-        ["Missing meter", "Counter reset", "Jump", "Possible duplicate"][self as usize]
+        ["Missing meter", "Counter reset", "Jump", "Possible duplicate", "Unread pages", "Used after removal"]
+            [self as usize]
     }
 }
 
@@ -84,6 +91,9 @@ pub struct CheckLine {
     /// The site lists it among its own duplicates.
     #[serde(skip)]
     pub is_site_case: bool,
+    /// The other site that it concerns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_site: Option<String>,
 }
 
 /// The acceptance of a finding.
@@ -101,6 +111,9 @@ pub struct CheckAcceptance {
     #[arg(long)]
     #[serde(default)]
     pub undo: bool,
+    /// Who pays unread pages [default: neither]
+    #[arg(long, value_enum)]
+    pub payer: Option<GapPayer>,
 }
 
 /// The managed devices that lack a meter for their next bill.
@@ -151,13 +164,14 @@ impl MissingRow {
     }
 }
 
-/// Follows a table `p` of sites with their periods' beginnings and cut-off times. `$1` is the greatest age of a
+/// Follows a table `p` of sites with their periods' beginnings, cut-off times, and the times until which their devices
+/// are expected. `$1` is the greatest age of a
 /// reading, `$2` that of a typed meter, `$3` the present time, `$4` 1 to include accepted ones, and `$5` the limit.
 const MISSING_SQL: &str = concat!(
     "unread AS (
          SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
          WHERE l.heard_ms < $3 - $1 AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
-             AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms OR ",
+             AND (p.until_ms > p.from_ms AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms) OR ",
     recently_typed_sql!("l.site", "l.id", "p.from_ms"),
     ")
          UNION ALL SELECT m.site, m.id, 0, p.cutoff FROM p JOIN manual_devices m ON m.site = p.site
@@ -167,6 +181,7 @@ const MISSING_SQL: &str = concat!(
          SELECT u.site, u.id, u.read_ms FROM unread u
          WHERE NOT EXISTS (SELECT 1 FROM typed_meters t WHERE t.site = u.site AND t.device = u.id
                                AND t.at_ms BETWEEN u.cutoff - $2 AND u.cutoff)
+             AND NOT EXISTS (SELECT 1 FROM machine_sources m WHERE m.site = u.site AND m.device = u.id AND m.role <> 0)
              AND NOT EXISTS (SELECT 1 FROM accepted_checks a WHERE a.site = u.site AND a.device = u.id
                                  AND a.kind = 'missing' AND $4 = 0))
      SELECT x.site, x.id, d.vendor, coalesce(d.model, m.model) AS model, coalesce(d.serial, m.serial) AS serial,
@@ -178,10 +193,11 @@ const MISSING_SQL: &str = concat!(
      LEFT JOIN equipment e ON e.site = x.site AND e.device = x.id ORDER BY x.site, x.id"
 );
 
-/// Serial numbers of managed devices at more than one site.
+/// Serial numbers of different managed machines at more than one site.
 const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
-        SELECT site, serial FROM device_list WHERE managed = 1 AND expired_at_ms = 0 AND serial IS NOT NULL
-        UNION ALL SELECT site, folded FROM manual_devices WHERE retired_at_ms = 0) x
+        SELECT site, id, serial FROM device_list WHERE managed = 1 AND expired_at_ms = 0 AND serial IS NOT NULL
+        UNION ALL SELECT site, id, folded FROM manual_devices WHERE retired_at_ms = 0) x
+     JOIN machine_sources m ON m.site = x.site AND m.device = x.id AND m.role = 0
      JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
 
 /// The devices that lack a meter for their next bill, without those for which a user accepted that.
@@ -190,10 +206,7 @@ const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
 /// [`AdminStoreError`] when the store fails.
 pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMeters, AdminStoreError> {
     let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
-    let open = |site: schedule::SiteBilling| {
-        Some(SitePeriod { period: site.open_period(&store.zone)?, site, customer: None, is_final: false })
-    };
-    let sites: Vec<SitePeriod> = sites.into_iter().filter_map(open).collect();
+    let sites: Vec<SitePeriod> = sites.iter().filter_map(SiteBilling::open_period).collect();
     let rows = missing_rows(store, &sites, now, (false, SUMMARY_ROWS.into())).await?;
     let meter = |row: &MissingRow| MissingMeter {
         site: sites
@@ -218,14 +231,23 @@ async fn missing_rows(
     now: Millis,
     (with_accepted, limit): (bool, i64),
 ) -> Result<Vec<MissingRow>, AdminStoreError> {
-    let active = sites.iter().filter(|of| of.site.revoked_at_ms.is_none());
+    let active = sites.iter().filter(|of| of.site.is_active());
     let values: Vec<String> = active
-        .map(|of| format!("({}, {}, {})", of.site.key, of.period.from.0, of.period.to.min(now).0))
+        .map(|of| {
+            format!(
+                "({}, {}, {}, {})",
+                of.site.key,
+                of.period.from.0,
+                of.period.to.min(now).0,
+                of.site.expected_until_ms()
+            )
+        })
         .collect();
     if values.is_empty() {
         return Ok(Vec::new());
     }
-    let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {MISSING_SQL}", values.join(", "));
+    let sql =
+        format!("WITH p (site, from_ms, cutoff, until_ms) AS (VALUES {}), {MISSING_SQL}", values.join(", "));
     // The text has the present time, so it is never used again.
     let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
     for number in [MAX_READING_AGE_MS, MAX_TYPED_AGE_MS, now.0, u64::from(with_accepted)] {
@@ -243,10 +265,10 @@ pub async fn billing_checks(
     (site, customer): (Option<String>, Option<String>),
     now: Millis,
 ) -> Result<Vec<CheckLine>, ActionError> {
-    let query =
-        UsageQuery { site, customer, managed: ManagedFilter::Yes, ..UsageQuery::new(UsagePeriod::Open) };
+    let query = UsageQuery { site, customer, ..UsageQuery::new(UsagePeriod::Open) };
     let mut report = usage_report(store, &query, now).await?;
-    report.sites.retain(|of| of.site.revoked_at_ms.is_none());
+    let sites: BTreeMap<i64, SitePeriod> = report.sites.iter().map(|of| (of.site.key, of.clone())).collect();
+    report.sites.retain(|of| of.site.is_active());
     let accepted: Vec<(i64, String, String, String)> = sqlx::query_as(store.scoped(
         "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
     ))
@@ -254,26 +276,28 @@ pub async fn billing_checks(
     .await?;
     let accepted: BTreeMap<_, _> =
         accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), by)).collect();
-    let sites: BTreeMap<i64, &SitePeriod> = report.sites.iter().map(|of| (of.site.key, of)).collect();
     let mut found = usage_findings(store, &report).await?;
     let missing = missing_rows(store, &report.sites, now, (true, i64::MAX)).await?;
     found.extend(missing.into_iter().map(|row| missing_finding(store, row)));
+    let placements = unread::open_placements(store, &mut *store.read.acquire().await?).await?;
+    found.extend(placements.into_iter().map(|open| placement_finding(store, open)));
     let line = |finding: BillingFinding| {
         let BillingFinding { site, device, kind, .. } = &finding;
         let of = sites.get(site)?;
         Some(CheckLine {
             accepted_by: accepted.get(&(*site, device.clone(), kind.word().to_owned())).cloned(),
             kind: finding.kind,
-            customer: of.site.customer.clone(),
+            customer: of.customer.clone()?,
             site: of.site.name.clone(),
             device: finding.device,
             title: finding.title,
             serial: finding.serial,
             equipment_id: finding.equipment_id,
             what: finding.what,
-            month: Month::of_period_end(of.period.to, &store.zone).short(),
-            final_at: of.period.final_at(&store.zone).rfc3339(),
+            month: of.month().short(),
+            final_at: of.final_at?.rfc3339(),
             is_site_case: finding.is_site_case,
+            other_site: finding.other_site,
         })
     };
     let mut lines: Vec<CheckLine> = found.into_iter().filter_map(line).collect();
@@ -300,6 +324,44 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
         kind: CheckKind::Missing,
         what,
         is_site_case: false,
+        other_site: None,
+    }
+}
+
+fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding {
+    let (other, day) = (
+        format!("{} ({})", open.other_site, open.other_customer),
+        period::long_day(Millis(uint(open.from_ms)), &store.zone),
+    );
+    let (kind, what) = match open.unread_pages() {
+        Some(pages) => (
+            CheckKind::Unread,
+            format!(
+                "{} pages were printed after its last meter at {other} and before its first one here, on {day}. They are not billed until you decide.",
+                grouped(&pages)
+            ),
+        ),
+        None => (
+            CheckKind::Duplicate,
+            format!(
+                "{other} reads the same machine, and is billed for it. If it belongs here, record it as moved."
+            ),
+        ),
+    };
+    BillingFinding {
+        title: device_title(
+            open.vendor.as_deref(),
+            open.model.as_deref(),
+            open.serial.as_ref().unwrap_or(&open.device),
+        ),
+        site: open.site,
+        device: open.device,
+        serial: open.serial,
+        equipment_id: None,
+        kind,
+        what,
+        is_site_case: false,
+        other_site: Some(open.other_site),
     }
 }
 
@@ -319,6 +381,9 @@ async fn usage_findings(
     }
     let mut found = Vec::new();
     let each = |line: UsageLine| {
+        if !line.managed && !line.is_removed {
+            return Ok(());
+        }
         let is_case = cases.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
         let is_shared =
             !shared.is_empty() && line.serial.as_ref().is_some_and(|it| shared.contains(&fold_case(it)));
@@ -326,7 +391,9 @@ async fn usage_findings(
             (true, _) => Some(
                 "Its site cannot tell whether this is one printer or two. Its pages may be billed twice.",
             ),
-            (false, true) => Some("A device at another site has the same serial number. Both are billed."),
+            (false, true) => {
+                Some("A device at another site has the same serial number and other meters. Both are billed.")
+            }
             (false, false) => None,
         };
         let duplicate = duplicate.map(|what| (CheckKind::Duplicate, what.to_owned()));
@@ -340,6 +407,7 @@ async fn usage_findings(
                 kind,
                 what,
                 is_site_case: is_case,
+                other_site: None,
             }
         }));
         Ok::<(), AdminStoreError>(())
@@ -354,6 +422,11 @@ async fn usage_findings(
 /// [`ActionError::NotFound`] for an unknown site or device.
 pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> Result<(), ActionError> {
     let device = metered_device(store, &acceptance.site, &acceptance.device).await?;
+    if acceptance.kind == CheckKind::Unread {
+        let payer =
+            if acceptance.undo { GapPayer::Undecided } else { acceptance.payer.unwrap_or(GapPayer::Neither) };
+        return unread::settle(store, &device, payer).await;
+    }
     let kind = acceptance.kind.word();
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, &device.site).await?;
@@ -388,15 +461,22 @@ struct BillingFinding {
     kind: CheckKind,
     what: String,
     is_site_case: bool,
+    other_site: Option<String>,
 }
 
 /// What is unusual about a line's counters.
 fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
-    let (start, end, used) = (line.start.counters.total?, line.end.counters.total?, line.used.total?);
+    let (start, end, used) = (line.start.counters.total?, line.end.counters.total?, line.counted.total?);
     let unbilled = end.saturating_sub(start).saturating_sub(used);
     let (from, to, billed) = (grouped(&start), grouped(&end), grouped(&used));
     let is_same_unit = line.start.counters.unit == line.end.counters.unit;
     Some(match line.expected_total {
+        _ if line.is_removed => (
+            CheckKind::Removed,
+            format!(
+                "It was recorded as removed, but {billed} more pages were read here. They are not billed."
+            ),
+        ),
         _ if line.resets > 0 && unbilled > 0 && is_same_unit => (
             CheckKind::Jump,
             format!(

@@ -9,21 +9,15 @@ use serde::{Deserialize, Serialize};
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
-use crate::billing::typed_meters::{self, billed_site, lock_billed_site, metered_device};
-use crate::billing::{bills, schedule};
+use crate::billing::calendar::{SiteBilling, begin_billing};
+pub(crate) use crate::billing::typed_meters::is_manual;
+use crate::billing::typed_meters::{MANUAL_ID_PREFIX, billed_site, lock_billed_site, metered_device};
 use crate::database::{AdminStoreError, fold_case, int};
 use crate::model::ActionError;
+use crate::secret;
 use crate::store::AdminStore;
-use crate::store::sites::lock_site;
-use crate::{equipment, secret};
 
-/// The beginning of a manual device's id. The ids that sites give have no hyphen.
-const ID_PREFIX: &str = "manual-";
 const MAX_TEXT_CHARS: usize = 64;
-
-pub(crate) fn is_manual(id: &str) -> bool {
-    id.starts_with(ID_PREFIX)
-}
 
 /// A device to add.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
@@ -99,31 +93,52 @@ pub async fn add_manual_device(
     now: Millis,
 ) -> Result<ManualDeviceLine, ActionError> {
     let site = billed_site(store, &new.site).await?;
+    let mut tx = store.begin().await?;
+    let id = put_manual_device(store, &mut tx, &site, new, now).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    let added = manual_devices(store, Some(&site.name)).await?.into_iter().find(|line| line.device == id);
+    added.ok_or_else(|| ActionError::NotFound("the device was removed meanwhile".to_owned()))
+}
+
+/// The writes of [`add_manual_device`]. Returns the device's id.
+pub(super) async fn put_manual_device(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    site: &SiteBilling,
+    new: &NewManualDevice,
+    now: Millis,
+) -> Result<String, ActionError> {
     let serial = checked_text("a serial number", Some(&new.serial))?;
     let serial =
         serial.ok_or_else(|| ActionError::Invalid("type in the device's serial number".to_owned()))?;
     let model = checked_text("a model", new.model.as_deref())?;
     let equipment_id = checked_text("an equipment ID", new.equipment_id.as_deref())?;
-    let mut tx = store.begin().await?;
-    lock_billed_site(&mut tx, &site).await?;
+    lock_billed_site(tx, site).await?;
     let known = sqlx::query_scalar(
         "SELECT id FROM device_list WHERE site = $1 AND serial = $2
          UNION ALL SELECT id FROM manual_devices WHERE site = $1 AND folded = $2",
     );
-    let mut known: Vec<String> = known.bind(site.key).bind(fold_case(&serial)).fetch_all(&mut *tx).await?;
+    let mut known: Vec<String> = known.bind(site.key).bind(fold_case(&serial)).fetch_all(&mut **tx).await?;
     if !known.iter().all(|id| is_manual(id)) {
         let why =
             format!("`{}` already reports a device `{serial}`: type in the meters of that one", site.name);
         return Err(ActionError::Conflict(why));
     }
-    let fresh = format!("{ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
+    let fresh = format!("{MANUAL_ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
     let id = known.pop().unwrap_or(fresh);
     let put = sqlx::query(
         "INSERT INTO manual_devices (site, id, serial, folded, model) VALUES ($1, $2, $3, $4, $5)
          ON CONFLICT (site, id) DO UPDATE SET serial = excluded.serial, retired_at_ms = 0,
              model = coalesce(excluded.model, manual_devices.model)",
     );
-    put.bind(site.key).bind(&id).bind(&serial).bind(fold_case(&serial)).bind(model).execute(&mut *tx).await?;
+    put.bind(site.key)
+        .bind(&id)
+        .bind(&serial)
+        .bind(fold_case(&serial))
+        .bind(model)
+        .execute(&mut **tx)
+        .await?;
     if let Some(equipment_id) = equipment_id {
         let put = sqlx::query(
             "INSERT INTO equipment (site, device, equipment_id, search) VALUES ($1, $2, $3, $4)
@@ -133,15 +148,12 @@ pub async fn add_manual_device(
             .bind(&id)
             .bind(&equipment_id)
             .bind(fold_case(&equipment_id))
-            .execute(&mut *tx)
+            .execute(&mut **tx)
             .await?;
     }
-    schedule::begin_billing(&mut tx, site.key, now, &store.zone).await?;
-    store.audit_site_in(&mut tx, site.key, "device.add", &format!("device {id}, serial {serial}")).await?;
-    tx.commit().await?;
-    store.notify_changed();
-    let added = manual_devices(store, Some(&site.name)).await?.into_iter().find(|line| line.device == id);
-    added.ok_or_else(|| ActionError::NotFound("the device was removed meanwhile".to_owned()))
+    begin_billing(store, tx, site.key, now).await?;
+    store.audit_site_in(tx, site.key, "device.add", &format!("device {id}, serial {serial}")).await?;
+    Ok(id)
 }
 
 /// Removes a manual device. Its typed meters are still billed; later periods do not list it.
@@ -167,47 +179,6 @@ pub async fn remove_manual_device(
     tx.commit().await?;
     store.notify_changed();
     Ok(())
-}
-
-/// Joins each manual device that is not removed with the one device of its site that reports its serial number.
-pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), AdminStoreError> {
-    let found: Vec<(i64, String, String)> = sqlx::query_as(
-        "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
-         JOIN device_list l ON l.site = m.site AND l.serial = m.folded
-         WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
-    )
-    .fetch_all(&store.read)
-    .await?;
-    for (site, manual, reported) in found {
-        let mut tx = store.begin().await?;
-        if adopt(&mut tx, site, (&manual, &reported)).await? {
-            let detail = format!("device {manual} is reported as device {reported}");
-            store.acting_as("Web Admin").audit_site_in(&mut tx, site, "device.adopt", &detail).await?;
-            tx.commit().await?;
-        }
-    }
-    Ok(())
-}
-
-/// False if either device is gone meanwhile.
-async fn adopt(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    (manual, reported): (&str, &str),
-) -> Result<bool, sqlx::Error> {
-    lock_site(tx, site).await?;
-    let delete = sqlx::query(
-        "DELETE FROM manual_devices WHERE site = $1 AND id = $2
-             AND EXISTS (SELECT 1 FROM devices WHERE site = $1 AND id = $3)",
-    );
-    let delete = delete.bind(site).bind(manual.to_owned()).bind(reported.to_owned());
-    if delete.execute(&mut **tx).await?.rows_affected() == 0 {
-        return Ok(false);
-    }
-    typed_meters::hand_over(tx, site, (manual, reported)).await?;
-    bills::add_billed(tx, site, (manual, reported)).await?;
-    equipment::follow_readings(tx, site, manual, reported).await?;
-    Ok(true)
 }
 
 #[cfg(test)]

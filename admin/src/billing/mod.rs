@@ -1,11 +1,12 @@
-//! Billing: the pages that each device printed in a period, and the bills of final periods.
+//! Billing: the pages that each machine printed in a period, and the bills of final periods.
 //!
-//! - `schedule`: each customer's billing day and period length.
-//! - `usage`, `report`: the lines and sums of a usage report; its selection and queries.
-//! - `bills`: the stored lines of final periods.
-//! - `typed_meters`, `typed_input`, `typed_chain`: meters that users type in, their typo checks, and their tallies.
-//! - `manual_devices`: devices that no site reports.
-//! - `checks`: what to look at before a period becomes final.
+//! - `machine/`: which devices are one machine, and where it is billed when.
+//! - `calendar`: each site's periods and who pays them. `schedule` and `contracts` change them.
+//! - `rows`, `usage`, `pages`, `report`: the queries for a site's lines, their figures, and the selection of a report.
+//! - `bills`: the stored lines of final periods. `merges` keeps them right when devices are joined or split.
+//! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports.
+//! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
+//! - `checks`, `unread`, `month_end`, `statement`: what users look at before and after a period becomes final.
 //!
 //! Invariant: the months of a year add up to the year. Each reading is stored with its tally, computed by
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies
@@ -15,12 +16,25 @@
 //!
 //! Invariant: the bills that were sent add up, too. See `bills`.
 
+pub mod adjustments;
 pub mod bills;
+pub(crate) mod calendar;
+pub mod changes;
 pub mod checks;
+pub mod contracts;
+pub mod effect;
+pub mod machine;
 pub mod manual_devices;
+pub(crate) mod merges;
+pub mod month_end;
+pub mod pages;
 pub mod report;
+mod rows;
 pub mod schedule;
+pub mod statement;
 mod typed_chain;
 mod typed_input;
 pub mod typed_meters;
+mod typed_time;
+mod unread;
 pub mod usage;

@@ -1,22 +1,21 @@
-//! The usage report: which period of each site a selection means, and the queries for its lines.
+//! The usage report: which period of each site a selection means, and its lines.
 //!
 //! Lines are read one site at a time, by key, so memory does not grow with the fleet. Each site's lines come from
 //! one snapshot: devices are merged only within a site, so none is listed twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::TryStreamExt as _;
 use quire_proto::id::Millis;
 
-use crate::billing::schedule::{SiteBilling, site_billing};
-use crate::billing::typed_chain::TypedSite;
+use crate::billing::calendar::{SiteBilling, SitePeriod, site_billing, stored_zone};
+use crate::billing::machine::refresh::try_refresh_machines;
+use crate::billing::rows::{UsageDbRow, site_rows};
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
 use crate::database::{self, AdminStoreError, fold_case, int, uint};
 use crate::list::{ListFilter, ManagedFilter};
 use crate::model::ActionError;
-use crate::model::period::{self, Month, Period};
+use crate::model::period::{Month, Period};
 use crate::store::AdminStore;
-use crate::store::tallies::{kept_sql, tally_sql};
 
 /// The time that a report covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +24,8 @@ pub enum UsagePeriod {
     Month(Month),
     /// The same for all sites. It is final for those that were billed for exactly this period.
     Exact(Period),
+    /// The final periods that end at this time.
+    Billed(Millis),
     /// Each site's first period that is not final.
     Open,
 }
@@ -52,6 +53,8 @@ pub struct UsageQuery {
     /// Words that must all occur in a line's texts.
     pub text: String,
     pub only: Option<UsageSubset>,
+    /// Only these devices, each with the name of its site.
+    pub devices: Option<Vec<(String, String)>>,
 }
 
 impl UsageQuery {
@@ -70,127 +73,19 @@ impl UsageQuery {
             managed: ManagedFilter::All,
             text: String::new(),
             only: None,
+            devices: None,
         }
     }
-}
-
-/// The period for which a report lists one registration of a site.
-#[derive(Clone, Debug)]
-pub(crate) struct SitePeriod {
-    pub(crate) site: SiteBilling,
-    pub(crate) customer: Option<String>,
-    pub(crate) period: Period,
-    pub(crate) is_final: bool,
-}
-
-impl SitePeriod {
-    /// Its days, and whether it is final or when it will be.
-    pub(crate) fn standing(&self, now: Millis, zone: &jiff::tz::TimeZone) -> String {
-        format!("{}, {}", self.period.days(zone), self.finality(now, zone))
-    }
-
-    fn finality(&self, now: Millis, zone: &jiff::tz::TimeZone) -> String {
-        let month = Month::of_period_end(self.period.to, zone);
-        let is_ahead = self.site.open_period(zone).is_some_and(|open| open.to <= self.period.to);
-        let will_be_final = is_ahead && self.site.period_in(month, zone) == Some(self.period);
-        match (self.is_final, will_be_final) {
-            (true, _) => "final".to_owned(),
-            (false, false) => "not final: it is not a period that is billed".to_owned(),
-            (false, true) if self.period.final_at(zone) <= now => {
-                "not final yet: waiting for readings".to_owned()
-            }
-            (false, true) if now < self.period.to => {
-                format!("still running, final on {}", self.period.final_on(zone))
-            }
-            (false, true) => format!("not final until {}", self.period.final_on(zone)),
-        }
-    }
-}
-
-/// A device with the tallies at both ends of a period.
-#[derive(Debug, sqlx::FromRow)]
-pub(super) struct UsageDbRow {
-    pub(super) id: String,
-    pub(super) serial: Option<String>,
-    pub(super) vendor: Option<String>,
-    pub(super) model: Option<String>,
-    pub(super) name: Option<String>,
-    pub(super) location: Option<String>,
-    pub(super) asset: Option<String>,
-    pub(super) equipment_id: Option<String>,
-    pub(super) managed: i64,
-    pub(super) first_seen_ms: Option<i64>,
-    pub(super) start_tally: Option<Vec<u8>>,
-    pub(super) end_tally: Option<Vec<u8>>,
-    /// NULL unless the start is the end of the last bill, or is known to be typed.
-    pub(super) start_typed: Option<i64>,
-    pub(super) end_typed: i64,
 }
 
 /// Devices fetched by one query of a page.
 const DEVICES_PER_QUERY: i64 = 1_000;
 
-/// Selects the typed meters that keep an expired device `$device` of site `$site` in a period that begins at `$from`:
-/// those of a quarter before it and later.
-macro_rules! recently_typed_sql {
-    ($site:literal, $device:literal, $from:literal) => {
-        concat!(
-            "EXISTS (SELECT 1 FROM typed_meters y WHERE y.site = ",
-            $site,
-            " AND y.device = ",
-            $device,
-            " AND y.at_ms > ",
-            $from,
-            " - 8000000000)"
-        )
-    };
-}
-pub(super) use recently_typed_sql;
+/// A line's position has the key of its site in the lowest bits. The number of the site's period and the line's part follow.
+const PERIOD_SHIFT: u32 = 32;
+const PART_SHIFT: u32 = 44;
 
-/// The next `$5` devices of registration `$3` after id `$4`, with the tallies of their readings at `$1` and `$2`. It
-/// excludes devices that had expired before, unless they came back, and those of a site that had been revoked.
-/// Readings are queried only for tallies that are not cached. The second tally is NULL for a device that was
-/// first seen later. Registrations of different customers are billed apart, even if they share a cluster.
-///
-/// If `$1` is the end of the last final period, usage counts on from the device's last bill. A device without
-/// a bill was reported too late: all its usage since billing of its site began is still due. A device with
-/// unbilled readings is included, however long ago it expired.
-pub(super) const USAGE_SQL: &str = concat!(
-    "SELECT d.id, d.serial, d.vendor, d.model, coalesce(t.name, d.name) AS name,
-            coalesce(t.location, d.location) AS location, coalesce(t.asset, d.asset) AS asset, e.equipment_id,
-            coalesce(e.managed, 1) AS managed, d.first_seen_ms, b.typed AS start_typed,
-            CAST(0 AS BIGINT) AS end_typed, coalesce(b.tally, ",
-    kept_sql!("s.since_ms"),
-    ", ",
-    tally_sql!("<= s.since_ms", "DESC", "d.id", "s.cluster_id AND +o.customer = s.customer"),
-    ", ",
-    tally_sql!("> s.since_ms", "ASC", "d.id", "s.cluster_id AND +o.customer = s.customer"),
-    ") AS start_tally, coalesce(",
-    kept_sql!("$2"),
-    ", ",
-    tally_sql!("<= $2", "DESC", "d.id", "s.cluster_id AND +o.customer = s.customer"),
-    ") AS end_tally
-     FROM (SELECT key, cluster_id, customer, ended_ms, revoked_at_ms,
-                  CASE WHEN $1 = ended_ms AND billed_from_ms < $1 THEN billed_from_ms ELSE $1 END AS since_ms
-           FROM sites WHERE key = $3) s
-     JOIN devices d ON d.site = $3
-     LEFT JOIN billed b ON b.site = $3 AND b.device = d.id AND s.ended_ms = $1
-     LEFT JOIN typed t ON t.site = $3 AND t.device = d.id
-     LEFT JOIN equipment e ON e.site = $3 AND e.device = d.id
-     WHERE d.id > $4 AND (d.metered_at_ms > coalesce(b.through_ms, s.since_ms)
-         OR ((s.revoked_at_ms IS NULL OR s.revoked_at_ms > $1) AND (d.expired_at_ms = 0 OR d.expired_at_ms > $1 OR ",
-    recently_typed_sql!("$3", "d.id", "$1"),
-    "))) ORDER BY d.id LIMIT $5"
-);
-
-/// The same for a final period, from the stored bills.
-const BILLS_SQL: &str = "SELECT b.device AS id, b.serial, b.vendor, b.model, b.name, b.location, b.asset,
-        coalesce(b.equipment_id, e.equipment_id) AS equipment_id, coalesce(b.managed, e.managed, 1) AS managed,
-        CAST(NULL AS BIGINT) AS first_seen_ms, b.start_typed, b.end_typed, b.start_tally, b.end_tally
-     FROM bills b LEFT JOIN equipment e ON e.site = $3 AND e.device = b.device
-     WHERE b.from_ms = $1 AND b.until_ms = $2 AND b.site = $3 AND b.device > $4 ORDER BY b.device LIMIT $5";
-
-/// The id and [`UsageLine::key`] of the device after which a listing continues.
+/// The id and [`UsageLine::position`] of the line after which a listing continues.
 pub type UsageCursor = (String, i64);
 
 /// A row of `bill_periods`, with the name of its customer if that is in scope.
@@ -200,6 +95,7 @@ struct FinalPeriodRow {
     from_ms: i64,
     until_ms: i64,
     customer_key: Option<i64>,
+    time_zone: Option<String>,
     customer: Option<String>,
 }
 
@@ -234,8 +130,12 @@ pub async fn usage_report(
         sites.first().ok_or_else(|| ActionError::no_site(name))?;
     }
     let mut billed = final_periods(store, query.period).await?;
-    let resolve = |site: SiteBilling| resolve(store, billed.remove(&site.key), site, query.period);
-    let mut sites: Vec<SitePeriod> = sites.into_iter().filter_map(resolve).collect();
+    sites.retain(|site| {
+        query.devices.as_ref().is_none_or(|devices| devices.iter().any(|it| it.0 == site.name))
+    });
+    let resolve =
+        |site: SiteBilling| resolve(store, billed.remove(&site.key).unwrap_or_default(), &site, query.period);
+    let mut sites: Vec<SitePeriod> = sites.into_iter().flat_map(resolve).collect();
     sites.retain(|of| of.period.has_begun(now) && (customer.is_none() || of.customer == customer));
     if query.site.is_none() && sites.iter().any(|of| of.is_final) {
         // A final report stays as it was sent: without the sites whose billing began later.
@@ -249,6 +149,9 @@ pub async fn usage_report(
     {
         return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
     }
+    if sites.iter().any(|of| !of.is_final) {
+        try_refresh_machines(store).await;
+    }
     let terms = quire_web::search::terms(&query.text);
     Ok(UsageReport { store: store.clone(), query: query.clone(), terms, sites })
 }
@@ -257,13 +160,18 @@ pub async fn usage_report(
 async fn final_periods(
     store: &AdminStore,
     period: UsagePeriod,
-) -> Result<BTreeMap<i64, FinalPeriodRow>, AdminStoreError> {
-    let select = "SELECT p.site, p.from_ms, p.until_ms, p.customer AS customer_key, c.name AS customer
+) -> Result<BTreeMap<i64, Vec<FinalPeriodRow>>, AdminStoreError> {
+    let select =
+        "SELECT p.site, p.from_ms, p.until_ms, p.time_zone, p.customer AS customer_key, c.name AS customer
          FROM bill_periods p LEFT JOIN customers c ON c.key = p.customer";
     let rows = match period {
         UsagePeriod::Open => return Ok(BTreeMap::new()),
         UsagePeriod::Month(month) => {
-            sqlx::query_as(store.scoped(format!("{select} WHERE p.month = $1"))).bind(month.short())
+            sqlx::query_as(store.scoped(format!("{select} WHERE p.month = $1 ORDER BY p.until_ms")))
+                .bind(month.short())
+        }
+        UsagePeriod::Billed(until) => {
+            sqlx::query_as(store.scoped(format!("{select} WHERE p.until_ms = $1"))).bind(int(until.0)?)
         }
         UsagePeriod::Exact(period) => {
             let rows =
@@ -272,31 +180,36 @@ async fn final_periods(
         }
     };
     let rows: Vec<FinalPeriodRow> = rows.fetch_all(&store.read).await?;
-    Ok(rows.into_iter().map(|row| (row.site, row)).collect())
+    let mut periods = BTreeMap::<i64, Vec<_>>::new();
+    rows.into_iter().for_each(|row| periods.entry(row.site).or_default().push(row));
+    Ok(periods)
 }
 
+/// A site's periods in a selection, in time order.
 fn resolve(
     store: &AdminStore,
-    billed: Option<FinalPeriodRow>,
-    site: SiteBilling,
+    billed: Vec<FinalPeriodRow>,
+    site: &SiteBilling,
     asked: UsagePeriod,
-) -> Option<SitePeriod> {
-    let stored =
-        billed.as_ref().map(|row| Period { from: Millis(uint(row.from_ms)), to: Millis(uint(row.until_ms)) });
-    let here = |at| period::nearest_midnight(at, &store.zone);
-    let period = match (asked, stored) {
-        (UsagePeriod::Exact(period), _) => period,
-        // In another time zone than that of the bills, it is worked out from the readings.
-        (_, Some(stored)) => Period { from: here(stored.from), to: here(stored.to) },
-        (UsagePeriod::Month(month), None) => site.period_in(month, &store.zone)?,
-        (UsagePeriod::Open, None) => site.open_period(&store.zone)?,
+) -> Vec<SitePeriod> {
+    let stored = |row: FinalPeriodRow| SitePeriod {
+        customer: if row.customer_key.is_some() { row.customer } else { Some(site.customer.clone()) },
+        customer_key: row.customer_key.unwrap_or(site.customer_key),
+        zone: stored_zone(store, row.time_zone.as_deref()),
+        is_final: true,
+        ..site.period(&site.payer, Period { from: Millis(uint(row.from_ms)), to: Millis(uint(row.until_ms)) })
     };
-    let is_final = stored == Some(period);
-    let customer = match billed {
-        Some(row) if row.customer_key.is_some() => row.customer,
-        _ => Some(site.customer.clone()),
+    let mut periods: Vec<SitePeriod> = billed.into_iter().map(stored).collect();
+    let mut open = match asked {
+        _ if site.is_superseded() => Vec::new(),
+        UsagePeriod::Billed(_) => Vec::new(),
+        UsagePeriod::Exact(period) => site.parts_of(period),
+        UsagePeriod::Month(month) => site.periods_in(month),
+        UsagePeriod::Open => site.open_period().into_iter().collect(),
     };
-    (is_final || !site.is_superseded()).then_some(SitePeriod { site, customer, period, is_final })
+    open.retain(|of| of.customer.is_some() && (periods.is_empty() || of.final_at.is_some()));
+    periods.append(&mut open);
+    periods
 }
 
 /// What devices used in exactly this period, by site and id, those behind `after`.
@@ -341,8 +254,7 @@ impl UsageReport {
 
     /// The days of its periods, and whether they are final. `None` without sites.
     pub(crate) fn standing(&self, now: Millis) -> Option<String> {
-        let each: BTreeSet<String> =
-            self.billed_sites().map(|of| of.standing(now, &self.store.zone)).collect();
+        let each: BTreeSet<String> = self.billed_sites().map(|of| of.standing(now)).collect();
         let (sites, done) =
             (self.billed_sites().count(), self.billed_sites().filter(|of| of.is_final).count());
         match (each.len(), done) {
@@ -361,8 +273,8 @@ impl UsageReport {
         &self,
         mut each: impl FnMut(UsageLine) -> Result<(), E>,
     ) -> Result<(), E> {
-        for site in &self.sites {
-            self.site_lines(site, ("", i64::MAX), &mut each).await?;
+        for n in 0..self.sites.len() {
+            self.site_lines(n, ("", i64::MAX), &mut each).await?;
         }
         Ok(())
     }
@@ -376,16 +288,26 @@ impl UsageReport {
         after: Option<UsageCursor>,
         limit: u32,
     ) -> Result<Vec<UsageLine>, AdminStoreError> {
-        let (first_id, first_site) = after.unwrap_or_default();
-        let (mut lines, limit) = (Vec::new(), limit as usize);
-        for site in self.sites.iter().filter(|of| of.site.key >= first_site) {
-            let mut next = Some(if site.site.key == first_site { first_id.clone() } else { String::new() });
-            while let Some(after) = next.filter(|_| lines.len() < limit) {
-                let mut keep = |line| {
-                    lines.push(line);
+        let order = |id: &str, at: i64| (at % (1 << PERIOD_SHIFT), at % (1 << PART_SHIFT), id.to_owned(), at);
+        let (id, position) = after.unwrap_or_default();
+        let (mut lines, mut last, limit) = (Vec::new(), order(&id, position), limit as usize);
+        for n in 0..self.sites.len() {
+            let mut next = match (self.sites[n].site.key, self.position(n)).cmp(&(last.0, last.1)) {
+                std::cmp::Ordering::Less => None,
+                std::cmp::Ordering::Equal => Some(id.clone()),
+                std::cmp::Ordering::Greater => Some(String::new()),
+            };
+            while let Some(first) = next.filter(|_| lines.len() < limit) {
+                // A query begins with the last device of the one before, which may have further parts.
+                let mut keep = |line: UsageLine| {
+                    let place = order(&line.id, line.position);
+                    if place > last {
+                        last = place;
+                        lines.push(line);
+                    }
                     Ok::<(), AdminStoreError>(())
                 };
-                next = self.site_lines(site, (&after, DEVICES_PER_QUERY), &mut keep).await?;
+                next = self.site_lines(n, (&first, DEVICES_PER_QUERY), &mut keep).await?;
             }
         }
         lines.truncate(limit);
@@ -406,41 +328,29 @@ impl UsageReport {
         Ok(sums.lines())
     }
 
-    /// Hands the lines of a site's next `limit` devices to `each`. Returns the last id if there may be more.
+    /// The position of the first line of period `n`.
+    fn position(&self, n: usize) -> i64 {
+        let key = self.sites[n].site.key;
+        key + ((self.sites[..n].iter().rev().take_while(|of| of.site.key == key).count() as i64)
+            << PERIOD_SHIFT)
+    }
+
+    /// Like [`site_rows`], for the selected lines of period `n`.
     async fn site_lines<E: From<AdminStoreError>>(
         &self,
-        of: &SitePeriod,
-        (after, limit): (&str, i64),
+        n: usize,
+        range: (&str, i64),
         each: &mut impl FnMut(UsageLine) -> Result<(), E>,
     ) -> Result<Option<String>, E> {
-        let ends = (int(of.period.from.0)?, int(of.period.to.0)?);
-        let mut connection = self.store.read.acquire().await.map_err(AdminStoreError::from)?;
-        let mut typed = match of.site.has_typed_meters() && !of.is_final {
-            true => TypedSite::load(&mut connection, &of.site, ends).await.map_err(AdminStoreError::from)?,
-            false => TypedSite::default(),
+        let (of, first) = (&self.sites[n], self.position(n));
+        let mut emit = |row: UsageDbRow| {
+            let position = first + (row.part << PART_SHIFT);
+            UsageLine::of(row, of)
+                .filter(|line| self.selects(line))
+                .map_or(Ok(()), |line| each(UsageLine { position, ..line }))
         };
-        let manual = std::mem::take(&mut typed.manual);
-        let mut manual = manual.into_iter().filter(|row| row.id.as_str() > after).collect::<Vec<_>>();
-        manual.sort_by(|one, other| other.id.cmp(&one.id));
-        let mut emit = |mut row: UsageDbRow| {
-            typed.apply(&mut row);
-            UsageLine::of(row, of).filter(|line| self.selects(line)).map_or(Ok(()), &mut *each)
-        };
-        let rows = sqlx::query_as::<_, UsageDbRow>(if of.is_final { BILLS_SQL } else { USAGE_SQL });
-        let rows = rows.bind(ends.0).bind(ends.1).bind(of.site.key).bind(after.to_owned()).bind(limit);
-        let (mut rows, mut count, mut last) = (rows.fetch(&mut *connection), 0, None);
-        while let Some(row) = rows.try_next().await.map_err(AdminStoreError::from)? {
-            while let Some(earlier) = manual.pop_if(|manual| manual.id < row.id) {
-                emit(earlier)?;
-            }
-            count += 1;
-            last = (count == limit).then(|| row.id.clone());
-            emit(row)?;
-        }
-        if last.is_none() {
-            manual.into_iter().rev().try_for_each(emit)?;
-        }
-        Ok(last)
+        let mut db = self.store.read.acquire().await.map_err(AdminStoreError::from)?;
+        site_rows(&mut db, of, range, &mut emit).await
     }
 
     fn selects(&self, line: &UsageLine) -> bool {
@@ -450,7 +360,12 @@ impl UsageReport {
             Some(UsageSubset::Typed) => line.typed,
             Some(UsageSubset::Silent) => line.silent,
         };
-        is_kind && self.query.managed.admits(line.managed) && self.finds(line)
+        let is_chosen = self
+            .query
+            .devices
+            .as_ref()
+            .is_none_or(|all| all.iter().any(|it| it.0 == line.site && it.1 == line.id));
+        is_kind && is_chosen && self.query.managed.admits(line.managed) && self.finds(line)
     }
 
     fn finds(&self, line: &UsageLine) -> bool {
@@ -468,6 +383,7 @@ impl UsageReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::billing::rows::USAGE_SQL;
     use crate::sites::add_site;
 
     #[tokio::test]

@@ -2,19 +2,17 @@
 //!
 //! Typed meters are kept apart from readings, and change no stored tally. The device's next reading counts on from
 //! the same earlier one, so it includes the typed pages and does not add to them. Only where readings cannot show
-//! those pages (before the first one, and across a counter reset) are they added to all later tallies.
+//! those pages (before the first one, and across a counter reset) are they added to all later tallies. A restarted
+//! meter also takes back what the readings counted for the step to its values.
 //!
 //! Invariant: no page is counted twice. A typed meter counts no more than the next reading shows, and what was
 //! billed beyond that is a credit (`bills`).
 
 use std::collections::BTreeMap;
 
-use prost::Message as _;
 use quire_proto::store::{Stand, Tally};
 use sqlx::AnyConnection;
 
-use crate::billing::report::UsageDbRow;
-use crate::billing::schedule::SiteBilling;
 use crate::database::uint;
 use crate::model::tally::{self, TOTAL, stand_of, stand_or_insert};
 use crate::model::units;
@@ -39,15 +37,6 @@ const TYPED_SQL: &str = concat!(
      WHERE m.site = $1 AND ($2 = '' OR m.device = $2) ORDER BY m.device, m.at_ms"
 );
 
-/// The devices of site `$3` that no site reports, for a period that begins at `$1`. `$2` is the site's `ended_ms`.
-const MANUAL_SQL: &str = "SELECT m.id, m.serial, CAST(NULL AS TEXT) AS vendor, m.model, CAST(NULL AS TEXT) AS name,
-        CAST(NULL AS TEXT) AS location, CAST(NULL AS TEXT) AS asset, e.equipment_id, coalesce(e.managed, 1) AS managed,
-        CAST(NULL AS BIGINT) AS first_seen_ms, b.typed AS start_typed, CAST(0 AS BIGINT) AS end_typed,
-        b.tally AS start_tally, b.tally AS end_tally
-     FROM manual_devices m LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
-     LEFT JOIN billed b ON b.site = m.site AND b.device = m.id AND $1 = $2
-     WHERE m.site = $3 AND (m.retired_at_ms = 0 OR m.retired_at_ms > $1)";
-
 #[derive(sqlx::FromRow)]
 struct TypedRow {
     device: String,
@@ -62,15 +51,15 @@ struct TypedRow {
 }
 
 /// A tally, and whether it is of a typed meter.
-pub(super) type MarkedTally = (Tally, bool);
+pub(crate) type MarkedTally = (Tally, bool);
 
 /// The typed meters of one device as tallies.
 #[derive(Debug, Default)]
-pub(super) struct TypedChain {
+pub(crate) struct TypedChain {
     /// In time order.
     pub(super) tallies: Vec<Tally>,
-    /// Usage that the readings from its time on do not show.
-    offsets: Vec<Tally>,
+    /// The usage to add to the readings from its time on, and the usage to deduct from them.
+    offsets: Vec<(Tally, Tally)>,
 }
 
 impl TypedChain {
@@ -104,6 +93,7 @@ impl TypedChain {
             tallies.push(last.clone());
         }
         let total = |tally: &Tally| stand_of(tally, TOTAL).map_or((0, 0), |total| (total.epoch, total.value));
+        let is_restarted = gap.iter().any(|row| row.restarted == 1);
         // The most that the typed meters may count, and the reading whose tally is raised to that.
         let (most, raised) = match (&earlier, &later, &confirming) {
             (_, None, _) => (last, None),
@@ -115,9 +105,23 @@ impl TypedChain {
                 let values = [shown.total, shown.mono, shown.color];
                 (if continues { count_on(&mut base, values, 0) } else { last }, Some(first))
             }
+            (Some(earlier), Some(first), second) if is_restarted => {
+                // A tally shows the old count until a second reading confirms the new one.
+                let is_new = |it: &&Tally| total(it) != total(earlier);
+                match [first].into_iter().chain(second).find(is_new) {
+                    // The old count was entered again.
+                    Some(new) if total(&base).1 < total(earlier).1 && total(earlier).1 <= total(new).1 => {
+                        (first.clone(), None)
+                    }
+                    Some(new) if total(new).1 >= total(&base).1 => {
+                        let shown = tally::lifetime_totals(new);
+                        (count_on(&mut base, [shown.total, shown.mono, shown.color], 0), Some(new))
+                    }
+                    _ => (last, Some(first)),
+                }
+            }
             (Some(earlier), Some(first), Some(second))
-                if total(second).0 > total(earlier).0
-                    && (total(second).1 < total(earlier).1 || gap.iter().any(|row| row.restarted == 1)) =>
+                if total(second).0 > total(earlier).0 && total(second).1 < total(earlier).1 =>
             {
                 (last, Some(first))
             }
@@ -132,15 +136,18 @@ impl TypedChain {
         }
         if let Some(raised) = raised {
             let mut offset = Tally { at_ms: later.as_ref().map_or(0, |later| later.at_ms), ..most };
+            let mut surplus = if is_restarted { raised.clone() } else { Tally::default() };
+            tally::deduct_from(&mut offset.clone(), &mut surplus);
             tally::deduct_from(&mut raised.clone(), &mut offset);
-            self.offsets.push(offset);
+            self.offsets.push((offset, surplus));
         }
     }
 
     fn with_offsets(&self, mut tally: Tally) -> Tally {
         let at_ms = tally.at_ms;
-        for offset in self.offsets.iter().filter(|offset| offset.at_ms <= at_ms) {
-            tally::add_used(&mut tally, offset);
+        for (more, less) in self.offsets.iter().filter(|offset| offset.0.at_ms <= at_ms) {
+            tally::add_used(&mut tally, more);
+            tally::deduct_from(&mut less.clone(), &mut tally);
         }
         tally
     }
@@ -185,52 +192,4 @@ fn restart(last: &Tally, values: [Option<u64>; 3]) -> Tally {
         }
     }
     tally
-}
-
-/// The typed meters of a site, for one period.
-#[derive(Debug, Default)]
-pub(super) struct TypedSite {
-    chains: BTreeMap<String, TypedChain>,
-    /// Rows of the devices that no site reports.
-    pub(super) manual: Vec<UsageDbRow>,
-    since_ms: u64,
-    until_ms: u64,
-}
-
-impl TypedSite {
-    pub(super) async fn load(
-        connection: &mut AnyConnection,
-        site: &SiteBilling,
-        (from_ms, until_ms): (i64, i64),
-    ) -> Result<TypedSite, sqlx::Error> {
-        let chains = TypedChain::load(connection, site.key, None).await?;
-        let mut manual = Vec::new();
-        if site.revoked_at_ms.is_none_or(|revoked| revoked > from_ms) {
-            let rows = sqlx::query_as(MANUAL_SQL).bind(from_ms).bind(site.ended_ms.unwrap_or(-1));
-            manual = rows.bind(site.key).fetch_all(connection).await?;
-        }
-        manual.iter_mut().for_each(|row: &mut UsageDbRow| row.end_tally = None);
-        Ok(TypedSite {
-            chains,
-            manual,
-            since_ms: uint(site.unbilled_since(from_ms)),
-            until_ms: uint(until_ms),
-        })
-    }
-
-    /// Replaces the tallies of a device's readings where its typed meters apply.
-    pub(super) fn apply(&self, row: &mut UsageDbRow) {
-        let Some(chain) = self.chains.get(&row.id) else { return };
-        if row.start_typed.is_none() {
-            let read = row.start_tally.as_deref().map(tally::decode);
-            let start = chain.at(self.since_ms, read.clone()).or_else(|| chain.after(self.since_ms, read));
-            row.start_typed = start.as_ref().map(|(_, typed)| i64::from(*typed));
-            row.start_tally = start.map(|(tally, _)| tally.encode_to_vec());
-        }
-        let end = chain.at(self.until_ms, row.end_tally.as_deref().map(tally::decode));
-        row.end_typed = i64::from(end.as_ref().is_some_and(|(_, typed)| *typed));
-        row.end_tally = end.map(|(tally, _)| tally.encode_to_vec());
-        let first_typed = chain.tallies.first().and_then(|first| i64::try_from(first.at_ms).ok());
-        row.first_seen_ms = row.first_seen_ms.into_iter().chain(first_typed).min();
-    }
 }

@@ -3,9 +3,11 @@
 use quire_proto::reading::Counters;
 use quire_web::grouped;
 
-use crate::billing::usage::unclassified;
-use crate::model::ActionError;
+use crate::billing::pages;
+use crate::model::{ActionError, units};
 
+/// The pages a day that are expected of a device whose rate is not known.
+pub(super) const DEFAULT_PAGES_PER_DAY: u64 = 300;
 /// No device has counted this much.
 const MAX_COUNT: u64 = 999_999_999_999;
 /// How far mono and colour may be off the total, because the device printed while it was read.
@@ -17,6 +19,10 @@ pub(super) type TypedCounts = [Option<u64>; 3];
 
 pub(super) fn counts_of(counters: &Counters) -> TypedCounts {
     [counters.total, counters.mono, counters.color]
+}
+
+fn unclassified(counts: TypedCounts) -> Option<i64> {
+    pages::unclassified(counts.map(|count| count.map(units::signed)))
 }
 
 /// Parses a count as people write it: `48210`, `48 210`, `48,210`, `48.210` or `48'210`.
@@ -43,7 +49,7 @@ pub(super) fn complete(typed: TypedCounts, previous: TypedCounts) -> Result<Type
     }
     let [_, had_mono, had_color] = previous.map(|count| count.is_some());
     // Pages of the past that are in the total alone.
-    let rest = if had_mono || had_color { unclassified(previous[0], previous[1], previous[2]) } else { None };
+    let rest = if had_mono || had_color { unclassified(previous) } else { None };
     let rest = rest.filter(|_| previous[0].is_some()).unwrap_or(0);
     let other = |total: u64, part: u64| {
         let left = total.checked_sub(part).and_then(|left| left.checked_add_signed(rest.saturating_neg()));
@@ -99,13 +105,8 @@ impl TypedNeighbours {
                 ));
             }
         }
-        let rest = |counts: TypedCounts| {
-            counts
-                .iter()
-                .all(Option::is_some)
-                .then(|| unclassified(counts[0], counts[1], counts[2]))
-                .flatten()
-        };
+        let rest =
+            |counts: TypedCounts| counts.iter().all(Option::is_some).then(|| unclassified(counts)).flatten();
         let off = rest(counts).map_or(0, |now| now.abs_diff(rest(self.previous).unwrap_or(0)));
         if off > SUM_TOLERANCE {
             return Some(format!("monochrome and colour differ from the total by {} pages", grouped(&off)));

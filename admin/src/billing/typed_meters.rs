@@ -1,30 +1,34 @@
 //! Meters that users type in for devices that cannot be read: storing, correcting, removing and listing them.
 //!
-//! A device has one typed meter a day, so typing that day again corrects it. It is dated at noon, which lies in the
-//! same period in nearly every time zone, or at the present time on the present day.
+//! A device has one typed meter a day, so typing that day again corrects it. `typed_time` finds its time.
 //!
 //! Invariant: a typed meter never changes once a period that includes it is final.
 
 use jiff::civil::Date;
 use quire_proto::id::Millis;
-use quire_proto::input::{DateInput, parse_date};
 use serde::{Deserialize, Serialize};
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AnyConnection, Transaction};
 use utoipa::ToSchema;
 
-use crate::billing::manual_devices::is_manual;
-use crate::billing::schedule::{SiteBilling, site_billing};
+use crate::billing::calendar::{SiteBilling, site_billing};
+use crate::billing::machine::load::shown_meters;
+use crate::billing::machine::sources::mark_stale;
 use crate::billing::typed_chain::{MarkedTally, TypedChain};
 pub(crate) use crate::billing::typed_input::parse_count;
-use crate::billing::typed_input::{TypedCounts, TypedNeighbours, complete, counts_of};
+use crate::billing::typed_input::{DEFAULT_PAGES_PER_DAY, TypedCounts, TypedNeighbours, complete, counts_of};
+use crate::billing::typed_time;
 use crate::billing::usage::{CounterSnapshot, device_title};
 use crate::database::{AdminStoreError, fold_case, int, strip_nul, uint};
 use crate::model::period::{self, DAY_MS};
 use crate::model::{ActionError, format_time, tally};
 use crate::store::{AdminStore, tallies};
 
-/// The pages a day that are expected of a device whose rate is not known.
-const DEFAULT_PAGES_PER_DAY: u64 = 300;
+/// The beginning of a manual device's id. The ids that sites give have no hyphen.
+pub(super) const MANUAL_ID_PREFIX: &str = "manual-";
+
+pub(crate) fn is_manual(id: &str) -> bool {
+    id.starts_with(MANUAL_ID_PREFIX)
+}
 
 /// Lifetime counters as a user read them at the machine.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
@@ -108,9 +112,9 @@ pub(crate) struct MeteredDevice {
     pub(crate) id: String,
     pub(crate) title: String,
     pub(crate) serial: Option<String>,
-    first_seen_ms: Option<i64>,
+    pub(crate) first_seen_ms: Option<i64>,
     /// When a manual device was removed.
-    removed_at: Option<Millis>,
+    pub(super) removed_at: Option<Millis>,
 }
 
 /// The latest registration of a site in scope.
@@ -127,8 +131,28 @@ pub(crate) async fn metered_device(
     site: &str,
     device: &str,
 ) -> Result<MeteredDevice, ActionError> {
+    let (latest, mut db) = (billed_site(store, site).await?, store.read.acquire().await?);
+    // The site's new collector may not have found it.
+    let mut sites = site_billing(store, &mut db, Some(latest.customer_key)).await?;
+    sites.retain(|site| site.key == latest.key || site.folded == latest.folded && site.is_active());
+    while let Some(site) = sites.pop() {
+        if let Some(found) = find_metered_device(&mut db, &site, device).await? {
+            return Ok(found);
+        }
+    }
+    Err(ActionError::NotFound(format!(
+        "`{}` has no device with the id or serial number `{device}`",
+        latest.name
+    )))
+}
+
+/// The same within one registration.
+pub(super) async fn find_metered_device(
+    db: &mut AnyConnection,
+    site: &SiteBilling,
+    device: &str,
+) -> Result<Option<MeteredDevice>, ActionError> {
     type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>, i64);
-    let site = billed_site(store, site).await?;
     let rows = sqlx::query_as(
         "SELECT id, vendor, model, serial, first_seen_ms, expired_at_ms FROM devices
          WHERE site = $1 AND (id = $2 OR lower(serial) = $3)
@@ -136,7 +160,7 @@ pub(crate) async fn metered_device(
          WHERE site = $1 AND (id = $2 OR folded = $3)",
     );
     let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
-    let mut rows: Vec<Row> = rows.fetch_all(&store.read).await?;
+    let mut rows: Vec<Row> = rows.fetch_all(db).await?;
     if rows.iter().any(|row| row.0 == device) {
         rows.retain(|row| row.0 == device);
     } else if rows.iter().any(|row| row.5 == 0) {
@@ -148,19 +172,19 @@ pub(crate) async fn metered_device(
             format!("several devices of `{name}` have the serial number `{device}`: name one by its id");
         return Err(ActionError::Invalid(why));
     }
-    let missing =
-        || ActionError::NotFound(format!("`{name}` has no device with the id or serial number `{device}`"));
-    let (id, vendor, model, serial, first_seen_ms, left_ms) = rows.pop().ok_or_else(missing)?;
+    let Some((id, vendor, model, serial, first_seen_ms, left_ms)) = rows.pop() else { return Ok(None) };
     let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&id));
     let removed_at = (left_ms > 0 && is_manual(&id)).then_some(Millis(uint(left_ms)));
-    Ok(MeteredDevice { site, id, title, serial, first_seen_ms, removed_at })
+    Ok(Some(MeteredDevice { site: site.clone(), id, title, serial, first_seen_ms, removed_at }))
 }
 
 /// Today, or the last day of the site's open period if that has ended and will soon be final.
-pub(crate) fn default_meter_day(store: &AdminStore, site: &SiteBilling, now: Millis) -> Date {
-    let today = period::local(now, &store.zone).date();
-    let closing = site.open_period(&store.zone).filter(|open| now.0 < open.final_at(&store.zone).0 + DAY_MS);
-    closing.map_or(today, |open| open.last_day(&store.zone).min(today))
+pub(crate) fn default_meter_day(site: &SiteBilling, now: Millis) -> Date {
+    let today = period::local(now, site.zone()).date();
+    let closing = site
+        .open_period()
+        .filter(|open| open.customer.is_some() && open.final_at.is_some_and(|at| now.0 < at.0 + DAY_MS));
+    closing.map_or(today, |open| open.period.last_day(&open.zone).min(today))
 }
 
 /// A device's latest meters, read or typed.
@@ -188,34 +212,56 @@ pub async fn type_meter(
     now: Millis,
 ) -> Result<TypedMeterLine, ActionError> {
     let device = metered_device(store, &new.site, &new.device).await?;
+    let zone = device.site.zone();
     let day = match new.date.as_deref().map(str::trim).filter(|date| !date.is_empty()) {
-        Some(date) => parse_day(store, date, now)?,
-        None => default_meter_day(store, &device.site, now),
+        Some(date) => period::parse_day(date, zone, now).map_err(ActionError::Invalid)?,
+        None => default_meter_day(&device.site, now),
     };
-    if device.removed_at.is_some_and(|at| period::local(at, &store.zone).date() < day) {
+    if device.removed_at.is_some_and(|at| period::local(at, zone).date() < day) {
         return Err(ActionError::Invalid(format!(
             "the device was removed before {day}: add it again, or choose an earlier day"
         )));
     }
-    let at_ms = match day.cmp(&period::local(now, &store.zone).date()) {
-        std::cmp::Ordering::Less => period::midnight(day, &store.zone).0 + DAY_MS / 2,
-        std::cmp::Ordering::Equal => now.0,
-        std::cmp::Ordering::Greater => {
-            return Err(ActionError::Invalid(format!("{day} is in the future")));
-        }
-    };
+    let at_ms = typed_time::usual(day, zone, now)?;
     let mut tx = store.begin().await?;
-    let ended_ms = lock_billed_site(&mut tx, &device.site).await?;
+    put_meter(store, &mut tx, (&device, new), (day, at_ms), now).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    let stored = typed_meters(store, Some(&device.site.name), Some(&device.id)).await?;
+    let stored = stored.into_iter().find(|line| line.date == day.to_string());
+    stored.ok_or_else(|| ActionError::NotFound("the meter was removed meanwhile".to_owned()))
+}
+
+/// The checks and writes of [`type_meter`], for a meter of this day and time. Returns the completed counts.
+pub(super) async fn put_meter(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    (device, new): (&MeteredDevice, &NewTypedMeter),
+    (day, mut at_ms): (Date, u64),
+    now: Millis,
+) -> Result<TypedCounts, ActionError> {
+    let ended_ms = lock_billed_site(tx, &device.site).await?;
     let billed = sqlx::query_scalar("SELECT count(*) FROM billed WHERE site = $1 AND device = $2");
-    let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut *tx).await?;
+    let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut **tx).await?;
     if billed > 0 && int(at_ms)? <= ended_ms {
-        let first = period::local(Millis(uint(ended_ms)), &store.zone).strftime("%-d %B %Y").to_string();
+        let first =
+            period::local(Millis(uint(ended_ms)), device.site.zone()).strftime("%-d %B %Y").to_string();
         return Err(ActionError::Invalid(format!(
             "the period of {day} is final: choose {first} or a later day"
         )));
     }
-    let was = delete_meter(&mut tx, &device, day).await?;
-    let counts = checked_counts(&mut tx, &device, new, at_ms).await?;
+    if new.restarted {
+        let (day, total) = (
+            period::whole_day(day, device.site.zone()),
+            complete([new.total, new.mono, new.color], [None; 3])?[0],
+        );
+        let times = (int(day.from.0.saturating_sub(typed_time::RESTART_LOOKBACK_MS))?, int(day.to.0)?);
+        let read = shown_meters(tx, device.site.key, &device.id, times).await?;
+        at_ms = typed_time::when_restarted(&read, day, total.unwrap_or(0), at_ms)
+            .max(device.site.foreign_until().0 + 1);
+    }
+    let was = delete_meter(tx, device, day).await?;
+    let counts = checked_counts(tx, device, new, at_ms).await?;
     let mut insert = sqlx::query(
         "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms)
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",
@@ -225,7 +271,7 @@ pub async fn type_meter(
         insert = insert.bind(count.map(int).transpose()?);
     }
     let insert = insert.bind(i64::from(new.restarted)).bind(strip_nul(store.actor())).bind(int(now.0)?);
-    insert.execute(&mut *tx).await?;
+    insert.execute(&mut **tx).await?;
     let named = ["total", "mono", "colour"].into_iter().zip(counts);
     let mut parts: Vec<String> =
         named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
@@ -233,12 +279,9 @@ pub async fn type_meter(
     parts.extend(new.confirm.then(|| "confirmed".to_owned()));
     parts.extend(was.map(|total| format!("total was {total}")));
     let detail = format!("device {} on {day}: {}", device.id, parts.join(", "));
-    store.audit_site_in(&mut tx, device.site.key, "meter.type", &detail).await?;
-    tx.commit().await?;
-    store.notify_changed();
-    let stored = typed_meters(store, Some(&device.site.name), Some(&device.id)).await?;
-    let stored = stored.into_iter().find(|line| line.date == day.to_string());
-    stored.ok_or_else(|| ActionError::NotFound("the meter was removed meanwhile".to_owned()))
+    store.audit_site_in(tx, device.site.key, "meter.type", &detail).await?;
+    mark_stale(tx, device.site.key, &device.id, int(at_ms)?).await?;
+    Ok(counts)
 }
 
 /// Removes a typed meter whose period is not final.
@@ -253,7 +296,7 @@ pub async fn remove_typed_meter(
     now: Millis,
 ) -> Result<(), ActionError> {
     let device = metered_device(store, site, device).await?;
-    let day = parse_day(store, date, now)?;
+    let day = period::parse_day(date, device.site.zone(), now).map_err(ActionError::Invalid)?;
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, &device.site).await?;
     let total = delete_meter(&mut tx, &device, day).await?;
@@ -264,15 +307,6 @@ pub async fn remove_typed_meter(
     tx.commit().await?;
     store.notify_changed();
     Ok(())
-}
-
-fn parse_day(store: &AdminStore, text: &str, now: Millis) -> Result<Date, ActionError> {
-    match parse_date(text).map_err(ActionError::Invalid)? {
-        DateInput::Month(_) => {
-            Err(ActionError::Invalid(format!("`{text}` is a month: name a day, as in 2026-12-31")))
-        }
-        date => Ok(period::local(date.start(&store.zone, now), &store.zone).date()),
-    }
 }
 
 /// The typed meters in scope, latest first: all, or those of one site or of one device id.
@@ -324,11 +358,12 @@ pub(super) async fn lock_billed_site(
     site: &SiteBilling,
 ) -> Result<i64, ActionError> {
     let lock = sqlx::query_scalar(
-        "UPDATE sites SET reading_count = reading_count WHERE key = $1 AND revoked_at_ms IS NULL
+        "UPDATE sites SET reading_count = reading_count WHERE key = $1 AND (revoked_at_ms IS NULL OR $2 = 1)
          RETURNING coalesce(ended_ms, 0)",
     );
     let revoked = || ActionError::Invalid(format!("the site `{}` is revoked: add it again first", site.name));
-    lock.bind(site.key).fetch_optional(&mut **tx).await?.ok_or_else(revoked)
+    let is_replaced = site.revoked_at_ms.is_some() && site.is_active();
+    lock.bind(site.key).bind(i64::from(is_replaced)).fetch_optional(&mut **tx).await?.ok_or_else(revoked)
 }
 
 /// Deletes a day's typed meter, and returns its total.
@@ -337,6 +372,11 @@ async fn delete_meter(
     device: &MeteredDevice,
     day: Date,
 ) -> Result<Option<i64>, ActionError> {
+    let whole_day = period::whole_day(day, device.site.zone());
+    if whole_day.to <= device.site.foreign_until() {
+        device.site.open_midnight(day)?;
+    }
+    mark_stale(tx, device.site.key, &device.id, int(whole_day.from.0)?).await?;
     let delete = sqlx::query_as(
         "DELETE FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 RETURNING total, locked",
     );
@@ -350,7 +390,7 @@ async fn delete_meter(
 }
 
 /// A device's meters before and after a time, and the time of its first one.
-async fn surroundings(
+pub(super) async fn surroundings(
     tx: &mut Transaction<'_, Any>,
     device: &MeteredDevice,
     at_ms: i64,
@@ -387,25 +427,4 @@ async fn checked_counts(
         }
         None => Ok(counts),
     }
-}
-
-/// Gives the typed meters of a device that no longer exists to the one that took its place. That one's own meter of
-/// the same day stays.
-pub(super) async fn hand_over(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    (from, to): (&str, &str),
-) -> Result<(), sqlx::Error> {
-    let gone =
-        "site = $1 AND device = $2 AND NOT EXISTS (SELECT 1 FROM devices d WHERE d.site = $1 AND d.id = $2)";
-    let days = "SELECT k.day FROM typed_meters k WHERE k.site = $1 AND k.device = $3";
-    for sql in [
-        format!("DELETE FROM typed_meters WHERE {gone} AND day IN ({days})"),
-        format!("UPDATE typed_meters SET device = $3 WHERE {gone}"),
-    ] {
-        let statement =
-            sqlx::query(sqlx::AssertSqlSafe(sql)).bind(site).bind(from.to_owned()).bind(to.to_owned());
-        statement.execute(&mut **tx).await?;
-    }
-    Ok(())
 }

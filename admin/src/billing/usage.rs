@@ -8,49 +8,19 @@
 //! Invariant: total = mono + colour + unclassified, on every line and in every sum.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
 use quire_proto::store::Tally;
 use serde::Serialize;
 
-use crate::billing::manual_devices;
-use crate::billing::report::{SitePeriod, UsageDbRow};
+use crate::billing::calendar::SitePeriod;
+use crate::billing::pages::{AdjustedPages, BillingMeters, UsedCounters, unclassified};
+use crate::billing::rows::UsageDbRow;
 use crate::database::{fold_case, uint};
+use crate::equipment::terms::ContractState;
 use crate::model::tally;
 use crate::model::units::{self, UsageByUnit};
-
-/// What counters counted in a period.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-pub struct UsedCounters {
-    /// The usage of each counter.
-    #[serde(flatten)]
-    pub counters: Counters,
-    /// The total less mono and colour. It is negative where those two counted more than the total.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unclassified: Option<i64>,
-}
-
-impl From<Counters> for UsedCounters {
-    fn from(counters: Counters) -> Self {
-        UsedCounters { unclassified: unclassified(counters.total, counters.mono, counters.color), counters }
-    }
-}
-
-impl Deref for UsedCounters {
-    type Target = Counters;
-
-    fn deref(&self) -> &Counters {
-        &self.counters
-    }
-}
-
-/// `None` if none of the three is known.
-pub(super) fn unclassified(total: Option<u64>, mono: Option<u64>, color: Option<u64>) -> Option<i64> {
-    let signed = |count: Option<u64>| i64::try_from(count.unwrap_or(0)).unwrap_or(i64::MAX);
-    total.or(mono).or(color).map(|_| signed(total).saturating_sub(signed(mono)).saturating_sub(signed(color)))
-}
 
 /// Why mono and colour do not add up to a device's total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, utoipa::ToSchema)]
@@ -88,7 +58,7 @@ impl UnclassifiedReason {
             return None;
         }
         let is_new = |before: Option<u64>, after: Option<u64>| before.is_none() && after.is_some();
-        Some(match (used.total, used.mono, used.color) {
+        Some(match (line.counted.total, line.counted.mono, line.counted.color) {
             (None, ..) => Self::NoTotal,
             (_, None, None) => Self::TotalOnly,
             _ if is_new(start.total, end.total)
@@ -132,6 +102,7 @@ pub struct UsageLine {
     /// The period is final: the line changes no more.
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
+    /// What is billed, with billing meters and adjustments.
     pub used: UsedCounters,
     /// The usage of the total, by what it counted at the time.
     pub by_unit: UsageByUnit,
@@ -156,13 +127,28 @@ pub struct UsageLine {
     pub typed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unclassified_reason: Option<UnclassifiedReason>,
-    /// No site reports it: it was added by its serial number.
+    /// The part of `used` that users credited or added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adjusted: Option<AdjustedPages>,
+    /// Absent if pages are billed as they were counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub billing_meters: Option<BillingMeters>,
+    /// What the device counted.
     #[serde(skip)]
-    pub is_manual: bool,
+    pub counted: Counters,
+    /// It was recorded as removed before these pages.
+    #[serde(skip)]
+    pub is_removed: bool,
+    /// That of its period.
+    #[serde(skip)]
+    pub zone: jiff::tz::TimeZone,
     /// What its earlier usage leads one to expect, if that is known and the period is not final.
     #[serde(skip)]
     pub expected_total: Option<u64>,
-    /// Of the site's registration: with the id, where the next page starts.
+    /// With the id, where the next page starts.
+    #[serde(skip)]
+    pub position: i64,
+    /// Of the site's registration.
     #[serde(skip)]
     pub key: i64,
 }
@@ -191,9 +177,15 @@ impl UsageLine {
             counters,
             typed,
         };
+        let (counted, meters) =
+            (tally::used(&start, &end), row.billing_meters.map_or(of.meters, BillingMeters::from));
         let mut line = UsageLine {
             site: of.site.name.clone(),
-            is_manual: manual_devices::is_manual(&row.id),
+            adjusted: row.adjusted.and_then(|json| serde_json::from_str(&json).ok()),
+            billing_meters: (meters != BillingMeters::default()).then_some(meters),
+            is_removed: ContractState::of(row.managed) == ContractState::Removed,
+            zone: of.zone.clone(),
+            position: of.site.key,
             id: row.id,
             serial: row.serial,
             vendor: row.vendor,
@@ -204,7 +196,8 @@ impl UsageLine {
             from: of.period.from.rfc3339(),
             to: of.period.to.rfc3339(),
             is_final: of.is_final,
-            used: tally::used(&start, &end).into(),
+            used: counted.clone().into(),
+            counted,
             by_unit: UsageByUnit::between(&start, &end),
             mono_sheets: units::mono_sheets(&start, &end),
             resets: tally::resets(&start, &end),
@@ -221,19 +214,26 @@ impl UsageLine {
                 .and_then(|first| tally::expected_pages(&start, uint(first), end.at_ms)),
             key: of.site.key,
         };
+        let adjusted = line.adjusted.as_ref().map_or([0; 3], |it| [it.total, it.mono, it.color]);
+        for more in [meters.extra_pages(&line.used), adjusted]
+            .map(|more| more.map(|pages| (pages != 0).then_some(pages)))
+        {
+            line.used.add_pages(more);
+            line.by_unit.impressions = units::signed_sum(line.by_unit.impressions, more[0]);
+        }
         line.unclassified_reason = UnclassifiedReason::of(&line);
         Some(line)
     }
 
     /// Its mono count without the part that was counted in sheets.
-    fn mono_impressions(&self) -> Option<u64> {
-        let mono = self.used.mono.map(|mono| mono.saturating_sub(self.mono_sheets.unwrap_or(0)));
-        mono.filter(|mono| 0 < *mono || self.mono_sheets.is_none())
+    fn mono_impressions(&self) -> Option<i64> {
+        let mono = self.used.mono.map(|mono| mono.saturating_sub_unsigned(self.mono_sheets.unwrap_or(0)));
+        mono.filter(|mono| *mono != 0 || self.mono_sheets.is_none())
     }
 
     /// What it adds to the unclassified pages of a sum, which has impressions only.
     pub(crate) fn unclassified_impressions(&self) -> i64 {
-        unclassified(self.by_unit.impressions, self.mono_impressions(), self.used.color).unwrap_or(0)
+        unclassified([self.by_unit.impressions, self.mono_impressions(), self.used.color]).unwrap_or(0)
     }
 
     /// Make and model.
@@ -274,7 +274,7 @@ pub struct SiteUsage {
 }
 
 impl SiteUsage {
-    fn add(&mut self, line: &UsageLine) {
+    pub(crate) fn add(&mut self, line: &UsageLine) {
         if self.devices == 0 {
             (self.customer, self.is_final) = (line.customer.clone(), true);
         }
@@ -283,10 +283,8 @@ impl SiteUsage {
         self.devices += 1;
         self.silent += u64::from(line.silent);
         self.typed += u64::from(line.typed);
-        let mut sum = std::mem::take(&mut self.used.counters);
-        let more = Counters { mono: line.mono_impressions(), unit: None, ..line.used.counters };
-        tally::add(&mut sum, &more, &line.by_unit);
-        self.used = sum.into();
+        self.used.add_pages([line.by_unit.impressions, line.mono_impressions(), line.used.color]);
+        self.used.add_details(&line.used);
         self.mono_sheets = units::sum(self.mono_sheets, line.mono_sheets);
         self.by_unit.add(&line.by_unit);
     }

@@ -1,30 +1,39 @@
-//! The command `billing`: schedules, checks, typed meters and manual devices.
+//! The commands `billing` and `machines`.
 
 use std::io;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 
+use crate::billing::adjustments::{NewAdjustment, adjust};
+use crate::billing::changes::{MachineChange, change_machine};
 use crate::billing::checks::{CheckAcceptance, accept_check, billing_checks};
+use crate::billing::contracts::{ContractEnd, end_contract};
+use crate::billing::effect::{BillEffect, BilledPages};
+use crate::billing::machine::list::machines;
 use crate::billing::manual_devices::{
     NewManualDevice, add_manual_device, manual_devices, remove_manual_device,
 };
+use crate::billing::month_end::month_end;
 use crate::billing::schedule::{ScheduleChange, billing_schedules, set_billing_schedule};
 use crate::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter, typed_meters};
 use crate::cli::sites::with_hint;
 use crate::cli::{List, print};
 use crate::clock;
 use crate::list::ListFilter;
-use crate::list::columns::{CHECK_COLUMNS, MANUAL_DEVICE_COLUMNS, SCHEDULE_COLUMNS, TYPED_METER_COLUMNS};
+use crate::list::columns::{
+    CHECK_COLUMNS, MACHINE_COLUMNS, MANUAL_DEVICE_COLUMNS, MONTH_END_COLUMNS, SCHEDULE_COLUMNS,
+    TYPED_METER_COLUMNS,
+};
 use crate::list::writer::{ListingFormat, print_line};
 use crate::model::{ActionError, period};
 use crate::store::AdminStore;
 
 #[derive(Args, Debug)]
 pub(super) struct BillingOptions {
-    /// By whose midnight days begin; give that of `serve`
-    #[arg(long, global = true, value_name = "ZONE", default_value = "UTC", value_parser = period::parse_time_zone)]
-    time_zone: jiff::tz::TimeZone,
+    /// By whose midnight days begin [default: the stored one]
+    #[arg(long, global = true, value_name = "ZONE", value_parser = period::parse_time_zone)]
+    time_zone: Option<jiff::tz::TimeZone>,
     #[command(subcommand)]
     command: BillingCommand,
 }
@@ -37,7 +46,7 @@ enum BillingCommand {
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
-    /// Change a customer's billing day or period length
+    /// Change a customer's billing day, period length, time zone or billing meters
     Set {
         /// The customer's name
         customer: String,
@@ -48,6 +57,25 @@ enum BillingCommand {
     Checks(List),
     /// Accept a finding: the device is billed as it stands
     Accept(CheckAcceptance),
+    /// Credit or add pages in the open period
+    Adjust(NewAdjustment),
+    /// Record that a machine was moved, replaced or removed, or change its contract or its billing meters
+    Change(MachineChange),
+    /// End a customer's contract with a last bill; then it is archived, and its sites are revoked
+    EndContract {
+        /// The customer's name
+        customer: String,
+        #[command(flatten)]
+        end: ContractEnd,
+    },
+    /// List each customer's pages, what is left to settle, and whether its bill was sent
+    MonthEnd {
+        /// Such as 2026-12 [default: the last whole month]
+        #[arg(long)]
+        month: Option<period::Month>,
+        #[command(flatten)]
+        list: List,
+    },
     /// List typed meters, latest first
     Meters(List),
     /// Type in a device's meters, or correct those of the same day
@@ -75,7 +103,7 @@ enum BillingCommand {
 }
 
 pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyhow::Result<()> {
-    store.zone = options.time_zone.clone();
+    store.zone = options.time_zone.clone().unwrap_or(store.zone);
     let now = clock::now();
     let done = match &options.command {
         BillingCommand::Periods { format } => {
@@ -85,7 +113,7 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             let line = set_billing_schedule(&store, customer, change, now)
                 .await
                 .map_err(with_hint("customer list"))?;
-            let (days, final_on) = (line.open.days(&store.zone), line.open.final_on(&store.zone));
+            let (days, final_on) = (line.open.days(&line.zone), line.open.final_on(&line.zone));
             format!("the open period of {} is {days}, final on {final_on}", line.customer)
         }
         BillingCommand::Checks(list) => {
@@ -97,6 +125,23 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         BillingCommand::Accept(acceptance) => {
             accept_check(&store, acceptance).await.map_err(with_hint("billing checks"))?;
             if acceptance.undo { "the finding is open again" } else { "accepted" }.to_owned()
+        }
+        BillingCommand::Adjust(new) => {
+            effect_text(&adjust(&store, new, now).await.map_err(with_hint("machines"))?)
+        }
+        BillingCommand::Change(change) => {
+            effect_text(&change_machine(&store, change, now).await.map_err(with_hint("machines"))?)
+        }
+        BillingCommand::EndContract { customer, end } => {
+            effect_text(&end_contract(&store, customer, end, now).await.map_err(with_hint("customer list"))?)
+        }
+        BillingCommand::MonthEnd { month, list } => {
+            let month = month.unwrap_or_else(|| period::Month::last_complete(&store.zone, now));
+            return print(
+                list.format,
+                MONTH_END_COLUMNS,
+                &month_end(&store, month, &list.filter, now).await?,
+            );
         }
         BillingCommand::Meters(list) => {
             let scope = list.scope(&store).await?;
@@ -139,4 +184,29 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
     };
     print_line(io::stderr(), &done);
     Ok(())
+}
+
+pub(super) async fn list_machines(store: &AdminStore, list: &List) -> anyhow::Result<()> {
+    print(list.format, MACHINE_COLUMNS, &machines(&list.scope(store).await?).await?)
+}
+
+/// Which pages a change moves, one line for each bill.
+pub(super) fn effect_text(effects: &[BillEffect]) -> String {
+    let pages = |pages: Option<BilledPages>| {
+        pages.map_or_else(|| "no bill".to_owned(), |it| format!("{} pages", it.total))
+    };
+    let lines: Vec<String> = effects
+        .iter()
+        .map(|it| {
+            format!(
+                "{}, {}, {}: {} instead of {}",
+                it.customer,
+                it.site,
+                it.days,
+                pages(it.after),
+                pages(it.before)
+            )
+        })
+        .collect();
+    if lines.is_empty() { "the pages read so far are billed as before".to_owned() } else { lines.join("\n") }
 }

@@ -9,10 +9,14 @@ use quire_proto::input::same_name;
 use quire_web::columns::Column;
 use quire_web::input_file;
 
+use crate::billing::changes::{ChangeDate, change_equipment};
+use crate::billing::machine::refresh::try_refresh_machines;
+use crate::cli::billing::effect_text;
 use crate::cli::{List, print};
+use crate::clock;
 use crate::equipment::import::import_equipment;
 use crate::equipment::sheet::{MAX_SHEET_BYTES, read_sheet};
-use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, set_equipment};
+use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, equipment};
 use crate::list::ListFilter;
 use crate::list::columns::IMPORTED_ROWS;
 use crate::list::writer::{ListingFormat, print_line};
@@ -43,6 +47,9 @@ pub(super) enum EquipmentCommand {
         /// Whether the devices are billed and supplied
         #[arg(long, group = "value", value_name = "yes|no", value_parser = parse_managed)]
         managed: Option<bool>,
+        /// The first day for which --managed holds [default: that of the open period]
+        #[arg(long, value_name = "DAY", requires = "managed")]
+        from: Option<String>,
         /// The number in the accounting system; "" removes it
         #[arg(long, group = "value", value_name = "TEXT")]
         equipment_id: Option<String>,
@@ -61,13 +68,14 @@ pub(super) enum EquipmentCommand {
 }
 
 pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyhow::Result<()> {
+    try_refresh_machines(store).await;
     match command {
         EquipmentCommand::List(list) => print(
             list.format,
             EQUIPMENT,
             &equipment(&list.scope(store).await?, &EquipmentQuery::default()).await?,
         ),
-        EquipmentCommand::Set { site, devices, managed, equipment_id } => {
+        EquipmentCommand::Set { site, devices, managed, from, equipment_id } => {
             let scope =
                 ListScope::of(store, &ListFilter { site: Some(site.clone()), ..ListFilter::default() })
                     .await?;
@@ -75,7 +83,12 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
             let devices = devices.iter().map(|typed| Ok((site.clone(), device_id(&lines, site, typed)?)));
             let devices = devices.collect::<anyhow::Result<Vec<_>>>()?;
             let edit = EquipmentEdit { managed: *managed, equipment_id: equipment_id.clone() };
-            print(ListingFormat::Table, EQUIPMENT, &set_equipment(store, &devices, &edit).await?)
+            let date = ChangeDate { from: from.as_deref(), preview: false, now: clock::now() };
+            let (lines, effects) = change_equipment(store, &devices, &edit, date).await?;
+            if managed.is_some() {
+                print_line(io::stderr(), &effect_text(&effects));
+            }
+            print(ListingFormat::Table, EQUIPMENT, &lines)
         }
         EquipmentCommand::Import { file, preview, format } => {
             let read =

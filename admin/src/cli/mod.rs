@@ -84,7 +84,9 @@ enum Command {
     },
     /// The pages that devices used in a period: what customers are billed for
     Usage(usage::UsageOptions),
-    /// Set billing periods, check them, and type in meters
+    /// List machines where they stand now
+    Machines(List),
+    /// Set billing periods, check them, type in meters, and record moves and adjustments
     Billing(billing::BillingOptions),
     /// What needs attention: sites, silent printers, alerts, supplies, missing meters and new devices
     Home(fleet::HomeOptions),
@@ -198,9 +200,9 @@ struct Serve {
 
 #[derive(Args, Debug)]
 struct Zone {
-    /// By whose midnight days and months begin: Europe/Berlin
-    #[arg(long, value_name = "ZONE", default_value = "UTC", value_parser = period::parse_time_zone)]
-    time_zone: TimeZone,
+    /// By whose midnight days and months begin: Europe/Berlin; `serve` stores it [default: the stored one, at first UTC]
+    #[arg(long, value_name = "ZONE", value_parser = period::parse_time_zone)]
+    time_zone: Option<TimeZone>,
 }
 
 #[derive(Args, Debug)]
@@ -334,6 +336,7 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::Audit(options) => accounts::list_audit(&place.open().await?, options).await,
         Command::Usage(options) => usage::run(place.open().await?, options).await,
         Command::Billing(options) => billing::run(place.open().await?, options).await,
+        Command::Machines(list) => billing::list_machines(&place.open().await?, list).await,
         Command::Home(options) => fleet::print_home(place.open().await?, options).await,
         Command::Devices(options) => fleet::list_devices(&place.open().await?, options).await,
         Command::History(options) => fleet::list_history(place.open().await?, options).await,
@@ -341,7 +344,7 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
         Command::Supplies(args) => supplies::run(&place.open().await?, args).await,
         Command::Readings { list, filter, zone } => {
             let mut store = place.open().await?;
-            store.zone = zone.time_zone.clone();
+            store.zone = zone.time_zone.clone().unwrap_or(store.zone);
             list_readings(&store, list, filter).await
         }
         Command::Links(list) => list_links(place, list).await,

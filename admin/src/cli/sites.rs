@@ -7,12 +7,14 @@ use clap::Subcommand;
 use quire_proto::enrollment::EnrollmentString;
 
 use crate::authority::AdminCa;
+use crate::billing::changes::ChangeDate;
+use crate::cli::billing::effect_text;
 use crate::cli::{StoreLocation, print};
 use crate::link::connect_string;
 use crate::list::columns::{CUSTOMERS, SITES};
 use crate::list::writer::{ListingFormat, print_line};
 use crate::model::ActionError;
-use crate::sites::{add_site_to, change_site, renew_site_code, revoke_site};
+use crate::sites::{add_site_to, change_site, change_site_on, renew_site_code, revoke_site};
 use crate::store::AdminStore;
 use crate::store::customers::checked_name;
 use crate::{clock, data_dir};
@@ -72,13 +74,16 @@ pub(super) enum SiteCommand {
         /// Its new name
         new_name: String,
     },
-    /// Give a site to another customer, with its readings and bills
+    /// Give a site to another customer, with its readings; final bills stay with the former one
     Move {
         /// The site's name
         name: String,
         /// Its new owner
         #[arg(long, value_name = "NAME")]
         customer: String,
+        /// The first day that the new owner pays [default: that of the open period]
+        #[arg(long, value_name = "DAY")]
+        from: Option<String>,
     },
     /// End a site's right to report; its stream is cut at once
     Revoke {
@@ -148,10 +153,14 @@ pub(super) async fn run_site(place: StoreLocation<'_>, command: &SiteCommand) ->
                 change_site(&place.open().await?, name, Some(new_name), None, now).await.map_err(hint)?;
             print_line(io::stderr(), &format!("renamed {name} to {}", site.name));
         }
-        SiteCommand::Move { name, customer } => {
-            let site =
-                change_site(&place.open().await?, name, None, Some(customer), now).await.map_err(hint)?;
-            print_line(io::stderr(), &format!("moved {} to {}", site.name, site.customer));
+        SiteCommand::Move { name, customer, from } => {
+            let date = ChangeDate { from: from.as_deref(), preview: false, now };
+            let (site, effects) =
+                change_site_on(&place.open().await?, name, None, Some(customer), date).await.map_err(hint)?;
+            print_line(
+                io::stderr(),
+                &format!("moved {} to {}\n{}", site.name, site.customer, effect_text(&effects)),
+            );
         }
         SiteCommand::Revoke { name } => {
             if !revoke_site(&place.open().await?, name, now).await? {

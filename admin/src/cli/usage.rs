@@ -51,7 +51,7 @@ fn refuse(why: impl std::fmt::Display) -> ! {
 }
 
 pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow::Result<()> {
-    store.zone = options.zone.time_zone.clone();
+    store.zone = options.zone.time_zone.clone().unwrap_or(store.zone);
     let output = options.output.choose(options.sums).unwrap_or_else(|why| refuse(why));
     let report = report(&store, options).await?;
     let lines = match output {

@@ -9,6 +9,7 @@ mod access;
 mod alerts;
 mod api;
 mod billing;
+mod change_form;
 mod delivery;
 mod equipment;
 mod error;

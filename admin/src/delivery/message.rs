@@ -14,7 +14,7 @@ use crate::export::spool::{ExportFile, export_usage, file_name};
 use crate::list::ManagedFilter;
 use crate::model::format_time;
 use crate::model::href::{device_href, percent_encode, site_href};
-use crate::model::period::{Month, nearest_midnight};
+use crate::model::period::Month;
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::delivery_queue::covers_sql;
@@ -261,22 +261,21 @@ async fn bill_message(
     now_ms: i64,
 ) -> anyhow::Result<OutgoingMessage> {
     let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
-    let end = nearest_midnight(Millis(uint(row.at_ms)), &store.zone);
-    let month = Month::of_period_end(end, &store.zone);
+    let end = Millis(uint(row.at_ms));
     let query = UsageQuery {
         customer: Some(customer.clone()),
         managed: ManagedFilter::Yes,
-        ..UsageQuery::new(UsagePeriod::Month(month))
+        ..UsageQuery::new(UsagePeriod::Billed(end))
     };
-    let mut report = usage_report(store, &query, Millis(uint(now_ms))).await?;
-    // After a change of the billing day, a customer's sites may end on different days of one month. Each day has its own bill.
-    report.sites.retain(|of| of.period.to == end);
+    let report = usage_report(store, &query, Millis(uint(now_ms))).await?;
+    let zone = report.sites.first().map_or(&store.zone, |of| &of.zone);
+    let month = Month::of_period_end(end, zone);
     let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
     let mut style = export_style(store, format, destination.layout.as_deref(), destination.delimiter).await?;
     style.byte_order_mark = is_mail;
     let export = export_usage(store, &report, style).await?;
     let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
-    let days = period_words(from_ms, row.at_ms, &store.zone);
+    let days = period_words(from_ms, row.at_ms, zone);
     let text = format!(
         "The usage of {customer} from {days} is final: {}.\n{}\n{console}/exports?month={}&customer={}&managed=yes\n",
         quire_web::counted(&export.lines, "managed device"),

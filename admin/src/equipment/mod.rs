@@ -1,22 +1,24 @@
 //! What the dealer records about a device: whether it is managed, and its equipment ID in the accounting system.
 //!
 //! This file lists and changes these records. `sheet` reads a spreadsheet file into rows, `headings` knows how
-//! people spell headings and values, and `import` matches the rows to devices by serial number.
+//! people spell headings and values, and `import` matches the rows to devices by serial number. `terms` dates the flag.
 //!
 //! Invariant: a device without a row in `equipment` is managed and has no equipment ID.
 
 mod headings;
 pub mod import;
 pub mod sheet;
+pub(crate) mod terms;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::input::normalize_name;
 use serde::Serialize;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 use utoipa::ToSchema;
 
-use crate::database::{AdminStoreError, fold_case, value_rows};
+use crate::database::{AdminStoreError, fold_case, uint, value_rows};
+use crate::equipment::terms::{ContractState, NewTerm, put_site_term};
 use crate::list::ListPage;
 use crate::model::ActionError;
 use crate::store::sites::{CURRENT_SITES_SQL, lock_site};
@@ -49,7 +51,7 @@ pub struct EquipmentLine {
     pub equipment_id: Option<String>,
     #[serde(skip)]
     pub(crate) site_key: i64,
-    /// True if it left the reports.
+    /// True if it left the reports, or its machine went to another site.
     #[serde(skip)]
     is_expired: bool,
 }
@@ -77,7 +79,7 @@ pub struct EquipmentEdit {
 
 impl EquipmentEdit {
     /// The same edit without the values that `line` has already.
-    fn differences(&self, line: &EquipmentLine) -> EquipmentEdit {
+    pub(crate) fn differences(&self, line: &EquipmentLine) -> EquipmentEdit {
         let stored = line.equipment_id.as_deref().unwrap_or_default();
         EquipmentEdit {
             managed: self.managed.filter(|managed| *managed != line.managed),
@@ -128,7 +130,8 @@ pub async fn equipment(
     }
     let page = query.limit.map_or(ListPage::ALL, ListPage::first).sql(&mut conditions);
     let rows: Vec<Row> = conditions.query(scope.store.scoped(format!(
-        "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms, coalesce(e.managed, 1), e.equipment_id
+        "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms + (SELECT count(*) FROM machine_sources m
+                    WHERE m.site = d.site AND m.device = d.id AND m.role = 1), coalesce(e.managed, 1), e.equipment_id
          FROM (SELECT site, id, serial, model, expired_at_ms FROM devices
                UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
          JOIN sites s ON s.key = d.site
@@ -167,30 +170,48 @@ pub async fn set_equipment(
     devices: &[(String, String)],
     edit: &EquipmentEdit,
 ) -> Result<Vec<EquipmentLine>, ActionError> {
+    let (lines, edit) = checked_edit(store, devices, edit).await?;
+    let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
+    write_equipment(store, &edits, "equipment.set").await?;
+    Ok(checked_edit(store, devices, &edit).await?.0)
+}
+
+/// The devices of an edit, and the edit as it is stored.
+pub(crate) async fn checked_edit(
+    store: &AdminStore,
+    devices: &[(String, String)],
+    edit: &EquipmentEdit,
+) -> Result<(Vec<EquipmentLine>, EquipmentEdit), ActionError> {
     let mut found = BTreeMap::new();
     for (site, device) in devices {
         let line = equipment_of(store, site, device).await?;
         found.insert((line.site_key, line.device.clone()), line);
     }
-    let mut lines: Vec<EquipmentLine> = found.into_values().collect();
+    let lines: Vec<EquipmentLine> = found.into_values().collect();
     let id = edit.equipment_id.as_deref().map(checked_id).transpose().map_err(ActionError::Invalid)?;
     if lines.len() > 1 && id.as_ref().is_some_and(|id| !id.is_empty()) {
         return Err(ActionError::Invalid("an equipment ID is for one device: name only one".to_owned()));
     }
-    let edit = EquipmentEdit { managed: edit.managed, equipment_id: id };
-    let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
-    write_equipment(store, &edits, "equipment.set").await?;
-    for line in &mut lines {
-        line.managed = edit.managed.unwrap_or(line.managed);
-        let id = edit.equipment_id.clone().or(line.equipment_id.take());
-        line.equipment_id = id.filter(|id| !id.is_empty());
-    }
-    Ok(lines)
+    Ok((lines, EquipmentEdit { managed: edit.managed, equipment_id: id }))
 }
 
-/// Writes the edits of different devices in one transaction, with one audit entry for each site.
+/// [`write_edits`] in a transaction of its own.
 async fn write_equipment(
     store: &AdminStore,
+    edits: &[(&EquipmentLine, EquipmentEdit)],
+    action: &str,
+) -> Result<(), AdminStoreError> {
+    let mut tx = store.begin().await?;
+    write_edits(store, &mut tx, edits, action).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}
+
+/// Writes the edits of different devices, with one audit entry for each site. A managed flag holds for the whole open period.
+pub(crate) async fn write_edits(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
     edits: &[(&EquipmentLine, EquipmentEdit)],
     action: &str,
 ) -> Result<(), AdminStoreError> {
@@ -198,22 +219,60 @@ async fn write_equipment(
     for edit in edits.iter().filter(|(_, edit)| !edit.is_empty()) {
         sites.entry(edit.0.site_key).or_default().push(edit);
     }
-    if sites.is_empty() {
-        return Ok(());
-    }
-    let mut tx = store.begin().await?;
     for (site, edits) in sites {
-        lock_site(&mut tx, site).await?;
-        upsert(&mut tx, site, &edits).await?;
+        lock_site(tx, site).await?;
+        edit_machines(tx, site, &edits).await?;
+        upsert(tx, site, &edits).await?;
         let mut detail: Vec<String> =
             edits.iter().take(AUDITED_DEVICES).map(|(line, edit)| edit.describe(line)).collect();
         if edits.len() > AUDITED_DEVICES {
             detail.insert(0, format!("{} devices, of which the first {AUDITED_DEVICES}", edits.len()));
         }
-        store.audit_site_in(&mut tx, site, action, &detail.join("; ")).await?;
+        store.audit_site_in(tx, site, action, &detail.join("; ")).await?;
     }
-    tx.commit().await?;
-    store.notify_changed();
+    Ok(())
+}
+
+/// Dates the managed flag where a device has a history, and gives an equipment ID to the customer's other devices that are the
+/// same machine.
+async fn edit_machines(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    edits: &[&(&EquipmentLine, EquipmentEdit)],
+) -> Result<(), AdminStoreError> {
+    let open = sqlx::query_as(
+        "SELECT coalesce(ended_ms, 0), (SELECT max(until_ms) FROM site_moves WHERE site = $1 AND until_ms > ended_ms)
+         FROM sites WHERE key = $1",
+    );
+    let (ended_ms, moved_ms): (i64, Option<i64>) = open.bind(site).fetch_one(&mut **tx).await?;
+    let dated = sqlx::query_scalar(
+        "SELECT device FROM contract_terms WHERE site = $1 UNION SELECT device FROM machine_sources WHERE site = $1 AND placed_ms > 0",
+    );
+    let dated: BTreeSet<String> = dated.bind(site).fetch_all(&mut **tx).await?.into_iter().collect();
+    for (line, edit) in edits.iter().copied() {
+        if moved_ms.is_none() && !dated.contains(&line.device) {
+            continue;
+        }
+        if let Some(managed) = edit.managed {
+            let term = NewTerm {
+                from_ms: uint(moved_ms.unwrap_or(ended_ms)),
+                state: ContractState::of(managed.into()),
+                note: "",
+            };
+            put_site_term(tx, site, &line.device, term).await?;
+        }
+        let Some(id) = &edit.equipment_id else { continue };
+        let share = sqlx::query(
+            "INSERT INTO equipment (site, device, equipment_id, search)
+             SELECT o.site, o.device, nullif($3, ''), $4 FROM machine_sources m JOIN machine_sources o ON o.machine = m.machine
+             JOIN sites s ON s.key = m.site JOIN sites t ON t.key = o.site AND t.customer = s.customer
+             WHERE m.site = $1 AND m.device = $2
+             ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search",
+        );
+        share.bind(site).bind(&line.device).bind(id).bind(fold_case(id)).execute(&mut **tx).await?;
+        let own = sqlx::query("UPDATE machine_sources SET copied_id = 0 WHERE site = $1 AND device = $2");
+        own.bind(site).bind(&line.device).execute(&mut **tx).await?;
+    }
     Ok(())
 }
 
@@ -253,11 +312,22 @@ async fn upsert(
     Ok(())
 }
 
+/// Whether device `$2` of site `$1` is managed and was so on the last bill, while device `$3` is not managed.
+macro_rules! is_billed_duplicate_sql {
+    () => {
+        "EXISTS (SELECT 1 FROM bills b WHERE b.site = $1 AND b.device = $2 AND b.managed = 1
+                     AND b.until_ms = (SELECT ended_ms FROM sites WHERE key = $1))
+         AND NOT EXISTS (SELECT 1 FROM equipment e WHERE e.site = $1 AND e.device = $2 AND e.managed = 0)
+         AND EXISTS (SELECT 1 FROM equipment e WHERE e.site = $1 AND e.device = $3 AND e.managed = 0)"
+    };
+}
+
 /// Carries the record along after readings moved from the device `from` to the device `to`. Call it when the row
 /// of `from` in `devices` is rebuilt, and that of `to` is not yet.
 ///
-/// In a merge, `to` keeps its own values and takes those that it lacks. If it is on the last bill, it stays managed:
-/// `from` may be a duplicate that a user took off the bills. The row of `from` stays, for an undo.
+/// In a merge, `to` keeps its own values and takes those that it lacks. If either was billed in the last period and is
+/// managed, so is the result: the other may be a duplicate that a user took off the bills.
+/// The row of `from` stays, for an undo.
 /// In a split, a new device is unmanaged if `from` is, and an equipment ID that both have stays with `to` alone.
 pub(crate) async fn follow_readings(
     tx: &mut Transaction<'_, Any>,
@@ -267,7 +337,15 @@ pub(crate) async fn follow_readings(
 ) -> Result<(), sqlx::Error> {
     let remains = sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2");
     let remains: i64 = remains.bind(site).bind(from).fetch_one(&mut **tx).await?;
-    let merge = ["INSERT INTO equipment (site, device, managed, equipment_id, search)
+    let merge = [
+        concat!("DELETE FROM contract_terms WHERE site = $1 AND device = $3 AND ", is_billed_duplicate_sql!()),
+        concat!("UPDATE equipment SET managed = 1 WHERE site = $1 AND device = $3 AND ", is_billed_duplicate_sql!()),
+        "INSERT INTO contract_terms (site, device, from_ms, state, note)
+         SELECT site, $3, from_ms, state, note FROM contract_terms WHERE site = $1 AND device = $2
+             AND NOT EXISTS (SELECT 1 FROM equipment WHERE site = $1 AND device = $3)
+             AND NOT EXISTS (SELECT 1 FROM bills WHERE site = $1 AND device = $3
+                                 AND until_ms = (SELECT ended_ms FROM sites WHERE key = $1))",
+        "INSERT INTO equipment (site, device, managed, equipment_id, search)
          SELECT site, $3, CASE WHEN EXISTS (SELECT 1 FROM bills b WHERE b.site = $1 AND b.device = $3
                                    AND b.until_ms = (SELECT ended_ms FROM sites WHERE key = $1)) THEN 1 ELSE managed END,
                 equipment_id, search FROM equipment WHERE site = $1 AND device = $2

@@ -54,10 +54,12 @@ pub(crate) async fn export_usage(
         Err(_) => (tempfile::tempfile().context("make a temporary file")?, std::env::temp_dir()),
     };
     let (batches, queued) = sync_channel::<Vec<UsageLine>>(QUEUED_BATCHES);
-    let zone = store.zone.clone();
     let writing = tokio::task::spawn_blocking(move || {
-        let lines = queued.into_iter().flatten().map(|line| serde_json::to_value(line).unwrap_or_default());
-        writer::write(&file, &style, zone, &scratch, lines)?;
+        let lines = queued
+            .into_iter()
+            .flatten()
+            .map(|line| (serde_json::to_value(&line).unwrap_or_default(), line.zone));
+        writer::write(&file, &style, &scratch, lines)?;
         let bytes = file.stream_position()?;
         file.rewind()?;
         anyhow::Ok((file, bytes))

@@ -33,11 +33,10 @@ enum Cell<'v> {
 struct CellReader {
     /// Each source with the steps of its path.
     sources: Vec<(CellSource, Vec<&'static str>)>,
-    zone: TimeZone,
 }
 
 impl CellReader {
-    fn new(style: &ExportStyle, zone: TimeZone) -> Self {
+    fn new(style: &ExportStyle) -> Self {
         let sources = style.columns.iter().map(|column| {
             let source = columns::find(&column.column).map_or(CellSource::Empty, |(_, source)| source);
             let path = match source {
@@ -48,38 +47,37 @@ impl CellReader {
             };
             (source, path.split('.').collect())
         });
-        CellReader { sources: sources.collect(), zone }
+        CellReader { sources: sources.collect() }
     }
 
-    fn local(&self, time: &str) -> Option<DateTime> {
-        time.parse::<Timestamp>().ok().map(|at| self.zone.to_datetime(at))
-    }
-
-    fn cells<'v>(&self, line: &'v Value) -> impl Iterator<Item = Option<Cell<'v>>> {
+    fn cells<'v>(&self, line: &'v Value, zone: &TimeZone) -> impl Iterator<Item = Option<Cell<'v>>> {
         self.sources.iter().map(move |(source, path)| {
             let value = path.iter().try_fold(line, |value, step| value.get(step))?;
             Some(match source {
                 CellSource::Value(_) | CellSource::Empty => Cell::Value(value),
                 CellSource::Time(_) => Cell::Time(value.as_str()?),
-                CellSource::FirstDay => Cell::Day(self.local(value.as_str()?)?.date()),
+                CellSource::FirstDay => Cell::Day(local(value.as_str()?, zone)?.date()),
                 // A period that ends at midnight does not include the day that begins then.
                 CellSource::LastDay => Cell::Day(
-                    self.local(value.as_str()?)?.saturating_sub(SignedDuration::from_millis(1)).date(),
+                    local(value.as_str()?, zone)?.saturating_sub(SignedDuration::from_millis(1)).date(),
                 ),
             })
         })
     }
 }
 
-/// Writes `lines` to `file`. A workbook needs temporary files, which are made in `scratch`.
+fn local(time: &str, zone: &TimeZone) -> Option<DateTime> {
+    time.parse::<Timestamp>().ok().map(|at| zone.to_datetime(at))
+}
+
+/// Writes `lines`, each with its time zone, to `file`. A workbook needs temporary files, which are made in `scratch`.
 pub(super) fn write(
     file: &File,
     style: &ExportStyle,
-    zone: TimeZone,
     scratch: &Path,
-    lines: impl Iterator<Item = Value>,
+    lines: impl Iterator<Item = (Value, TimeZone)>,
 ) -> anyhow::Result<()> {
-    let reader = CellReader::new(style, zone);
+    let reader = CellReader::new(style);
     match style.format {
         ExportFormat::Csv => write_csv(file, style, &reader, lines),
         ExportFormat::Xlsx => {
@@ -97,7 +95,7 @@ fn write_csv(
     mut file: &File,
     style: &ExportStyle,
     reader: &CellReader,
-    lines: impl Iterator<Item = Value>,
+    lines: impl Iterator<Item = (Value, TimeZone)>,
 ) -> anyhow::Result<()> {
     if style.byte_order_mark {
         file.write_all(UTF8_BOM)?;
@@ -107,8 +105,8 @@ fn write_csv(
         .buffer_capacity(64 << 10)
         .from_writer(file);
     out.write_record(style.columns.iter().map(|column| csv_text(&column.header).into_owned()))?;
-    for line in lines {
-        for content in reader.cells(&line) {
+    for (line, zone) in lines {
+        for content in reader.cells(&line, &zone) {
             let text = match content {
                 None => String::new(),
                 Some(Cell::Value(value)) => cell(value),
@@ -126,7 +124,7 @@ fn fill_workbook(
     workbook: &mut Workbook,
     style: &ExportStyle,
     reader: &CellReader,
-    lines: impl Iterator<Item = Value>,
+    lines: impl Iterator<Item = (Value, TimeZone)>,
     lines_per_sheet: u32,
 ) -> anyhow::Result<()> {
     let time_format = Format::new().set_num_format("yyyy-mm-dd hh:mm");
@@ -138,8 +136,8 @@ fn fill_workbook(
         sheet.set_name(if number == 1 { "Usage".to_owned() } else { format!("Usage {number}") })?;
         write_header(sheet, style, reader)?;
         let mut last_row = 0;
-        for (row, line) in (1..=lines_per_sheet).zip(lines.by_ref()) {
-            for (column, content) in (0..).zip(reader.cells(&line)) {
+        for (row, (line, zone)) in (1..=lines_per_sheet).zip(lines.by_ref()) {
+            for (column, content) in (0..).zip(reader.cells(&line, &zone)) {
                 match content {
                     None | Some(Cell::Value(Value::Null)) => continue,
                     Some(Cell::Value(Value::Bool(flag))) => sheet.write_boolean(row, column, *flag)?,
@@ -151,7 +149,7 @@ fn fill_workbook(
                         text.truncate(text.floor_char_boundary(MAX_CELL_BYTES));
                         sheet.write_string(row, column, text)?
                     }
-                    Some(Cell::Time(time)) => match reader.local(time) {
+                    Some(Cell::Time(time)) => match local(time, &zone) {
                         Some(at) => sheet.write_number_with_format(row, column, serial(at), &time_format)?,
                         None => sheet.write_string(row, column, time)?,
                     },
@@ -211,9 +209,16 @@ mod tests {
             json!({"used": {"total": n}, "from": "2026-10-31T23:00:00.000Z", "to": "2026-11-30T23:00:00.000Z",
                    "end": {"at": "2026-11-30T17:00:00.000Z"}, "name": "ü".repeat(40_000)})
         };
-        let reader = CellReader::new(&style, TimeZone::fixed(jiff::tz::offset(1)));
+        let reader = CellReader::new(&style);
         let mut workbook = Workbook::new();
-        fill_workbook(&mut workbook, &style, &reader, (1..=4).map(line), 2).unwrap();
+        fill_workbook(
+            &mut workbook,
+            &style,
+            &reader,
+            (1..=4).map(|n| (line(n), TimeZone::fixed(jiff::tz::offset(1)))),
+            2,
+        )
+        .unwrap();
         let mut read = Xlsx::new(Cursor::new(workbook.save_to_buffer().unwrap())).unwrap();
         assert_eq!(read.sheet_names(), ["Usage", "Usage 2"]);
         let sheet = read.worksheet_range("Usage 2").unwrap();

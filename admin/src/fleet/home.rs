@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::alerts::{AlertsToDo, alerts_to_do};
 use crate::billing::checks::{MissingMeters, meters_missing};
+use crate::billing::month_end::{UndeliveredBill, undelivered_bills};
 use crate::list::{ManagedFilter, SUMMARY_ROWS};
 use crate::model::{ActionError, DeviceLine, SiteLine};
 use crate::store::AdminStore;
@@ -43,6 +44,8 @@ pub(crate) struct HomeSummary {
     pub(crate) alerts: AlertsToDo,
     /// Missing for the next bill.
     pub(crate) meters: MissingMeters,
+    /// Their last delivery attempt failed.
+    pub(crate) undelivered_bills: Vec<UndeliveredBill>,
     /// First seen in the last seven days.
     pub(crate) new: DevicesToCheck,
     /// Every site that is not revoked, the most urgent first.
@@ -75,7 +78,8 @@ pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary,
         count: troubled.clone().count() as u64,
         first: troubled.take(SUMMARY_ROWS as usize).cloned().collect(),
     };
-    Ok(HomeSummary { sites, silent, supplies, alerts, meters, new, all_sites })
+    let undelivered_bills = undelivered_bills(store).await?;
+    Ok(HomeSummary { undelivered_bills, sites, silent, supplies, alerts, meters, new, all_sites })
 }
 
 async fn devices_to_check(store: &AdminStore, query: DeviceQuery) -> Result<DevicesToCheck, ActionError> {

@@ -49,7 +49,8 @@ pub(crate) async fn put_devices(
          VALUES {}
          ON CONFLICT (site, id) DO UPDATE SET
              zone = excluded.zone, unit = excluded.unit, address = excluded.address, octets = excluded.octets,
-             node = excluded.node, vendor = excluded.vendor, model = excluded.model, serial = excluded.serial,
+             node = excluded.node, vendor = excluded.vendor, model = excluded.model,
+             serial = coalesce(excluded.serial, devices.serial),
              name = excluded.name, location = excluded.location, asset = excluded.asset, status = excluded.status,
              total = excluded.total, lowest = excluded.lowest, search = excluded.search,
              metered_at_ms = excluded.metered_at_ms, tally = excluded.tally, reading = excluded.reading,

@@ -15,14 +15,17 @@ use quire_proto::reading::Status;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::billing::bills;
+use crate::billing::effect::{BillChange, BillEffect};
+use crate::billing::merges;
+use crate::billing::typed_meters::metered_device;
 use crate::database::{int, search_text, uint};
 use crate::intake::device::{SiteReading, put_device};
 use crate::intake::tallies;
 use crate::model::device::host_and_sort_key;
 use crate::model::error::malformed;
-use crate::model::{LinkError, tally};
+use crate::model::{ActionError, LinkError, tally};
 use crate::privacy::faces;
+use crate::store::AdminStore;
 use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, REASSIGN_FACE_SQL, registrations};
 use crate::{equipment, supplies};
 
@@ -138,7 +141,7 @@ async fn reassign_faces(
 ) -> Result<i64, LinkError> {
     let device = news.device.as_str();
     let all: Vec<&str> = others.iter().map(String::as_str).chain([device]).collect();
-    let billed = bills::take_billed(tx, site, &all).await?;
+    let billed = merges::take_billed(tx, site, &all).await?;
     // All faces first, because what is left to a device is counted again.
     for face in &news.faces {
         sqlx::query(REASSIGN_FACE_SQL).bind(device).bind(site).bind(face).execute(&mut **tx).await?;
@@ -161,7 +164,7 @@ async fn reassign_faces(
         .await?;
     }
     rebuild_device(tx, site, device).await?;
-    bills::redistribute_billed(tx, site, &all, billed).await?;
+    merges::redistribute_billed(tx, site, &all, billed).await?;
     // It has readings of its own again: two devices that lead to each other would send a browser around for ever.
     sqlx::query("DELETE FROM became WHERE site = $1 AND id = $2")
         .bind(site)
@@ -169,6 +172,35 @@ async fn reassign_faces(
         .execute(&mut **tx)
         .await?;
     Ok(more)
+}
+
+/// The effect on the bills that a merge of two devices would have. As on site, the older one keeps its id.
+pub(crate) async fn preview_merge(
+    store: &AdminStore,
+    site: &str,
+    devices: [&str; 2],
+    now: Millis,
+) -> Result<Vec<BillEffect>, ActionError> {
+    let mut both =
+        [metered_device(store, site, devices[0]).await?, metered_device(store, site, devices[1]).await?];
+    both.sort_by_key(|device| device.first_seen_ms);
+    let [kept, gone] = both;
+    if kept.id == gone.id || kept.first_seen_ms.is_none() || kept.site.key != gone.site.key {
+        return Err(ActionError::Invalid("choose two devices that the site reports".to_owned()));
+    }
+    let mut bills = BillChange::begin(store, &|site| site.folded == kept.site.folded, now).await?;
+    let faces = sqlx::query_scalar(concat!(
+        "SELECT DISTINCT face FROM readings WHERE device = $1 AND site IN (",
+        registrations!(),
+        ")"
+    ));
+    let faces = faces.bind(&gone.id).bind(kept.site.key).fetch_all(&mut *bills.tx).await?;
+    let news = DeviceNews { device: kept.id, faces, ..DeviceNews::default() };
+    match reassign_faces(&mut bills.tx, kept.site.key, &news, &[gone.id].into()).await {
+        Ok(_) => Ok(bills.finish(true).await?),
+        Err(LinkError::Store(error)) => Err(error.into()),
+        Err(LinkError::Refused(why)) => Err(ActionError::Invalid(why.to_string())),
+    }
 }
 
 /// Whether only one of a device's `last` reading and its next one comes from a print controller.
@@ -189,9 +221,9 @@ pub(crate) async fn recount_if_other_agent(
         return Ok(());
     }
     let device = fact.row.device.as_str();
-    let billed = bills::take_billed(tx, site, &[device]).await?;
+    let billed = merges::take_billed(tx, site, &[device]).await?;
     rebuild_device(tx, site, device).await?;
-    bills::redistribute_billed(tx, site, &[device], billed).await
+    merges::redistribute_billed(tx, site, &[device], billed).await
 }
 
 /// Handles a device that its site no longer reports. If it still has readings, because it was hidden, it is
@@ -269,7 +301,7 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
         .execute(&mut **tx)
         .await?;
     supplies::request_rebuild(tx, site, device).await?;
-    let (meters, tally, latest) = tallies::recount(tx, site, device).await?;
+    let tallies::Recounted { meters, tally, latest, serial } = tallies::recount(tx, site, device).await?;
     let Some(key) = latest else { return Ok(()) };
     let latest: LatestReadingRow =
         sqlx::query_as(LATEST_READING_SQL).bind(device).bind(site).bind(key).fetch_one(&mut **tx).await?;
@@ -290,12 +322,15 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
     let first_seen_ms = uint(latest.first_ms);
     let fact = SiteReading { row, zone, first_seen_ms, reading };
     put_device(tx, site, &fact, (&tally::encode_meters(meters), Some(&tally))).await?;
-    sqlx::query("UPDATE devices SET expired_at_ms = $1 WHERE site = $2 AND id = $3")
-        .bind(expired.unwrap_or(0))
-        .bind(site)
-        .bind(device)
-        .execute(&mut **tx)
-        .await?;
+    sqlx::query(
+        "UPDATE devices SET expired_at_ms = $1, serial = coalesce(serial, $4) WHERE site = $2 AND id = $3",
+    )
+    .bind(expired.unwrap_or(0))
+    .bind(site)
+    .bind(device)
+    .bind(serial)
+    .execute(&mut **tx)
+    .await?;
     Ok(())
 }
 
@@ -303,7 +338,6 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
 mod tests {
     use super::*;
     use crate::sites::add_site;
-    use crate::store::AdminStore;
 
     #[tokio::test]
     async fn a_device_lives_where_the_site_says_or_nowhere() {

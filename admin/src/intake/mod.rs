@@ -26,3 +26,4 @@ pub(crate) use self::alerts::reconcile_alerts;
 pub(crate) use self::batch::store_batch;
 pub(crate) use self::delta::delta_bases;
 pub use self::history::compact;
+pub(crate) use self::identity::preview_merge;

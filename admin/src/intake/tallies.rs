@@ -7,7 +7,7 @@ use quire_proto::convert;
 use quire_proto::store::{Meter, Tally};
 use sqlx::{Any, Transaction};
 
-use crate::database::{int, uint};
+use crate::database::{int, strip_nul, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::month_ends;
 use crate::model::LinkError;
@@ -73,17 +73,26 @@ pub(crate) async fn backdate(
 /// A row of [`RECOUNT_BATCH_SQL`].
 type RecountRow = (i64, i64, i64, String, Vec<u8>, Vec<u8>);
 
+/// A device after a recount.
+pub(crate) struct Recounted {
+    pub(crate) meters: Vec<Meter>,
+    /// That of its last reading.
+    pub(crate) tally: Tally,
+    /// The key of its last billed reading: of a press with a print controller, only one agent is billed.
+    pub(crate) latest: Option<i64>,
+    /// The last serial number that it showed. A second network card may show none.
+    pub(crate) serial: Option<String>,
+}
+
 /// Recounts a device from its readings in time order, after readings moved to or from another device.
-/// Returns its meters, the tally of its last reading, and the key of its last billed one: of a press with a
-/// print controller, only one agent is billed.
 pub(crate) async fn recount(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     device: &str,
-) -> Result<(Vec<Meter>, Tally, Option<i64>), LinkError> {
+) -> Result<Recounted, LinkError> {
     month_ends::invalidate(tx, (site, device), (0, i64::MAX)).await?;
     let (mut meters, mut tally, mut last) = (Vec::new(), Tally::default(), (-1_i64, 0_i64));
-    let (mut agents, mut last_billed) = (AgentHistory::default(), None);
+    let (mut agents, mut last_billed, mut serial) = (AgentHistory::default(), None, None);
     loop {
         let readings: Vec<RecountRow> = sqlx::query_as(RECOUNT_BATCH_SQL)
             .bind(device)
@@ -93,12 +102,15 @@ pub(crate) async fn recount(
             .bind(RECOUNT_BATCH)
             .fetch_all(&mut **tx)
             .await?;
-        let Some((key, at_ms, ..)) = readings.last() else { return Ok((meters, tally, last_billed)) };
+        let Some((key, at_ms, ..)) = readings.last() else {
+            return Ok(Recounted { meters, tally, latest: last_billed, serial });
+        };
         last = (*at_ms, *key);
         for (key, at_ms, late, address, reading, before) in readings {
             let reading = convert::decode(&reading).unwrap_or_default();
             let is_billed = agents.admit(&mut meters, &reading, &address, uint(at_ms));
             last_billed = if is_billed { Some(key) } else { last_billed };
+            serial = reading.facts.serial.as_deref().map(strip_nul).or(serial);
             // The time of one that came late may be a guess. Were it a reset, the next one that is not late would show that, too.
             tally = match !is_billed || (late != 0 && meters::total_decreased(&meters, &reading)) {
                 true => Tally { at_ms: uint(at_ms), ..tally },

@@ -14,6 +14,28 @@ pub(crate) const SCHEDULE_COLUMNS: &[Column] = &[
     ("TO", "to"),
     ("FINAL AT", "final_at"),
 ];
+pub(crate) const MACHINE_COLUMNS: &[Column] = &[
+    ("ID", "id"),
+    ("SERIAL", "serial"),
+    ("EQUIPMENT ID", "equipment_id"),
+    ("CUSTOMER", "customer"),
+    ("SITE", "site"),
+    ("MANAGED", "managed"),
+    ("TITLE", "title"),
+    ("DEVICE", "device"),
+];
+pub(crate) const MONTH_END_COLUMNS: &[Column] = &[
+    ("CUSTOMER", "customer"),
+    ("DAYS", "days"),
+    ("TOTAL", "total"),
+    ("MONO", "mono"),
+    ("COLOR", "color"),
+    ("PREVIOUS TOTAL", "previous_total"),
+    ("OPEN CHECKS", "open_checks"),
+    ("OVERDUE SITES", "overdue_sites"),
+    ("MISSING EQUIPMENT IDS", "missing_equipment_ids"),
+    ("BILL", "bill"),
+];
 pub(crate) const CHECK_COLUMNS: &[Column] = &[
     ("KIND", "kind"),
     ("CUSTOMER", "customer"),
@@ -215,6 +237,7 @@ pub(crate) const USAGE: Columns = Columns {
         ("UNCLASSIFIED", "used.unclassified"),
         ("TYPED", "typed"),
         ("CUSTOMER", "customer"),
+        ("ADJUSTED", "adjusted.total"),
     ],
     csv: &[
         ("SITE", "site"),
@@ -278,6 +301,10 @@ pub(crate) const USAGE: Columns = Columns {
         ("TYPED", "typed"),
         ("START TYPED", "start.typed"),
         ("END TYPED", "end.typed"),
+        ("ADJUSTED", "adjusted.total"),
+        ("ADJUSTED MONO", "adjusted.mono"),
+        ("ADJUSTED COLOR", "adjusted.color"),
+        ("ADJUSTMENT REASON", "adjusted.reason"),
     ],
 };
 

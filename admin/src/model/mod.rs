@@ -8,6 +8,7 @@ pub mod device;
 pub mod error;
 pub(crate) mod href;
 pub mod period;
+mod restored_count;
 pub mod site;
 pub(crate) mod tally;
 pub mod units;

@@ -60,11 +60,6 @@ fn nearest_day(at: Millis, zone: &TimeZone) -> Date {
     local(Millis(at.0.saturating_add(DAY_MS / 2)), zone).date()
 }
 
-/// The beginning of that day.
-pub(crate) fn nearest_midnight(at: Millis, zone: &TimeZone) -> Millis {
-    midnight(nearest_day(at, zone), zone)
-}
-
 /// The start of the month that contains `at`. A boundary belongs to the month before, as in a [`Period`].
 pub(crate) fn month_start(at: Millis, zone: &TimeZone) -> Millis {
     let just_before = Millis(at.0.saturating_sub(1));
@@ -73,7 +68,23 @@ pub(crate) fn month_start(at: Millis, zone: &TimeZone) -> Millis {
 
 /// The day in which something happened, by the same rule.
 pub(crate) fn day_of(at: Millis, zone: &TimeZone) -> Period {
-    let day = local(Millis(at.0.saturating_sub(1)), zone).date();
+    whole_day(local(Millis(at.0.saturating_sub(1)), zone).date(), zone)
+}
+
+/// A day as the user types it.
+pub(crate) fn parse_day(text: &str, zone: &TimeZone, now: Millis) -> Result<Date, String> {
+    match parse_date(text)? {
+        DateInput::Month(_) => Err(format!("`{text}` is a month: name a day, as in 2026-12-31")),
+        date => Ok(local(date.start(zone, now), zone).date()),
+    }
+}
+
+/// `5 January 2027`.
+pub(crate) fn long_day(at: Millis, zone: &TimeZone) -> String {
+    local(at, zone).strftime("%-d %B %Y").to_string()
+}
+
+pub(crate) fn whole_day(day: Date, zone: &TimeZone) -> Period {
     Period { from: midnight(day, zone), to: midnight(day.saturating_add(1.days()), zone) }
 }
 
@@ -122,7 +133,7 @@ impl Period {
 
     /// The day of [`Self::final_at`]: `5 January 2027`.
     pub(crate) fn final_on(self, zone: &TimeZone) -> String {
-        local(self.final_at(zone), zone).strftime("%-d %B %Y").to_string()
+        long_day(self.final_at(zone), zone)
     }
 
     pub(crate) fn last_day(self, zone: &TimeZone) -> Date {
@@ -271,7 +282,6 @@ mod tests {
         // A server whose zone was changed bills the same months on.
         for zone in [berlin(), TimeZone::UTC, TimeZone::posix("<-11>11").unwrap()] {
             assert_eq!(Month::of_period_end(period.to, &zone), month);
-            assert_eq!(nearest_midnight(period.to, &zone), month.period(&zone).to);
         }
     }
 

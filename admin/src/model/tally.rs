@@ -9,8 +9,8 @@ use quire_coordinator::metering::meters;
 use quire_proto::reading::{Counters, Reading};
 use quire_proto::store::{Meter, Meters, Stand, Tally};
 
-use crate::model::period;
 use crate::model::units::{self, UsageByUnit};
+use crate::model::{period, restored_count};
 
 /// `Stand::counter` of the total.
 pub(crate) const TOTAL: u32 = 0;
@@ -39,6 +39,7 @@ pub(crate) fn decode(stored: &[u8]) -> Tally {
 /// Advances a device's meters by its next reading, and returns that reading's tally. `last` is the tally of
 /// the reading before.
 pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, at_ms: u64) -> Tally {
+    restored_count::skip_restored(meters, last, reading, at_ms);
     meters::advance(meters, reading, at_ms);
     let fields = meters::fields(&Counters::default());
     let stand = |meter: &Meter| {
@@ -56,13 +57,19 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
     let mut tally = Tally { at_ms, stands: meters.iter().filter_map(stand).collect() };
     units::book(&mut tally, last);
     units::book_mono(&mut tally, last, reading);
+    restored_count::remember_old_count(&mut tally, last, meters);
     tally
+}
+
+/// The values of one reading, as a tally without usage.
+pub(crate) fn shown(reading: &Reading, at_ms: u64) -> Tally {
+    advance(&mut Vec::new(), &Tally::default(), reading, at_ms)
 }
 
 /// The tally of a late reading, between the tallies before and after it. It counts on from `before` or, if
 /// the counter was reset since, back from `after`.
 pub(crate) fn interpolate(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
-    let mut tally = advance(&mut Vec::new(), &Tally::default(), reading, at_ms);
+    let mut tally = shown(reading, at_ms);
     for stand in &mut tally.stands {
         let (before, after) = (stand_of(before, stand.counter), stand_of(after, stand.counter));
         let Some((before, after)) = before.or(after).zip(after.or(before)) else { continue };
@@ -169,16 +176,6 @@ pub(crate) fn resets(from: &Tally, to: &Tally) -> u32 {
         }
     };
     to.stands.iter().map(times).max().unwrap_or(0)
-}
-
-/// Adds what another device used. Of its total, only the impressions are added.
-pub(crate) fn add(sum: &mut Counters, used: &Counters, by_unit: &UsageByUnit) {
-    let used = Counters { total: by_unit.impressions, unit: None, ..*used };
-    for ((_, value), slot) in meters::fields(&used).into_iter().zip(meters::fields_mut(sum)) {
-        if let Some(value) = value {
-            *slot = Some(slot.unwrap_or(0).saturating_add(value));
-        }
-    }
 }
 
 /// A number of each counter that a tally knows.
@@ -308,13 +305,21 @@ mod tests {
     }
 
     #[test]
-    fn metres_are_not_added_to_pages() {
-        let mut sum = Counters::default();
-        let pages = UsageByUnit { impressions: Some(7), ..UsageByUnit::default() };
-        add(&mut sum, &Counters { total: Some(7), scans: Some(1), ..Counters::default() }, &pages);
-        let feet =
-            Counters { total: Some(900), scans: Some(2), unit: Some("feet".into()), ..Counters::default() };
-        add(&mut sum, &feet, &UsageByUnit { other: [("feet", 900)].into(), ..UsageByUnit::default() });
-        assert_eq!(sum, Counters { total: Some(7), scans: Some(3), ..Counters::default() });
+    fn a_return_to_the_old_count_is_no_usage() {
+        for (totals, pages) in [
+            (&[51_000, 5, 10, 51_000, 51_700][..], 705),
+            (&[51_000, 5, 10, 0, 50_900, 51_600], 705),
+            (&[51_000, 5, 10, 51_200, 51_900], 705),
+            (&[51_000, 5, 10, 51_705], 705),
+            (&[51_000, 30_000, 30_005, 51_000], 5),
+            // A new board that passes the old count by printing.
+            (&[1_500, 5, 700, 1_400, 2_100], 2_095),
+        ] {
+            let (mut meters, mut last) = (Vec::new(), Tally::default());
+            for (hour, total) in (1..).zip(totals) {
+                last = advance(&mut meters, &last, &reading(*total, None), hour * HOUR);
+            }
+            assert_eq!(used(&Tally::default(), &last).total, Some(pages), "{totals:?}");
+        }
     }
 }

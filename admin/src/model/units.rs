@@ -43,9 +43,9 @@ const MONO_SHEETS: u32 = 99;
 /// The usage of a total, or of several, by what was counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 pub struct UsageByUnit {
-    /// Printed sides.
+    /// Printed sides. A credit can make them negative.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub impressions: Option<u64>,
+    pub impressions: Option<i64>,
     /// Sheets, printed on one side or on both.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sheets: Option<u64>,
@@ -71,7 +71,7 @@ impl UsageByUnit {
                 _ => used.other.extend([(unit, amount)]),
             }
         }
-        used.impressions = (0 < left || total.unit.is_empty()).then_some(left);
+        used.impressions = (0 < left || total.unit.is_empty()).then_some(signed(left));
         used
     }
 
@@ -79,14 +79,14 @@ impl UsageByUnit {
     /// changes between them keeps the pages of the whole period. No other units are added up.
     pub(crate) fn total_in(&self, unit: Option<&str>) -> Option<u64> {
         match unit {
-            None | Some(SHEETS) => sum(self.impressions, self.sheets),
+            None | Some(SHEETS) => sum(self.impressions.map(i64::unsigned_abs), self.sheets),
             Some(unit) => self.other.get(unit).or_else(|| self.other.get(UNITS[0])).copied(),
         }
     }
 
     /// Adds what another device used.
     pub(crate) fn add(&mut self, more: &UsageByUnit) {
-        self.impressions = sum(self.impressions, more.impressions);
+        self.impressions = signed_sum(self.impressions, more.impressions);
         self.sheets = sum(self.sheets, more.sheets);
         for (unit, more) in &more.other {
             let amount = self.other.entry(*unit).or_default();
@@ -97,6 +97,23 @@ impl UsageByUnit {
 
 pub(crate) fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).reduce(u64::saturating_add)
+}
+
+pub(crate) fn signed(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+pub(crate) fn signed_sum(one: Option<i64>, other: Option<i64>) -> Option<i64> {
+    one.into_iter().chain(other).reduce(i64::saturating_add)
+}
+
+/// The entry in which a tally books a counter's usage by unit, if that is not impressions.
+pub(crate) fn unit_entry(tally: &Tally, stand: &Stand) -> Option<u32> {
+    match stand.counter {
+        TOTAL => counter_of(&stand.unit),
+        MONO => stand_of(tally, MONO_SHEETS).map(|_| MONO_SHEETS),
+        _ => None,
+    }
 }
 
 /// The stored number of a total's unit; `None` for impressions.

@@ -3,7 +3,7 @@
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
-use crate::billing::schedule;
+use crate::billing::calendar::begin_billing;
 use crate::database::{int, uint};
 use crate::model::RegisterError;
 use crate::store::AdminStore;
@@ -30,9 +30,17 @@ macro_rules! former {
     };
 }
 
+/// The registration before `$1` of the same name and customer, whichever cluster it had.
+macro_rules! replaced {
+    () => {
+        "(SELECT max(o.key) FROM sites o JOIN sites n ON n.folded = o.folded AND n.customer = o.customer
+          WHERE n.key = $1 AND o.key < $1 AND o.ended_ms IS NOT NULL)"
+    };
+}
+
 /// Carries a cluster's device data over to its new registration `$1`; otherwise devices that are switched off
 /// would be missing. Node removals are not carried over: an unauthorised node may have reported them.
-const CARRY_OVER_SQL: [&str; 18] = [
+const CARRY_OVER_SQL: [&str; 22] = [
     concat!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location, asset,
                               status, total, lowest, search, first_seen_ms, metered_at_ms, expired_at_ms, tally, reading,
@@ -57,7 +65,13 @@ const CARRY_OVER_SQL: [&str; 18] = [
         former!()
     ),
     concat!("UPDATE month_ends SET site = $1 WHERE site = ", former!()),
-    concat!("UPDATE billed SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE machine_sources SET site = $1 WHERE site = ", former!()),
+concat!("UPDATE contract_terms SET site = $1 WHERE site = ", former!()),
+concat!("UPDATE adjustments SET site = $1 WHERE site = ", former!()),
+concat!(
+        "INSERT INTO site_moves (site, until_ms, customer, entered_ms, rescheduled_ms)
+         SELECT $1, until_ms, customer, entered_ms, rescheduled_ms FROM site_moves WHERE site = coalesce(", former!(), ", ", replaced!(), ") ON CONFLICT DO NOTHING"),
+concat!("UPDATE billed SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE typed_meters SET site = $1 WHERE site = ", former!()),
     // A serial number that was added again before the enrolment stays with the new manual device.
     concat!(
@@ -69,13 +83,14 @@ const CARRY_OVER_SQL: [&str; 18] = [
     concat!("UPDATE manual_devices SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE accepted_checks SET site = $1 WHERE site = ", former!()),
     concat!(
-        "INSERT INTO bill_periods (site, month, from_ms, until_ms, customer)
-         SELECT $1, month, from_ms, until_ms, customer FROM bill_periods WHERE site = ",
+        "INSERT INTO bill_periods (site, month, from_ms, until_ms, customer, time_zone)
+         SELECT $1, month, from_ms, until_ms, customer, time_zone FROM bill_periods WHERE site = ",
         former!(),
-        " ON CONFLICT (month, site) DO NOTHING"
+        " ON CONFLICT DO NOTHING"
     ),
     concat!(
-        "UPDATE sites SET (ended_ms, rescheduled_ms) = (SELECT ended_ms, rescheduled_ms FROM sites WHERE key = ",
+        "UPDATE sites SET (ended_ms, ended_zone, rescheduled_ms, machines_from_ms) =
+             (SELECT ended_ms, ended_zone, rescheduled_ms, machines_from_ms FROM sites WHERE key = ",
         former!(),
         ") WHERE key = $1 AND ",
         former!(),
@@ -98,6 +113,26 @@ const CARRY_OVER_SQL: [&str; 18] = [
         "), billed_from_ms) WHERE key = $1"
     ),
 ];
+
+/// Moves the manual devices of a site whose cluster is replaced to its new registration. Its other machines follow when the new
+/// cluster reads them.
+async fn carry_manual_devices(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    let devices = concat!(
+        "UPDATE manual_devices SET site = $1 WHERE folded NOT IN (SELECT folded FROM manual_devices WHERE site = $1) AND site = ",
+        replaced!()
+    );
+    if sqlx::query(devices).bind(site).execute(&mut **tx).await?.rows_affected() == 0 {
+        return Ok(());
+    }
+    for table in ["equipment", "billed", "typed_meters", "machine_sources", "contract_terms", "adjustments"] {
+        let update = format!(
+            "UPDATE {table} SET site = $1 WHERE device IN (SELECT id FROM manual_devices WHERE site = $1) AND site = {}",
+            replaced!()
+        );
+        sqlx::query(sqlx::AssertSqlSafe(update)).bind(site).execute(&mut **tx).await?;
+    }
+    Ok(())
+}
 
 #[derive(sqlx::FromRow)]
 struct CodeRow {
@@ -175,10 +210,11 @@ pub(crate) async fn register(
     for (node, name) in registration.nodes {
         put_node(&mut tx, site.key, *node, name).await?;
     }
-    schedule::begin_billing(&mut tx, site.key, now, &store.zone).await?;
+    begin_billing(store, &mut tx, site.key, now).await?;
     for statement in CARRY_OVER_SQL {
         sqlx::query(statement).bind(site.key).execute(&mut *tx).await?;
     }
+    carry_manual_devices(&mut tx, site.key).await?;
     let cluster = store.acting_as(&format!("cluster {}", registration.cluster_name));
     cluster.audit_site_in(&mut tx, site.key, "site.enroll", "").await?;
     tx.commit().await?;

@@ -8,7 +8,9 @@ pub(crate) mod enrolment;
 use quire_proto::id::Millis;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
-use crate::billing::schedule;
+use crate::billing::changes::ChangeDate;
+use crate::billing::contracts::{record_move, require_contract};
+use crate::billing::effect::{BillChange, BillEffect};
 use crate::database::{AdminStoreError, fold_case, int};
 use crate::model::{ActionError, SiteLine};
 use crate::secret;
@@ -16,6 +18,7 @@ use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::{CustomerLine, checked_name};
 use crate::store::scope::CustomerScope;
+use crate::store::sites::end_registration;
 
 pub(crate) use self::enrolment::register;
 
@@ -62,14 +65,13 @@ async fn rename(
 }
 
 /// Gives the registrations of a site, which is now called `name`, from one customer to another. Those of one
-/// cluster stay together, and belong to the site under whose name it was enrolled last.
+/// cluster stay together, and belong to the site under whose name it was enrolled last. Returns their keys.
 async fn move_registrations(
     tx: &mut Transaction<'_, Any>,
     site: &SiteLine,
     name: &str,
     (from, to): (i64, i64),
-    now: Millis,
-) -> Result<(), ActionError> {
+) -> Result<Vec<i64>, ActionError> {
     let last = "FROM sites l WHERE l.cluster_id = sites.cluster_id AND l.customer = sites.customer
                 ORDER BY l.enrolled_at_ms DESC, l.key DESC LIMIT 1";
     let owner = format!("SELECT coalesce((SELECT l.name {last}), name) FROM sites WHERE key = $1");
@@ -80,13 +82,15 @@ async fn move_registrations(
         )));
     }
     let update = format!(
-        "UPDATE sites SET customer = $1, rescheduled_ms = coalesce($4, rescheduled_ms) WHERE key IN
-             (SELECT key FROM sites WHERE customer = $2 AND coalesce((SELECT l.folded {last}), folded) = $3)"
+        "UPDATE sites SET customer = $1 WHERE key IN
+             (SELECT key FROM sites WHERE customer = $2 AND coalesce((SELECT l.folded {last}), folded) = $3) RETURNING key"
     );
-    let rescheduled_ms = schedule::rescheduled_by_move(tx, (from, to), now).await?;
-    let update = sqlx::query(AssertSqlSafe(update)).bind(to).bind(from).bind(fold_case(name));
-    update.bind(rescheduled_ms).execute(&mut **tx).await?;
-    Ok(())
+    Ok(sqlx::query_scalar(AssertSqlSafe(update))
+        .bind(to)
+        .bind(from)
+        .bind(fold_case(name))
+        .fetch_all(&mut **tx)
+        .await?)
 }
 
 /// If the site whose code is being used has a cluster already, revokes that registration and adds its successor,
@@ -114,34 +118,6 @@ pub(super) async fn replace_if_enrolled(
     Ok(Some(successor.fetch_one(&mut **tx).await?))
 }
 
-/// Marks a registration as revoked, and closes its jobs and alerts.
-async fn end_registration(
-    tx: &mut Transaction<'_, Any>,
-    key: i64,
-    now: Millis,
-) -> Result<(), AdminStoreError> {
-    let revoke = sqlx::query("UPDATE sites SET revoked_at_ms = $1 WHERE key = $2 AND revoked_at_ms IS NULL");
-    revoke.bind(int(now.0)?).bind(key).execute(&mut **tx).await?;
-    // What was never handed over is not kept: settings can carry passwords.
-    sqlx::query(
-            "UPDATE jobs SET state = 'failed', argument = '', encrypted = NULL, detail = 'the site was revoked', closed_at_ms = $1
-             WHERE closed_at_ms IS NULL AND site = $2",
-        )
-        .bind(int(now.0)?)
-        .bind(key)
-        .execute(&mut **tx)
-        .await?;
-    // Nobody tells their end any more.
-    sqlx::query(
-            "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",
-        )
-        .bind(int(now.0)?)
-        .bind(key)
-        .execute(&mut **tx)
-        .await?;
-    Ok(())
-}
-
 /// Adds a site without naming its customer, and returns its one-time code.
 ///
 /// # Errors
@@ -164,6 +140,7 @@ pub(crate) async fn add_site_to(
     };
     let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
     let mut tx = store.begin_account_change().await?;
+    require_contract(&mut tx, customer.key).await?;
     let key: i64 = sqlx::query_scalar(
         "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
          VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING key",
@@ -232,28 +209,58 @@ pub async fn change_site(
     new_customer: Option<&str>,
     now: Millis,
 ) -> Result<SiteLine, ActionError> {
-    let site = store.site(name, now).await?;
+    Ok(change_site_on(store, name, new_name, new_customer, ChangeDate { from: None, preview: false, now })
+        .await?
+        .0)
+}
+
+/// Like [`change_site`], with the day from which the other customer pays, and with the effect on the bills.
+///
+/// # Errors
+/// As [`change_site`], and for a day in a final period.
+pub async fn change_site_on(
+    store: &AdminStore,
+    name: &str,
+    new_name: Option<&str>,
+    new_customer: Option<&str>,
+    date: ChangeDate<'_>,
+) -> Result<(SiteLine, Vec<BillEffect>), ActionError> {
+    let (site, now) = (store.site(name, date.now).await?, date.now);
     let new_name = new_name.map_or_else(|| Ok(site.name.clone()), |name| checked_name("site", name))?;
     let from = store.customer(&site.customer).await?;
     let to = store.customer(new_customer.unwrap_or(&site.customer)).await?;
-    let mut tx = store.begin_account_change().await?;
+    if to.key == from.key && date.from.is_some() {
+        return Err(ActionError::Invalid(format!(
+            "`{}` belongs to `{}` already: choose another customer",
+            site.name, to.name
+        )));
+    }
+    let mut bills =
+        BillChange::begin(store, &|it| to.key != from.key && it.folded == site.folded, now).await?;
+    let tx = &mut bills.tx;
     if new_name != site.name {
-        rename(&mut tx, &site, from.key, &new_name).await?;
-        store.audit_site_in(&mut tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
+        rename(tx, &site, from.key, &new_name).await?;
+        store.audit_site_in(tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
     }
     if to.key != from.key {
-        move_registrations(&mut tx, &site, &new_name, (from.key, to.key), now).await?;
+        let moved = move_registrations(tx, &site, &new_name, (from.key, to.key)).await?;
+        for registration in &bills.sites {
+            if moved.contains(&registration.key) {
+                record_move(store, tx, (registration, to.key), date.from, now).await?;
+            }
+        }
+        let day = date.from.map(|day| format!(" on {day}")).unwrap_or_default();
         // One entry for each side, because neither may learn the other's name.
         for (customer, way) in [(&from, "from"), (&to, "to")] {
-            let (detail, concerns) = (&format!("{way} {}", customer.name), &CustomerScope::one(customer.key));
+            let (detail, concerns) =
+                (&format!("{way} {}{day}", customer.name), &CustomerScope::one(customer.key));
             store
-                .audit_in(&mut tx, AuditEvent { action: "site.move", target: &new_name, detail, concerns })
+                .audit_in(tx, AuditEvent { action: "site.move", target: &new_name, detail, concerns })
                 .await?;
         }
     }
-    tx.commit().await?;
-    store.notify_changed();
-    store.site(&new_name, now).await
+    let effects = bills.finish(date.preview).await?;
+    Ok((if date.preview { site } else { store.site(&new_name, now).await? }, effects))
 }
 
 /// Revokes a site by name; its stream is cut within a second. False when there is no such site in scope.

@@ -1,12 +1,13 @@
 //! Customers, which own sites and define the scope of users and tokens.
 
+use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, int, uint};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, format_time, period};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -32,9 +33,25 @@ pub struct CustomerLine {
     /// RFC 3339.
     #[schema(format = DateTime)]
     pub created_at: String,
+    /// The end of its contract.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub ends_at: Option<String>,
+    /// Its last bill is final, and its sites are revoked.
+    pub archived: bool,
+    #[serde(skip)]
+    pub(crate) zone: TimeZone,
     /// Its row.
     #[serde(skip)]
     pub(crate) key: i64,
+}
+
+impl CustomerLine {
+    /// The last day of its contract.
+    pub(crate) fn last_day(&self) -> Option<String> {
+        let ends: Millis = self.ends_at.as_ref()?.parse().ok()?;
+        Some(period::long_day(Millis(ends.0.saturating_sub(1)), &self.zone))
+    }
 }
 
 /// Normalises and checks a new name, which becomes one segment of a URL. `what` is "site" or "customer".
@@ -67,8 +84,10 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn customers(&self) -> Result<Vec<CustomerLine>, AdminStoreError> {
-        let rows: Vec<(i64, String, i64, i64, i64)> = sqlx::query_as(self.scoped(format!(
-            "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0) FROM customers c
+        type Row = (i64, String, i64, i64, i64, Option<i64>, Option<i64>, Option<String>);
+        let rows: Vec<Row> = sqlx::query_as(self.scoped(format!(
+            "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0), c.ends_ms, c.archived_ms,
+                    c.time_zone FROM customers c
              LEFT JOIN (SELECT s.customer, count(*) - count(s.revoked_at_ms) AS sites,
                                CAST(sum(s.device_count) AS BIGINT) AS devices
                         FROM sites s WHERE {CURRENT_SITES_SQL} GROUP BY s.customer) o ON o.customer = c.key
@@ -76,7 +95,10 @@ impl AdminStore {
         )))
         .fetch_all(&self.read)
         .await?;
-        let line = |(key, name, created_ms, sites, devices)| CustomerLine {
+        let line = |(key, name, created_ms, sites, devices, ends_ms, archived_ms, zone): Row| CustomerLine {
+            ends_at: ends_ms.map(format_time),
+            archived: archived_ms.is_some(),
+            zone: zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or_else(|| self.zone.clone()),
             name,
             sites: uint(sites),
             devices: uint(devices),
@@ -137,7 +159,14 @@ impl AdminStore {
         }
         let mut tx = self.begin_account_change().await?;
         for (query, remedy) in [
-            ("SELECT count(*) FROM sites WHERE customer = $1", "sites: move them first, revoked ones too"),
+            (
+                "SELECT count(*) FROM sites WHERE customer = $1",
+                "sites: end its contract instead, which archives it",
+            ),
+            (
+                "SELECT count(*) FROM site_moves WHERE customer = $1",
+                "bills of sites that moved: end its contract instead, which archives it",
+            ),
             ("SELECT count(*) FROM user_customers WHERE customer = $1", "users: change or remove them first"),
             ("SELECT count(*) FROM token_customers WHERE customer = $1", "API tokens: revoke them first"),
             (

@@ -61,7 +61,7 @@ pub struct AdminStore {
 
 impl AdminStore {
     /// Opens `admin.db` in a data directory, or the tables of a server; makes what is missing, and brings
-    /// it to this version. Its months are those of UTC.
+    /// it to this version. Its months are those of the stored time zone.
     ///
     /// # Errors
     /// [`AdminStoreError`] when it cannot be reached, is damaged or was written by a newer version.
@@ -73,7 +73,10 @@ impl AdminStore {
             made.map_err(sqlx::Error::Io)?;
         }
         let (kind, [write, read, streams]) = database::open(&file, server).await?;
-        let (dir, bundles, zone) = (dir.to_owned(), dir.join("bundles"), TimeZone::UTC);
+        let zone: Option<String> =
+            sqlx::query_scalar("SELECT time_zone FROM history").fetch_one(&read).await?;
+        let zone = zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or(TimeZone::UTC);
+        let (dir, bundles) = (dir.to_owned(), dir.join("bundles"));
         let (scope, actor) = (Arc::new(CustomerScope::All), Arc::new(AuditActor::command_line()));
         let store = AdminStore {
             scope,

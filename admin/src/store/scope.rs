@@ -74,6 +74,11 @@ impl AdminStore {
         *self.scope == CustomerScope::All
     }
 
+    /// Whether a customer is in this handle's scope.
+    pub(crate) fn sees_customer(&self, customer: i64) -> bool {
+        !matches!(&*self.scope, CustomerScope::Only(keys) if !keys.contains(&customer))
+    }
+
     /// Refuses `what` to a handle that sees only some customers.
     pub(crate) fn require_all_customers(&self, what: &str) -> Result<(), ActionError> {
         match self.is_unrestricted() {

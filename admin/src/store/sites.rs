@@ -276,3 +276,31 @@ impl AdminStore {
         named.into_iter().max_by_key(|site| site.key).ok_or_else(|| ActionError::no_site(name))
     }
 }
+
+/// Marks a registration as revoked, and closes its jobs and alerts.
+pub(crate) async fn end_registration(
+    tx: &mut Transaction<'_, Any>,
+    key: i64,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let revoke = sqlx::query("UPDATE sites SET revoked_at_ms = $1 WHERE key = $2 AND revoked_at_ms IS NULL");
+    revoke.bind(int(now.0)?).bind(key).execute(&mut **tx).await?;
+    // What was never handed over is not kept: settings can carry passwords.
+    sqlx::query(
+            "UPDATE jobs SET state = 'failed', argument = '', encrypted = NULL, detail = 'the site was revoked', closed_at_ms = $1
+             WHERE closed_at_ms IS NULL AND site = $2",
+        )
+        .bind(int(now.0)?)
+        .bind(key)
+        .execute(&mut **tx)
+        .await?;
+    // Nobody tells their end any more.
+    sqlx::query(
+            "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",
+        )
+        .bind(int(now.0)?)
+        .bind(key)
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
+}

@@ -85,7 +85,7 @@ impl AdminFixture {
 
 pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
     let free = SocketAddr::from(([127, 0, 0, 1], 0));
-    let time_zone = jiff::tz::TimeZone::UTC;
+    let time_zone = None;
     ServerOptions {
         data_dir: dir.to_owned(),
         database,

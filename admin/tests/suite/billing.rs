@@ -28,11 +28,11 @@ impl BillingFixture {
         self.deliver_one(read, (device, device), (read, false), &reading).await;
     }
 
-    async fn read_total(&mut self, read: &str, device: &str, total: u64) {
+    pub(super) async fn read_total(&mut self, read: &str, device: &str, total: u64) {
         self.read_counters(read, device, [Some(total), None, None]).await;
     }
 
-    async fn type_total(
+    pub(super) async fn type_total(
         &self,
         now: &str,
         (device, date): (&str, &str),
@@ -43,7 +43,7 @@ impl BillingFixture {
         type_meter(&self.store, &typed, at(now)).await.map(drop)
     }
 
-    async fn lines(&self, customer: &str, month: &str) -> Vec<UsageLine> {
+    pub(super) async fn lines(&self, customer: &str, month: &str) -> Vec<UsageLine> {
         let period = UsagePeriod::Month(month.parse().unwrap());
         let query = UsageQuery { customer: Some(customer.to_owned()), ..UsageQuery::new(period) };
         usage_report(&self.store, &query, at("2025-01-01")).await.unwrap().page(None, 100).await.unwrap()
@@ -248,6 +248,7 @@ async fn the_checks_list_what_is_unusual_until_it_is_settled() {
         device: "reset".to_owned(),
         kind: CheckKind::Reset,
         undo: false,
+        payer: None,
     };
     accept_check(&world.store, &accept).await.unwrap();
     assert_eq!(open().await, ["Jump JUMPED"]);

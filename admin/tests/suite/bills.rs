@@ -33,7 +33,7 @@ pub(super) struct BillingFixture {
     pub(super) dir: tempfile::TempDir,
     pub(super) store: AdminStore,
     pub(super) stream: SiteStream,
-    next: u64,
+    pub(super) next: u64,
 }
 
 impl BillingFixture {
@@ -119,7 +119,7 @@ impl BillingFixture {
     }
 
     /// Who used how much, and whether that is final.
-    async fn short(&self, month: [&str; 2]) -> Vec<(String, u64, bool)> {
+    async fn short(&self, month: [&str; 2]) -> Vec<(String, i64, bool)> {
         short(self.report(month).await)
     }
 }
@@ -128,7 +128,7 @@ async fn report(store: &AdminStore, site: Option<&str>, [from, to]: [&str; 2]) -
     usage(store, site, Period { from: at(from), to: at(to) }, None, 100).await.unwrap()
 }
 
-fn short(lines: Vec<UsageLine>) -> Vec<(String, u64, bool)> {
+fn short(lines: Vec<UsageLine>) -> Vec<(String, i64, bool)> {
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.is_final)).collect()
 }
 
@@ -137,7 +137,7 @@ pub(super) async fn enroll(store: &AdminStore, now: Millis) -> SiteStream {
     enrolled.open((1, 5), 0, now).await.unwrap().0
 }
 
-fn line(id: &str, used: u64, is_final: bool) -> (String, u64, bool) {
+fn line(id: &str, used: i64, is_final: bool) -> (String, i64, bool) {
     (id.to_owned(), used, is_final)
 }
 

@@ -16,6 +16,7 @@ mod identity;
 mod jobs;
 mod link;
 mod lists;
+mod machines;
 mod names;
 mod privacy;
 mod scope;

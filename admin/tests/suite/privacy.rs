@@ -96,7 +96,7 @@ async fn usage(store: &AdminStore, from: &str, to: &str) -> Vec<(String, Option<
     )
     .await
     .unwrap();
-    lines.into_iter().map(|line| (line.id, line.used.total, line.is_final)).collect()
+    lines.into_iter().map(|line| (line.id, line.counted.total, line.is_final)).collect()
 }
 
 /// The masked values that SQLite's files or PostgreSQL's tables contain.

@@ -69,12 +69,12 @@ async fn usage(admin: &AdminFixture, period: Period) -> Vec<UsageLine> {
 }
 
 /// Who used how much, and how often its counters started over.
-async fn short(admin: &AdminFixture, period: Period) -> Vec<(String, u64, u32)> {
+async fn short(admin: &AdminFixture, period: Period) -> Vec<(String, i64, u32)> {
     let lines = usage(admin, period).await;
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap(), line.resets)).collect()
 }
 
-fn line(id: &str, used: u64, resets: u32) -> (String, u64, u32) {
+fn line(id: &str, used: i64, resets: u32) -> (String, i64, u32) {
     (id.to_owned(), used, resets)
 }
 
@@ -162,7 +162,7 @@ async fn a_printer_that_starts_at_the_end_of_a_month_spoils_no_bill() {
         let lines = usage(&admin, month).await;
         let told = lines.iter().map(|line| {
             let [used, start, end] =
-                [&line.used, &line.start.counters, &line.end.counters].map(|of| of.total.unwrap());
+                [&line.counted, &line.start.counters, &line.end.counters].map(|of| of.total.unwrap());
             (used, line.resets, start, end)
         });
         assert_eq!(told.collect::<Vec<_>>(), wanted);
@@ -173,7 +173,7 @@ async fn a_printer_that_starts_at_the_end_of_a_month_spoils_no_bill() {
 const DAY: u64 = 86_400_000;
 
 /// What each device used from one day to another, counted from a time.
-async fn used_in(admin: &AdminFixture, (start, from, to): (u64, u64, u64)) -> BTreeMap<String, u64> {
+async fn used_in(admin: &AdminFixture, (start, from, to): (u64, u64, u64)) -> BTreeMap<String, i64> {
     let period = Period { from: Millis(start + from * DAY), to: Millis(start + to * DAY) };
     let lines = quire_admin::billing::report::usage(&admin.store, None, period, None, 1_000).await.unwrap();
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap())).collect()
@@ -267,8 +267,8 @@ async fn the_order_in_which_late_readings_come_changes_nothing() {
     }
     let year = short(&admin, period(&first_of(1), &first_of(13))).await;
     for (n, (device, used, _)) in year.iter().enumerate() {
-        let each: Vec<u64> = months.iter().map(|month| month[n].1).collect();
-        assert_eq!(each.iter().sum::<u64>(), *used, "{device}: {each:?}");
+        let each: Vec<i64> = months.iter().map(|month| month[n].1).collect();
+        assert_eq!(each.iter().sum::<i64>(), *used, "{device}: {each:?}");
         let same = if device.starts_with("steady") { [&[0][..], &[100; 11]].concat() } else { vec![0; 12] };
         assert_eq!(each, same, "{device}");
     }

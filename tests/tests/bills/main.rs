@@ -22,6 +22,7 @@
 )]
 
 mod ledger;
+mod machines;
 mod printer;
 mod schedules;
 mod site;
@@ -263,5 +264,5 @@ async fn lines(store: &AdminStore, (from_ms, to_ms): (u64, u64)) -> Lines {
 
 fn billed(lines: &Lines, name: &str, counter: usize) -> u64 {
     let lines = lines.get(name).into_iter().flatten();
-    lines.filter_map(|line| each(&line.used)[counter]).sum()
+    lines.filter_map(|line| each(&line.counted)[counter]).sum()
 }

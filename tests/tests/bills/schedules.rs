@@ -108,6 +108,7 @@ impl ScheduleRun {
                         PeriodLength::Quarterly,
                     ])),
                     first_month: Some(self.chance.one_of(&[1, 2, 3])),
+                    ..ScheduleChange::default()
                 };
                 set_billing_schedule(&self.store, customer, &change, now).await.unwrap();
                 happened.count("schedules changed");
@@ -263,8 +264,11 @@ async fn no_change_of_schedule_and_no_typed_meter_loses_or_repeats_a_page() {
             assert!(own.windows(2).all(|pair| pair[0].to == pair[1].from), "a gap or an overlap: {story}");
             let sum =
                 |count: fn(&UsageLine) -> Option<u64>| own.iter().filter_map(|line| count(line)).sum::<u64>();
-            let billed =
-                [sum(|line| line.used.mono), sum(|line| line.used.color), sum(|line| line.used.total)];
+            let billed = [
+                sum(|line| line.counted.mono),
+                sum(|line| line.counted.color),
+                sum(|line| line.counted.total),
+            ];
             let [mono, color] = printer.printed;
             assert_eq!(billed, [mono, color, mono + color], "{story}");
             assert_eq!(own.iter().filter_map(|line| line.used.unclassified).sum::<i64>(), 0, "{story}");

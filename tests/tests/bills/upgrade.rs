@@ -318,8 +318,9 @@ impl UpgradeRun {
         let each = |figure: fn(&UsageLine) -> Option<u64>| [0, 1, 2].map(|month| figure(&bills[month][0]));
         let due = |count| [JANUARY, FEBRUARY, MARCH].map(|month| Some(self.due(machine, month, count)));
         let appears = |n, count| [None, Some(self.due_since_upgrade(machine, n, count)), due(count)[MARCH]];
-        let (impressions, sheets) = (each(|line| line.by_unit.impressions), each(|line| line.by_unit.sheets));
-        let (total, mono) = (each(|line| line.used.total), each(|line| line.used.mono));
+        let (impressions, sheets) =
+            (each(|line| line.by_unit.impressions.map(i64::cast_unsigned)), each(|line| line.by_unit.sheets));
+        let (total, mono) = (each(|line| line.counted.total), each(|line| line.counted.mono));
         let (sides, paper): (PrintedCount, PrintedCount) = (|it| it.impressions, |it| it.sheets);
         match kind {
             MachineKind::BlackOnly => assert_eq!((total, mono), (due(sides), appears(0, sides))),
@@ -332,7 +333,7 @@ impl UpgradeRun {
                 assert_eq!((feet, sheets, impressions), (due(|it| 3 * it.sheets), [None; 3], [None; 3]));
             }
             MachineKind::Large => {
-                assert_eq!((total, each(|line| line.used.color)), (due(sides), due(|it| it.color)));
+                assert_eq!((total, each(|line| line.counted.color)), (due(sides), due(|it| it.color)));
                 assert_eq!(each(|line| line.used.large_mono), appears(0, |it| it.large_mono));
                 assert_eq!(each(|line| line.used.large_color), appears(0, |it| it.large_color));
             }
@@ -371,7 +372,8 @@ impl UpgradeRun {
             _ => usize::from(engine_day == 0),
         };
         assert_eq!(lines, [in_january, 1, 1], "{kind:?}");
-        let billed = |month: usize| -> u64 { bills[month].iter().map(|line| line.used.total.unwrap()).sum() };
+        let billed =
+            |month: usize| -> u64 { bills[month].iter().map(|line| line.counted.total.unwrap()).sum() };
         let due = |month| self.due(machine, month, |it| it.impressions);
         let (all_billed, all_due): (u64, u64) = ((0..3).map(billed).sum(), (0..3).map(due).sum());
         if controller_day < engine_day {
@@ -400,8 +402,8 @@ impl UpgradeRun {
         let sums = usage_sums(&self.store, None, self.period(month)).await.unwrap();
         let [sum] = &sums[..] else { panic!("{sums:?}") };
         let (sheets, feet) = (sum.by_unit.sheets.unwrap(), sum.by_unit.other["feet"]);
-        let totals: u64 = lines.iter().filter_map(|line| line.used.total).sum();
-        assert_eq!(sum.used.total.unwrap() + sheets + feet, totals, "{sum:?}");
+        let totals: u64 = lines.iter().filter_map(|line| line.counted.total).sum();
+        assert_eq!(sum.used.total.unwrap().cast_unsigned() + sheets + feet, totals, "{sum:?}");
         assert_eq!(sheets, lines.iter().filter_map(|line| line.by_unit.sheets).sum::<u64>());
         assert_eq!(sum.used.large_color.is_some(), month != JANUARY);
     }

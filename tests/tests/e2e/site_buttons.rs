@@ -186,6 +186,7 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click("Undo");
     browser.wait_for_text("Done: Undo");
     browser.click("Merge");
+    browser.click("Confirm");
     browser.wait_for_text("Done: Merge devices");
     expect_devices(browser, 3);
 
@@ -203,6 +204,7 @@ fn correct_identities(browser: &TestBrowser) {
     browser.fill("Search for the other entry", "KX5518842");
     browser.click("Search");
     browser.click("Merge");
+    browser.click("Confirm");
     browser.wait_for_text("Done: Merge devices");
     browser.inspect("admin-duplicates");
     expect_devices(browser, 3);

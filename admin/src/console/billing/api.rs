@@ -9,17 +9,14 @@ use utoipa_axum::routes;
 
 use crate::billing::checks::{CheckAcceptance, CheckLine, accept_check, billing_checks};
 use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice, manual_devices};
-use crate::billing::report::{UsagePeriod, UsageReport, usage_report};
 use crate::billing::schedule::{ScheduleChange, ScheduleLine, billing_schedules, set_billing_schedule};
 use crate::billing::typed_meters::{NewTypedMeter, TypedMeterLine, typed_meters};
 use crate::billing::usage::{SiteUsage, UsageLine};
-use crate::console::billing::UsageParams;
+use crate::console::billing::{UsageParams, cursor_of, pinned_report};
 use crate::console::error::AdminApiError;
 use crate::console::list::{CustomerParams, ListRequest, ListResult, PageParams, parse_cursor};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::list::ListFilter;
-use crate::model::ActionError;
-use crate::store::AdminStore;
 use crate::{billing, clock};
 
 type BillingResult<T = Response> = Result<T, AdminApiError>;
@@ -40,27 +37,13 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(remove_manual_device))
 }
 
-/// The report. Its period is written into the list's address, so that the next page is of the same one.
-async fn pinned_report(store: &AdminStore, list: &mut ListRequest) -> Result<UsageReport, ActionError> {
-    let query = list.address.parse::<UsageParams>()?.query(store, &list.filter)?;
-    match query.period {
-        UsagePeriod::Exact(period) => {
-            list.address.set("from", &period.from.rfc3339());
-            list.address.set("to", &period.to.rfc3339());
-        }
-        UsagePeriod::Month(month) => list.address.set("month", &month.short()),
-        UsagePeriod::Open => {}
-    }
-    usage_report(store, &query, clock::now()).await
-}
-
 /// List what each device used in a period.
 #[utoipa::path(get, path = "/api/v1/usage", tag = "usage", params(UsageParams, ListFilter, PageParams),
     responses((status = 200, description = "Usage, by site and device id", body = [UsageLine])))]
 async fn list_usage(caller: AdminCaller, mut list: ListRequest) -> ListResult {
     let report = pinned_report(&caller.store, &mut list).await?;
     let lines = report.page(list.cursor(parse_cursor)?, list.limit()?).await?;
-    list.respond_with_cursor(&lines, |last| format!("{}.{}", last.id, last.key))
+    list.respond_with_cursor(&lines, cursor_of)
 }
 
 /// List what each site used in a period.
@@ -78,7 +61,7 @@ async fn list_billing_periods(list: ListRequest) -> BillingResult<Json<Vec<Sched
     Ok(Json(list.scope.keep(billing_schedules(list.store(), clock::now()).await?).await?))
 }
 
-/// Change a customer's billing day or period.
+/// Change a customer's billing day, period, time zone or billing meters.
 #[utoipa::path(patch, path = "/api/v1/billing/periods/{customer}", tag = "billing", request_body = ScheduleChange,
     params(("customer" = String, Path, description = "The customer's name")),
     responses((status = 200, description = "The schedule, and the open period with its new end", body = ScheduleLine)))]

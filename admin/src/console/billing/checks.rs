@@ -7,9 +7,10 @@ use quire_web::Notice;
 use serde::Deserialize;
 
 use crate::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
+use crate::billing::machine::placement::GapPayer;
 use crate::billing::schedule::billing_schedules;
 use crate::clock;
-use crate::console::billing::{customer_choices, local_time, meters_href, own_href};
+use crate::console::billing::{customer_choices, local_time, machine_href, meters_href, own_href};
 use crate::console::job_view::return_href;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
@@ -107,16 +108,20 @@ struct AcceptForm {
     kind: CheckKind,
     #[serde(default)]
     undo: bool,
+    payer: Option<GapPayer>,
     #[serde(default)]
     back: String,
 }
 
 async fn accept(caller: AdminCaller, Form(form): Form<AcceptForm>) -> FormResult {
-    let AcceptForm { site, device, kind, undo, back } = form;
+    let AcceptForm { site, device, kind, undo, payer, back } = form;
     let back = return_href(&back).unwrap_or("/usage/checks");
-    let done =
-        if undo { "The finding is open again." } else { "Accepted. The device is billed as it stands." };
-    match accept_check(&caller.store, &CheckAcceptance { site, device, kind, undo }).await {
+    let done = match payer {
+        _ if undo => "The finding is open again.",
+        Some(GapPayer::Earlier | GapPayer::Later) => "The pages go on that site's next bill.",
+        _ => "Accepted. The device is billed as it stands.",
+    };
+    match accept_check(&caller.store, &CheckAcceptance { site, device, kind, undo, payer }).await {
         Ok(()) => Ok(Notice::success(done).redirect(back)),
         Err(error) => refuse_at(back, error),
     }

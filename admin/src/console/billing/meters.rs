@@ -15,7 +15,7 @@ use crate::billing::typed_meters::{
 };
 use crate::billing::usage::CounterSnapshot;
 use crate::clock;
-use crate::console::billing::{count_text, day_text, given, local_time, meters_href, own_href};
+use crate::console::billing::{count_text, day_text, given, local_time, machine_href, meters_href, own_href};
 use crate::console::job_view::return_href;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
@@ -146,7 +146,7 @@ async fn form_page(
     let device = metered_device(store, site, device).await?;
     Ok(MeterFormPage {
         frame: caller.frame(),
-        zone: store.zone.clone(),
+        zone: device.site.zone().clone(),
         href: meters_href(&device.site.name, &device.id),
         latest: latest_meters(store, &device).await?,
         meters: typed_meters(store, Some(&device.site.name), Some(&device.id)).await?,
@@ -164,7 +164,7 @@ async fn show(
 ) -> FormResult {
     let mut page = form_page(&caller, &names, MeterForm { back: asked.back, ..MeterForm::default() }).await?;
     let form = &mut page.typed;
-    form.date = default_meter_day(&caller.store, &page.device.site, clock::now()).to_string();
+    form.date = default_meter_day(&page.device.site, clock::now()).to_string();
     if let Some(line) = page.meters.iter().find(|line| line.date == asked.date) {
         (form.date, form.restarted) = (asked.date, line.restarted);
         [form.total, form.mono, form.color] =

@@ -1,22 +1,33 @@
 //! The pages and the API of billing.
 //!
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
-//! devices, and `periods` each customer's schedule. `api` has the same in JSON.
+//! devices, and `periods` each customer's schedule. `machines` and `contracts` have the forms that change bills, and `month_end`
+//! and `statement` summarise them. `api` and `machines_api` have the same in JSON.
 
 mod api;
 mod checks;
+mod contracts;
+mod machines;
+mod machines_api;
 mod meters;
+mod month_end;
 mod periods;
+mod statement;
 mod usage;
 
 use jiff::tz::TimeZone;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use crate::billing::machine::list::machine_sources;
 use crate::billing::manual_devices::is_manual;
-use crate::billing::report::{UsagePeriod, UsageQuery, UsageSubset};
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset, usage_report};
+use crate::billing::typed_meters::metered_device;
+use crate::billing::usage::UsageLine;
 use crate::clock;
 use crate::console::RouteTable;
+use crate::console::change_form::ChangeField;
+use crate::console::list::ListRequest;
 use crate::database::AdminStoreError;
 use crate::list::ListFilter;
 use crate::model::ActionError;
@@ -24,12 +35,19 @@ use crate::model::href::device_href;
 use crate::model::period::{Month, Period, PeriodBound};
 use crate::store::AdminStore;
 
+const MANAGED: [(&str, &str); 3] = [("yes", "Managed"), ("no", "Not managed"), ("all", "All")];
+
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .merge(usage::routes())
         .merge(checks::routes())
         .merge(meters::routes())
         .merge(periods::routes())
+        .merge(contracts::routes())
+        .merge(machines::routes())
+        .merge(month_end::routes())
+        .merge(statement::routes())
+        .merge(machines_api::routes())
         .merge(api::routes())
 }
 
@@ -118,4 +136,51 @@ fn day_text(day: &str) -> String {
 /// A count with its thousands apart; empty if it is not known.
 fn count_text(count: &Option<u64>) -> String {
     count.as_ref().map(quire_web::grouped).unwrap_or_default()
+}
+
+/// The report. Its period is written into the list's address, so that the next page is of the same one.
+async fn pinned_report(store: &AdminStore, list: &mut ListRequest) -> Result<UsageReport, ActionError> {
+    let mut query = list.address.parse::<UsageParams>()?.query(store, &list.filter)?;
+    match query.period {
+        UsagePeriod::Exact(period) => {
+            list.address.set("from", &period.from.rfc3339());
+            list.address.set("to", &period.to.rfc3339());
+        }
+        UsagePeriod::Month(month) => list.address.set("month", &month.short()),
+        UsagePeriod::Open | UsagePeriod::Billed(_) => {}
+    }
+    if let Some(device) = given(list.address.value("device")) {
+        let site =
+            query.site.take().ok_or_else(|| ActionError::Invalid("`device` needs `site`".to_owned()))?;
+        let device = metered_device(store, &site, &device).await?;
+        let sources = machine_sources(store, device.site.key, &device.id).await?;
+        query.devices = Some(sources.into_iter().map(|source| (source.site, source.device)).collect());
+    }
+    usage_report(store, &query, clock::now()).await
+}
+
+/// The value of `after` behind a line.
+fn cursor_of(line: &UsageLine) -> String {
+    format!("{}.{}", line.id, line.position)
+}
+
+/// A count that may be negative.
+fn signed_text(count: &Option<i64>) -> String {
+    count.as_ref().map(quire_web::grouped_signed).unwrap_or_default()
+}
+
+/// The page of a device's machine.
+fn machine_href(site: &str, device: &str) -> String {
+    format!("{}/machine", device_href(site, device))
+}
+
+/// The fields of billing meters, with these choices first.
+fn meter_fields(first: &[(&str, &str)]) -> [ChangeField; 2] {
+    let field = |name, label, no, yes| {
+        ChangeField::select(name, label, [first, &[("false", no), ("true", yes)]].concat())
+    };
+    [
+        field("large_twice", "A3 pages count", "Once", "Twice"),
+        field("unclassified_as_mono", "Unclassified pages", "Stay unclassified", "Count as monochrome"),
+    ]
 }

@@ -1,18 +1,20 @@
 //! The pages of billing schedules: their list, and the form of one customer.
 
 use askama::Template;
-use axum::extract::{Form, Path};
-use jiff::tz::TimeZone;
-use quire_web::Notice;
+use axum::extract::Path;
 
 use crate::billing::schedule::{
-    PeriodLength, ScheduleChange, ScheduleLine, billing_schedule, billing_schedules, set_billing_schedule,
+    PeriodLength, ScheduleChange, ScheduleLine, billing_schedule, billing_schedules, change_schedule,
 };
 use crate::clock;
+use crate::console::billing::meter_fields;
+use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
 use crate::console::list::{ListRequest, TableColumn, TableView};
-use crate::console::pages::{FormResult, refuse_at, render};
+use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::SCHEDULE_COLUMNS;
+use crate::model::ActionError;
+use crate::model::choice::parse_choice;
 use crate::model::href::percent_encode;
 
 const COLUMNS: &[TableColumn] = &[
@@ -32,8 +34,8 @@ const QUARTERS: [(&str, &str); 3] = [
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/usage/periods", RouteAccess::Viewer, list)
-        .get("/usage/periods/{customer}", RouteAccess::Operator, show)
-        .post("/usage/periods/{customer}", RouteAccess::Operator, save)
+        .get("/usage/periods/{customer}", RouteAccess::Operator, change)
+        .post("/usage/periods/{customer}", RouteAccess::Operator, change)
 }
 
 fn form_href(customer: &str) -> String {
@@ -49,44 +51,54 @@ fn length_choice(length: &PeriodLength) -> (&'static str, &'static str) {
 #[template(path = "billing/periods.html")]
 struct PeriodsPage {
     frame: PageFrame,
-    zone: TimeZone,
     table: TableView<ScheduleLine>,
 }
 
 async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
     let table = TableView::new(billing_schedules(list.store(), clock::now()).await?, &list, COLUMNS).await?;
-    let page = PeriodsPage { frame: caller.frame(), zone: caller.store.zone.clone(), table };
+    let page = PeriodsPage { frame: caller.frame(), table };
     page.table.export("periods", SCHEDULE_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
-#[derive(Template)]
-#[template(path = "billing/period_form.html")]
-struct PeriodFormPage {
-    frame: PageFrame,
-    zone: TimeZone,
-    line: ScheduleLine,
-    days: Vec<(i64, i64)>,
+fn schedule_change(input: &ChangeInput) -> Result<ScheduleChange, ActionError> {
+    let number = |name| {
+        Ok::<_, ActionError>(input.count(name)?.map(|number| u32::try_from(number).unwrap_or(u32::MAX)))
+    };
+    Ok(ScheduleChange {
+        day: number("day")?,
+        period: parse_choice("period", input.text("period").unwrap_or_default())?,
+        first_month: number("first_month")?,
+        own_time_zone: input.all("own_time_zone").next().map(str::to_owned),
+        large_twice: input.flag("large_twice"),
+        unclassified_as_mono: input.flag("unclassified_as_mono"),
+    })
 }
 
-async fn show(caller: AdminCaller, Path(customer): Path<String>) -> FormResult {
-    let line = billing_schedule(&caller.store, &customer, clock::now()).await?;
-    let days = (1..=31).map(|day| (day, day)).collect();
-    render(&PeriodFormPage { frame: caller.frame(), zone: caller.store.zone.clone(), line, days })
-}
-
-async fn save(
-    caller: AdminCaller,
-    Path(customer): Path<String>,
-    Form(change): Form<ScheduleChange>,
-) -> FormResult {
-    match set_billing_schedule(&caller.store, &customer, &change, clock::now()).await {
-        Ok(line) => {
-            let (days, final_on) =
-                (line.open.days(&caller.store.zone), line.open.final_on(&caller.store.zone));
-            let done =
-                format!("The open period of {} is {days}. It becomes final on {final_on}.", line.customer);
-            Ok(Notice::success(done).redirect("/usage/periods"))
-        }
-        Err(error) => refuse_at(&form_href(&customer), error),
+async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: ChangeInput) -> FormResult {
+    let (store, now, mut outcome) = (&caller.store, clock::now(), None);
+    if !input.is_new {
+        outcome =
+            Some(change_schedule(store, &customer, &schedule_change(&input)?, input.is_preview, now).await);
     }
+    let line = billing_schedule(store, &customer, now).await?;
+    input.suggest("day", line.day);
+    input.suggest("period", length_choice(&line.period).0);
+    input.suggest("first_month", line.first_month);
+    input.suggest("own_time_zone", line.own_time_zone.unwrap_or_default());
+    input.suggest("large_twice", line.billing_meters.large_twice);
+    input.suggest("unclassified_as_mono", line.billing_meters.unclassified_as_mono);
+    let zone_hint =
+        format!("For example America/Denver. Empty for {}.", store.zone.iana_name().unwrap_or("UTC"));
+    let mut fields = vec![
+        ChangeField::select("day", "Billing day", (1..=31).map(|day| (day, day))),
+        ChangeField::select("period", "Period", LENGTHS),
+        ChangeField::select("first_month", "Quarters begin in", QUARTERS),
+        ChangeField::text("own_time_zone", "Time zone", &zone_hint),
+    ];
+    fields.extend(meter_fields(&[]));
+    let (days, final_on) = (line.open.days(&line.zone), line.open.final_on(&line.zone));
+    let done = format!("The open period of {} is {days}. It becomes final on {final_on}.", line.customer);
+    let about = format!("{done} A period begins on the billing day, or on the last day of a shorter month.");
+    let (title, back) = (format!("Billing of {}", line.customer), "/usage/periods".to_owned());
+    ChangeForm { title, about, fields, back, done, action: None }.respond(caller.frame(), input, outcome)
 }

@@ -13,7 +13,9 @@ use crate::billing::report::{UsagePeriod, usage_report};
 use crate::billing::schedule::{self, billing_schedules};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::clock;
-use crate::console::billing::{UsageParams, count_text, customer_choices, local_time, own_href};
+use crate::console::billing::{
+    MANAGED, UsageParams, count_text, customer_choices, local_time, machine_href, signed_text,
+};
 use crate::console::list::{ListAddress, ListPager, ListRequest, TableColumn, TableHead, natural_key};
 use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
@@ -39,7 +41,6 @@ const COLUMNS: &[TableColumn] = &[
     ("start", "Start meter", "number extra"),
     ("end", "End meter", "number"),
 ];
-const MANAGED: [(&str, &str); 3] = [("", "All"), ("yes", "Managed"), ("no", "Not managed")];
 const SUBSETS: [(&str, &str); 4] = [
     ("", "All devices"),
     ("unclassified", "Unclassified"),
@@ -51,7 +52,7 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default().get("/usage", RouteAccess::Viewer, show)
 }
 
-/// A number or a text, then the site's key and the id, which make it unique.
+/// A number or a text, then the line's position and the id, which make it unique.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct UsageSortKey(i64, String, i64, String);
 
@@ -65,14 +66,14 @@ impl UsageSortKey {
             "title" => (0, line.title()),
             "customer" => (0, format!("{} {}", line.customer.as_deref().unwrap_or_default(), line.site)),
             "equipment_id" => (0, line.equipment_id.clone().unwrap_or_default()),
-            "mono" => (number(line.used.mono), String::new()),
-            "color" => (number(line.used.color), String::new()),
+            "mono" => (line.used.mono.unwrap_or(-1), String::new()),
+            "color" => (line.used.color.unwrap_or(-1), String::new()),
             "unclassified" => (line.used.unclassified.unwrap_or(0), String::new()),
             "start" => (number(line.start.counters.total), String::new()),
             "end" => (number(line.end.counters.total), String::new()),
-            _ => (number(line.used.total), String::new()),
+            _ => (line.used.total.unwrap_or(-1), String::new()),
         };
-        UsageSortKey(number, text.chars().take(MAX_KEY_CHARS).collect(), line.key, line.id.clone())
+        UsageSortKey(number, text.chars().take(MAX_KEY_CHARS).collect(), line.position, line.id.clone())
     }
 
     fn order(self) -> UsageOrder {
@@ -134,14 +135,6 @@ struct UsagePage {
     offset: u64,
 }
 
-/// A count that may be negative.
-fn signed_text(count: &Option<i64>) -> String {
-    let text = |count: i64| {
-        format!("{}{}", if count < 0 { "−" } else { "" }, quire_web::grouped(&count.unsigned_abs()))
-    };
-    count.map(text).unwrap_or_default()
-}
-
 impl UsagePage {
     fn month_href(&self, step: i32) -> String {
         self.address.href(&[
@@ -187,7 +180,8 @@ impl UsagePage {
     }
 }
 
-async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
+    list.prefer_managed();
     let (store, now) = (&caller.store, clock::now());
     let (params, mut address) = (list.address.parse::<UsageParams>()?, list.address);
     let (query, zone) = (params.query(store, &list.filter)?, &store.zone);
@@ -235,7 +229,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     }
     let listed = report.iter().flat_map(|report| &report.sites);
     let standings: BTreeMap<&str, String> =
-        listed.clone().map(|of| (of.site.folded.as_str(), of.standing(now, zone))).collect();
+        listed.clone().map(|of| (of.site.folded.as_str(), of.standing(now))).collect();
     let on_page = |(folded, sum): (&String, &SiteUsage)| SiteUsageOnPage {
         row: JsonRow::of(sum),
         unclassified: signed_text(&sum.used.unclassified),
@@ -255,7 +249,12 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     render(&UsagePage {
         frame: caller.frame(),
         month,
-        zone: zone.clone(),
+        zone: report
+            .iter()
+            .flat_map(|it| &it.sites)
+            .find(|_| query.customer.is_some())
+            .map_or(zone, |of| &of.zone)
+            .clone(),
         customers: customer_choices(store).await?,
         begun: report.is_some(),
         standing: report.as_ref().and_then(|report| report.standing(now)).unwrap_or(unlisted),

@@ -7,6 +7,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
+use crate::billing::changes::{self, ChangeDate};
+use crate::clock;
 use crate::console::equipment::{MAX_IMPORT_BYTES, MAX_SELECTION_BYTES, read_file};
 use crate::console::error::AdminApiError;
 use crate::console::list::{ListRequest, ListResult, PageParams};
@@ -75,6 +77,8 @@ struct ManagedSelection {
     devices: Vec<String>,
     /// The new value for all of them.
     managed: bool,
+    /// The first day with that value; by default that of the open period.
+    from: Option<String>,
 }
 
 /// Mark several devices of a site as managed or not. An unknown device refuses the whole request.
@@ -87,7 +91,8 @@ async fn mark_managed(
 ) -> Result<Json<Vec<EquipmentLine>>, AdminApiError> {
     let devices: Vec<_> = body.devices.into_iter().map(|device| (body.site.clone(), device)).collect();
     let edit = EquipmentEdit { managed: Some(body.managed), equipment_id: None };
-    Ok(Json(set_equipment(&caller.store, &devices, &edit).await?))
+    let date = ChangeDate { from: body.from.as_deref(), preview: false, now: clock::now() };
+    Ok(Json(changes::change_equipment(&caller.store, &devices, &edit, date).await?.0))
 }
 
 #[derive(Deserialize, ToSchema)]

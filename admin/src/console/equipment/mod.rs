@@ -13,14 +13,18 @@ use axum::response::{Html, IntoResponse as _, Response};
 use quire_web::{Notice, counted};
 use serde::Deserialize;
 
+use crate::billing::changes::change_equipment;
+use crate::clock;
+use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
+use crate::console::job_view::return_href;
 use crate::console::list::CsvDownload;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::equipment::import::{EquipmentImport, ImportedRow, import_equipment};
 use crate::equipment::sheet::{self, MAX_SHEET_BYTES, MAX_SHEET_ROWS, SheetRow};
 use crate::equipment::{EquipmentEdit, equipment_of, set_equipment};
 use crate::list::columns::IMPORTED_ROWS;
-use crate::model::ActionError;
 use crate::model::href::device_href;
+use crate::model::{ActionError, period};
 use crate::store::AdminStore;
 
 const IMPORT_PATH: &str = "/equipment/import";
@@ -77,6 +81,8 @@ struct RefusedPage {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct TypedEquipment {
+    /// The managed flag is only shown.
+    only_id: bool,
     managed: bool,
     equipment_id: String,
 }
@@ -84,10 +90,11 @@ struct TypedEquipment {
 async fn save(
     caller: AdminCaller,
     Path(device): Path<(String, String)>,
-    Form(TypedEquipment { managed, equipment_id }): Form<TypedEquipment>,
+    Form(TypedEquipment { only_id, managed, equipment_id }): Form<TypedEquipment>,
 ) -> Result<Response, PageError> {
     let href = device_href(&device.0, &device.1);
-    let edit = EquipmentEdit { managed: Some(managed), equipment_id: Some(equipment_id.clone()) };
+    let edit =
+        EquipmentEdit { managed: (!only_id).then_some(managed), equipment_id: Some(equipment_id.clone()) };
     match set_equipment(&caller.store, &[device], &edit).await {
         Ok(lines) => {
             let state = if managed { "managed" } else { "not managed" };
@@ -115,25 +122,41 @@ fn referring_list(headers: &HeaderMap) -> String {
 async fn mark_selected(
     caller: AdminCaller,
     headers: HeaderMap,
-    Form(fields): Form<Vec<(String, String)>>,
+    mut input: ChangeInput,
 ) -> Result<Response, PageError> {
-    let values =
-        |name: &'static str| fields.iter().filter(move |field| field.0 == name).map(|field| &field.1);
-    let managed = values("managed").find_map(|value| value.parse::<bool>().ok());
+    let managed = input.flag("managed");
     let managed =
         managed.ok_or(PageError::BadRequest("the form does not say whether the devices are managed"))?;
-    let devices = values("device").filter_map(|value| value.rsplit_once('/'));
+    let devices = input.all("device").filter_map(|value| value.rsplit_once('/'));
     let devices: Vec<_> = devices.map(|(site, device)| (site.to_owned(), device.to_owned())).collect();
-    let back = referring_list(&headers);
+    let back =
+        input.text("back").and_then(return_href).map_or_else(|| referring_list(&headers), str::to_owned);
     if devices.is_empty() {
         return Ok(
             Notice::warning("No device was selected. Tick the devices to change first.").redirect(&back)
         );
     }
     let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
-    let count = set_equipment(&caller.store, &devices, &edit).await?.len() as u64;
-    let state = if managed { "managed" } else { "not managed" };
-    Ok(Notice::success(format!("Marked {} as {state}.", counted(&count, "device"))).redirect(&back))
+    if input.is_preview {
+        input.suggest("date", period::local(clock::now(), &caller.store.zone).date());
+        input.suggest("back", &back);
+    }
+    let outcome =
+        change_equipment(&caller.store, &devices, &edit, input.date()).await.map(|changed| changed.1);
+    let what = format!(
+        "{} as {}managed",
+        counted(&(devices.len() as u64), "device"),
+        if managed { "" } else { "not " }
+    );
+    let form = ChangeForm {
+        title: format!("Mark {what}"),
+        about: "Pages before this day stay as they are.".to_owned(),
+        fields: vec![ChangeField::text("date", "From", "")],
+        back,
+        done: format!("Marked {what}."),
+        action: None,
+    };
+    form.respond(caller.frame(), input, Some(outcome))
 }
 
 #[derive(Template)]

@@ -30,7 +30,7 @@ use crate::model::choice::parse_choice;
 const LAYOUT_HEADS: &[TableColumn] =
     &[("name", "Layout", ""), ("customer", "For", ""), ("", "Columns", "extra")];
 const MANAGED: [(&str, &str); 3] =
-    [("", "All devices"), ("yes", "Managed devices"), ("no", "Devices that are not managed")];
+    [("all", "All devices"), ("yes", "Managed devices"), ("no", "Devices that are not managed")];
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -81,7 +81,8 @@ impl ExportPage {
     }
 }
 
-async fn show(caller: AdminCaller, list: ListRequest, Query(file): Query<FileParams>) -> FormResult {
+async fn show(caller: AdminCaller, mut list: ListRequest, Query(file): Query<FileParams>) -> FormResult {
+    list.prefer_managed();
     let (store, usage, mut address) = (&caller.store, list.address.parse::<UsageParams>()?, list.address);
     if let Some(customer) = &list.filter.customer {
         address.set("customer", &store.customer(customer).await?.name);

@@ -58,6 +58,7 @@ impl HomePage {
 
     fn is_calm(&self) -> bool {
         self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
+            && self.home.undelivered_bills.is_empty()
     }
 
     /// Those with problems, and then others while there is room.

@@ -16,7 +16,7 @@ use crate::console::AdminCaller;
 use crate::console::error::{AdminApiError, refusal};
 use crate::console::list::address::ListAddress;
 use crate::database::strip_nul;
-use crate::list::{ListFilter, ListPage};
+use crate::list::{ListFilter, ListPage, ManagedFilter};
 use crate::model::ActionError;
 use crate::store::{AdminStore, ListScope};
 
@@ -73,6 +73,13 @@ impl ListRequest {
     /// Restricted to the chosen customer.
     pub(crate) fn store(&self) -> &AdminStore {
         &self.scope.store
+    }
+
+    /// Lists only managed devices unless others are asked for.
+    pub(crate) fn prefer_managed(&mut self) {
+        let managed = *self.filter.managed.get_or_insert(ManagedFilter::Yes);
+        self.scope.managed = Some(managed);
+        self.address.set("managed", managed.word());
     }
 
     /// The API's page size.

@@ -43,7 +43,9 @@ struct CustomersPage {
 }
 
 async fn list_page(caller: &AdminCaller, list: &ListRequest) -> Result<CustomersPage, PageError> {
-    let table = TableView::new(list.store().customers().await?, list, COLUMNS).await?;
+    let mut customers = list.store().customers().await?;
+    customers.sort_by_key(|customer| customer.archived);
+    let table = TableView::new(customers, list, COLUMNS).await?;
     Ok(CustomersPage { frame: caller.frame(), table, typed: String::new(), problem: String::new() })
 }
 

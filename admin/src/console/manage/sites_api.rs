@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
+use crate::billing::changes::ChangeDate;
 use crate::clock;
 use crate::console::error::{AdminApiError, ManageResult};
 use crate::console::list::{CustomerParams, ListRequest};
@@ -102,8 +103,10 @@ struct NewSite {
 struct SiteChange {
     /// A new name.
     site: Option<String>,
-    /// A new owner, who also gets the site's readings and bills.
+    /// A new owner, who also gets the site's readings.
     customer: Option<String>,
+    /// The first day that the new owner pays; by default that of the open period.
+    from: Option<String>,
 }
 
 /// What a cluster needs to enrol. It is returned only once.
@@ -174,15 +177,11 @@ async fn change_site(
     Path(name): Path<String>,
     Json(body): Json<SiteChange>,
 ) -> ManageResult<Json<SiteLine>> {
+    let date = ChangeDate { from: body.from.as_deref(), preview: false, now: clock::now() };
     Ok(Json(
-        sites::change_site(
-            &caller.store,
-            &name,
-            body.site.as_deref(),
-            body.customer.as_deref(),
-            clock::now(),
-        )
-        .await?,
+        sites::change_site_on(&caller.store, &name, body.site.as_deref(), body.customer.as_deref(), date)
+            .await?
+            .0,
     ))
 }
 

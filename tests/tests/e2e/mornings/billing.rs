@@ -50,7 +50,8 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     }
     browser.click("Change");
     browser.inspect("admin-billing-period");
-    browser.click("Save");
+    browser.click("Show the effect");
+    browser.click("Confirm");
     browser.wait_for_text("It becomes final on");
 
     browser.click("Checks");

@@ -39,6 +39,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.click("Show the devices");
     browser.check(first, true);
     browser.click("Mark as managed");
+    browser.click("Confirm");
     browser.wait_for_text("Marked 1 device as managed");
     browser.inspect("equipment-marked");
     let lines =
@@ -46,7 +47,9 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     let id = lines.split_whitespace().find(|word| word.len() == 13 && *word != second).context("no id")?;
     let console = office.cluster.admin().context("no Web Admin")?.console;
     browser.goto(&format!("http://{console}/sites/{}/devices/{id}", super::SITE.replace('/', "%2F")));
-    browser.check("Managed: billed and supplied", true);
+    for button in ["Managed from", "Show the effect", "Confirm", "Show the device"] {
+        browser.click(button);
+    }
     browser.fill("Equipment ID", "EQ-2002");
     browser.within("Contract").click("Save");
     browser.wait_for_text("The device is managed and has the equipment ID EQ-2002");

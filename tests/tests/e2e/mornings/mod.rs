@@ -6,6 +6,7 @@ mod billing;
 mod delivery;
 mod devices;
 mod equipment;
+mod machines;
 mod service;
 mod supplies;
 
@@ -35,6 +36,7 @@ const PARTS: &[(&str, MorningPart)] = &[
     ("devices", devices::morning),
     ("delivery", delivery::morning),
     ("equipment", equipment::morning),
+    ("machines", machines::morning),
 ];
 
 /// What all parts share.

@@ -1,0 +1,515 @@
+//! The billing periods of each site, and who pays them.
+//!
+//! A period is named by the month of its last day. Each site stores where its last final period ended. Its next period runs
+//! from there to a billing day of its customer, or to the day on which it changes its customer or its contract ends.
+//!
+//! Invariant: a site's periods have no gaps and no overlaps, whatever changes of schedule, customer or time zone happen.
+
+use std::collections::BTreeMap;
+
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
+use sqlx::AnyConnection;
+
+use crate::billing::pages::BillingMeters;
+use crate::database::uint;
+use crate::model::ActionError;
+use crate::model::period::{self, DAY_MS, Month, Period};
+use crate::store::AdminStore;
+
+/// The periods after a site's last final one that are looked at: a century of months.
+const MAX_UPCOMING: usize = 1_200;
+/// How long the devices of a replaced collector are expected to be found by the new one.
+const REPLACEMENT_MS: u64 = 35 * DAY_MS;
+
+/// A customer's billing day and period length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, sqlx::FromRow)]
+pub(crate) struct BillingSchedule {
+    pub(super) billing_day: i64,
+    pub(super) billing_months: i64,
+    pub(super) billing_first_month: i64,
+}
+
+impl BillingSchedule {
+    /// The billing day in a month.
+    fn day_in(self, month: Month) -> Date {
+        month.day_or_last(i8::try_from(self.billing_day).unwrap_or(1))
+    }
+
+    /// The regular period whose last day lies in `month`. Two of three months have no quarter.
+    fn period_in(self, month: Month, zone: &TimeZone) -> Option<Period> {
+        let next = month.add_months(i32::from(self.billing_day == 1));
+        let months = i32::try_from(self.billing_months).unwrap_or(1).max(1);
+        let is_due = (i64::from(next.number()) - self.billing_first_month) % i64::from(months) == 0;
+        let [from, to] = [next.add_months(-months), next].map(|at| period::midnight(self.day_in(at), zone));
+        is_due.then_some(Period { from, to })
+    }
+
+    /// The first regular period from `month` on that is not final by `now`.
+    pub(super) fn first_not_final(self, month: Option<Month>, now: Millis, zone: &TimeZone) -> Period {
+        let earliest = Month::last_complete(zone, now);
+        let first = month.map_or(earliest, |month| month.max(earliest));
+        let mut periods = (0..6).filter_map(|later| self.period_in(first.add_months(later), zone));
+        periods.find(|period| now < period.final_at(zone)).unwrap_or_else(|| first.period(zone))
+    }
+}
+
+/// A row of `customers`.
+#[derive(sqlx::FromRow)]
+pub(super) struct PayerRow {
+    key: i64,
+    name: String,
+    #[sqlx(flatten)]
+    schedule: BillingSchedule,
+    time_zone: Option<String>,
+    billing_meters: i64,
+    ends_ms: Option<i64>,
+    end_entered_ms: Option<i64>,
+}
+
+/// A customer, for the time in which it has a site.
+#[derive(Clone, Debug)]
+pub(crate) struct SitePayer {
+    pub(super) key: i64,
+    /// `None` outside the caller's scope.
+    pub(super) name: Option<String>,
+    pub(super) schedule: BillingSchedule,
+    pub(super) zone: TimeZone,
+    pub(super) own_zone: Option<String>,
+    pub(crate) meters: BillingMeters,
+    /// When the site's schedule last changed. No period ends on a day that would have been final by then.
+    pub(super) rescheduled_ms: i64,
+    /// The end of that time, and when a user entered it.
+    pub(super) until: Option<Millis>,
+    entered_at: Millis,
+}
+
+/// A stored time zone; `None` is the Web Admin's.
+pub(super) fn stored_zone(store: &AdminStore, name: Option<&str>) -> TimeZone {
+    name.and_then(|name| period::parse_time_zone(name).ok()).unwrap_or_else(|| store.zone.clone())
+}
+
+impl PayerRow {
+    pub(super) fn payer(self, store: &AdminStore) -> SitePayer {
+        SitePayer {
+            key: self.key,
+            name: store.sees_customer(self.key).then_some(self.name),
+            schedule: self.schedule,
+            zone: stored_zone(store, self.time_zone.as_deref()),
+            own_zone: self.time_zone,
+            meters: self.billing_meters.into(),
+            rescheduled_ms: 0,
+            until: self.ends_ms.map(|ends| Millis(uint(ends))),
+            entered_at: Millis(uint(self.end_entered_ms.unwrap_or(0))),
+        }
+    }
+}
+
+pub(super) async fn payer(
+    store: &AdminStore,
+    db: &mut AnyConnection,
+    customer: i64,
+) -> Result<SitePayer, sqlx::Error> {
+    let row: PayerRow =
+        sqlx::query_as("SELECT * FROM customers WHERE key = $1").bind(customer).fetch_one(db).await?;
+    Ok(row.payer(store))
+}
+
+/// The billing state of one registration of a site.
+#[derive(Clone, Debug)]
+pub(crate) struct SiteBilling {
+    pub(crate) key: i64,
+    pub(crate) name: String,
+    pub(crate) folded: String,
+    pub(crate) customer_key: i64,
+    pub(crate) customer: String,
+    pub(crate) billed_from_ms: Option<i64>,
+    pub(crate) ended_ms: Option<i64>,
+    pub(crate) revoked_at_ms: Option<i64>,
+    pub(crate) payer: SitePayer,
+    /// Those of its dated moves, in time order.
+    former_payers: Vec<SitePayer>,
+    ended_zone: TimeZone,
+    /// Its cluster was enrolled again for the same customer. The last registration is billed.
+    is_superseded: bool,
+    /// Another cluster reports for the site now.
+    is_replaced: bool,
+}
+
+/// The period for which a report lists one registration of a site.
+#[derive(Clone, Debug)]
+pub(crate) struct SitePeriod {
+    pub(crate) site: SiteBilling,
+    /// `None` outside the caller's scope.
+    pub(crate) customer: Option<String>,
+    pub(crate) customer_key: i64,
+    pub(crate) period: Period,
+    pub(crate) zone: TimeZone,
+    pub(crate) meters: BillingMeters,
+    pub(crate) is_final: bool,
+    /// `None` unless it will become final.
+    pub(crate) final_at: Option<Millis>,
+}
+
+impl SitePeriod {
+    pub(crate) fn month(&self) -> Month {
+        Month::of_period_end(self.period.to, &self.zone)
+    }
+
+    /// Its days, and whether it is final or when it will be.
+    pub(crate) fn standing(&self, now: Millis) -> String {
+        let finality = match self.final_at {
+            _ if self.is_final => "final".to_owned(),
+            None => "not final: it is not a period that is billed".to_owned(),
+            Some(at) if at <= now => "not final yet: waiting for readings".to_owned(),
+            Some(at) if now < self.period.to => {
+                format!("still running, final on {}", period::long_day(at, &self.zone))
+            }
+            Some(at) => format!("not final until {}", period::long_day(at, &self.zone)),
+        };
+        format!("{}, {finality}", self.period.days(&self.zone))
+    }
+}
+
+impl SiteBilling {
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded
+    }
+
+    /// That of its present customer.
+    pub(crate) fn zone(&self) -> &TimeZone {
+        &self.payer.zone
+    }
+
+    /// Whether the site still reports, if only through another cluster.
+    pub(super) fn is_active(&self) -> bool {
+        self.revoked_at_ms.is_none() || self.is_replaced && !self.is_superseded
+    }
+
+    /// The time after which its devices are no longer expected to be read.
+    pub(super) fn expected_until_ms(&self) -> i64 {
+        let more = if self.is_replaced { REPLACEMENT_MS } else { 0 };
+        self.revoked_at_ms.map_or(i64::MAX, |revoked| revoked.saturating_add_unsigned(more))
+    }
+
+    fn payers(&self) -> impl Iterator<Item = &SitePayer> {
+        self.former_payers.iter().chain([&self.payer])
+    }
+
+    /// Whether a customer has or had it.
+    pub(super) fn is_paid_by(&self, customer: i64) -> bool {
+        self.payers().any(|payer| payer.key == customer)
+    }
+
+    /// A period that is not billed.
+    pub(super) fn period(&self, payer: &SitePayer, period: Period) -> SitePeriod {
+        let (customer, zone) = (payer.name.clone(), payer.zone.clone());
+        SitePeriod {
+            site: self.clone(),
+            customer,
+            customer_key: payer.key,
+            period,
+            zone,
+            meters: payer.meters,
+            is_final: false,
+            final_at: None,
+        }
+    }
+
+    /// The period after one that ended at a midnight of `zone`.
+    fn period_after(&self, from: Millis, zone: &TimeZone) -> Option<SitePeriod> {
+        let payer = self.payers().find(|payer| payer.until.is_none_or(|until| until > from))?;
+        let regular = |later| {
+            let month = Month::of_period_end(from, zone).add_months(later);
+            payer.schedule.first_not_final(Some(month), Millis(uint(payer.rescheduled_ms)), &payer.zone)
+        };
+        // Only a site that has just moved can have a second period in a month.
+        let has_moved = self.former_payers.iter().any(|former| former.until == Some(from));
+        let same_month = has_moved
+            .then(|| regular(0))
+            .filter(|it| it.last_day(&payer.zone) >= period::local(from, zone).date());
+        let regular = same_month.unwrap_or_else(|| regular(1));
+        let period = Period { from, to: payer.until.map_or(regular.to, |until| until.min(regular.to)) };
+        // A closing bill waits for the end of the day on which it was entered, so that it can be corrected.
+        let earliest =
+            if period.to < regular.to { period::day_of(payer.entered_at, &payer.zone).to } else { Millis(0) };
+        Some(SitePeriod {
+            final_at: Some(period.final_at(&payer.zone).max(earliest)),
+            ..self.period(payer, period)
+        })
+    }
+
+    /// The first period that is not final. `None` before billing began, after it ended, and for a superseded registration.
+    pub(crate) fn open_period(&self) -> Option<SitePeriod> {
+        self.period_after(Millis(uint(self.ended_ms.filter(|_| !self.is_superseded)?)), &self.ended_zone)
+    }
+
+    /// That period, and those after it.
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = SitePeriod> {
+        std::iter::successors(self.open_period(), |last| self.period_after(last.period.to, &last.zone))
+            .take(MAX_UPCOMING)
+    }
+
+    /// The first of them that a customer pays.
+    pub(super) fn open_period_of(&self, customer: i64) -> Option<SitePeriod> {
+        self.upcoming()
+            .take_while(|of| of.period.from <= self.own_since())
+            .find(|of| of.customer_key == customer)
+    }
+
+    /// The periods that end in a month and are not final.
+    pub(super) fn periods_in(&self, month: Month) -> Vec<SitePeriod> {
+        let first = self.former_payers.first().unwrap_or(&self.payer);
+        let regular = first.schedule.period_in(month, &first.zone);
+        let Some(began) = self.billed_from_ms.map(|began| Millis(uint(began))) else {
+            return regular.map(|period| self.period(first, period)).into_iter().collect();
+        };
+        let mut periods: Vec<_> =
+            self.upcoming().take_while(|of| of.month() <= month).filter(|of| of.month() == month).collect();
+        if periods.is_empty() && month <= Month::of_period_end(began, &first.zone) {
+            periods.extend(
+                regular.map(|period| self.period(first, Period { to: period.to.min(began), ..period })),
+            );
+        }
+        periods
+    }
+
+    /// Any period, divided at the site's dated moves.
+    pub(super) fn parts_of(&self, whole: Period) -> Vec<SitePeriod> {
+        let (mut parts, mut from) = (Vec::new(), whole.from);
+        for payer in self.payers() {
+            let period = Period { from, to: payer.until.map_or(whole.to, |until| until.min(whole.to)) };
+            if from < period.to {
+                let billed =
+                    self.upcoming().take_while(|of| of.period.from <= from).find(|of| of.period == period);
+                parts.push(billed.unwrap_or_else(|| self.period(payer, period)));
+                from = period.to;
+            }
+        }
+        parts
+    }
+
+    /// The beginning of the present customer's first open period.
+    pub(crate) fn own_since(&self) -> Millis {
+        let moved = self.former_payers.last().and_then(|former| former.until);
+        moved.unwrap_or(Millis(0)).max(Millis(uint(self.ended_ms.unwrap_or(0))))
+    }
+
+    /// The end of the last period that a customer outside the caller's scope pays.
+    pub(super) fn foreign_until(&self) -> Millis {
+        self.former_payers
+            .iter()
+            .rfind(|former| former.name.is_none())
+            .and_then(|former| former.until)
+            .unwrap_or(Millis(0))
+    }
+
+    /// The beginning of a day from which the caller may change what is billed.
+    pub(super) fn open_midnight(&self, day: Date) -> Result<Millis, ActionError> {
+        self.midnight_from(day, self.foreign_until())
+    }
+
+    /// The same within the periods of the present customer.
+    pub(super) fn own_midnight(&self, day: Date) -> Result<Millis, ActionError> {
+        self.midnight_from(
+            day,
+            self.former_payers.last().and_then(|former| former.until).unwrap_or(Millis(0)),
+        )
+    }
+
+    fn midnight_from(&self, day: Date, earliest: Millis) -> Result<Millis, ActionError> {
+        let billed = self.ended_ms.filter(|ended| Some(*ended) > self.billed_from_ms).map_or(0, uint);
+        let (earliest, day) = (earliest.max(Millis(billed)), period::whole_day(day, self.zone()));
+        if day.to <= earliest {
+            return Err(ActionError::Invalid(format!(
+                "the bills of `{}` are closed before {}: choose a later day, and correct a final bill with an adjustment",
+                self.name,
+                period::long_day(earliest, self.zone())
+            )));
+        }
+        Ok(day.from.max(earliest))
+    }
+
+    /// The time from which a device without a bill counts in a period that begins at `from_ms`.
+    pub(crate) fn unbilled_since(&self, from_ms: i64) -> i64 {
+        self.billed_from_ms
+            .filter(|_| self.ended_ms == Some(from_ms))
+            .map_or(from_ms, |began| began.min(from_ms))
+    }
+}
+
+#[derive(sqlx::FromRow)]
+struct SiteRow {
+    site: i64,
+    site_name: String,
+    site_folded: String,
+    #[sqlx(flatten)]
+    payer: PayerRow,
+    billed_from_ms: Option<i64>,
+    ended_ms: Option<i64>,
+    ended_zone: Option<String>,
+    rescheduled_ms: i64,
+    revoked_at_ms: Option<i64>,
+    successors: i64,
+    replacements: i64,
+}
+
+#[derive(sqlx::FromRow)]
+struct MoveRow {
+    site: i64,
+    #[sqlx(flatten)]
+    payer: PayerRow,
+    until_ms: i64,
+    entered_ms: i64,
+    rescheduled_ms: i64,
+}
+
+/// All registrations in scope by key, or those that one customer has or had.
+pub(crate) async fn site_billing(
+    store: &AdminStore,
+    db: &mut AnyConnection,
+    customer: Option<i64>,
+) -> Result<Vec<SiteBilling>, sqlx::Error> {
+    let sql = store.scoped(
+        "SELECT c.*, s.key AS site, s.name AS site_name, s.folded AS site_folded, s.billed_from_ms, s.ended_ms, s.ended_zone,
+                s.rescheduled_ms, s.revoked_at_ms,
+                (SELECT count(*) FROM sites l WHERE l.cluster_id = s.cluster_id AND +l.customer = s.customer
+                     AND l.enrolled_at_ms > s.enrolled_at_ms) AS successors,
+                (SELECT count(*) FROM sites l WHERE l.folded = s.folded AND +l.customer = s.customer
+                     AND l.revoked_at_ms IS NULL AND l.key <> s.key) AS replacements
+         FROM sites s JOIN customers c ON c.key = s.customer
+         WHERE $1 = 0 OR c.key = $1 OR s.key IN (SELECT site FROM site_moves WHERE customer = $1) ORDER BY s.key",
+    );
+    let rows: Vec<SiteRow> = sqlx::query_as(sql).bind(customer.unwrap_or(0)).fetch_all(&mut *db).await?;
+    // A former customer's schedule applies whoever asks. `PayerRow::payer` hides its name.
+    let moves = sqlx::query_as::<_, MoveRow>(
+        "SELECT * FROM site_moves m JOIN customers c ON c.key = m.customer ORDER BY m.until_ms",
+    );
+    let mut former = BTreeMap::<i64, Vec<SitePayer>>::new();
+    for MoveRow { site, payer, until_ms, entered_ms, rescheduled_ms } in moves.fetch_all(db).await? {
+        let (until, entered_at) = (Some(Millis(uint(until_ms))), Millis(uint(entered_ms)));
+        former.entry(site).or_default().push(SitePayer {
+            until,
+            entered_at,
+            rescheduled_ms,
+            ..payer.payer(store)
+        });
+    }
+    let site = |row: SiteRow| SiteBilling {
+        key: row.site,
+        name: row.site_name,
+        folded: row.site_folded,
+        customer_key: row.payer.key,
+        customer: row.payer.name.clone(),
+        billed_from_ms: row.billed_from_ms,
+        ended_ms: row.ended_ms,
+        revoked_at_ms: row.revoked_at_ms,
+        payer: SitePayer { rescheduled_ms: row.rescheduled_ms, ..row.payer.payer(store) },
+        former_payers: former.remove(&row.site).unwrap_or_default(),
+        ended_zone: stored_zone(store, row.ended_zone.as_deref()),
+        is_superseded: row.successors > 0,
+        is_replaced: row.replacements > 0,
+    };
+    Ok(rows.into_iter().map(site).collect())
+}
+
+/// Locks out finalisation and all changes of schedules and placements. It is taken before the lock of any site.
+pub(super) async fn lock_billing(db: &mut AnyConnection) -> Result<(), sqlx::Error> {
+    sqlx::query("UPDATE history SET ended_ms = ended_ms").execute(db).await.map(drop)
+}
+
+/// Begins the billing of a site with its customer's first period that is not final, unless it has begun.
+pub(crate) async fn begin_billing(
+    store: &AdminStore,
+    db: &mut AnyConnection,
+    site: i64,
+    now: Millis,
+) -> Result<(), sqlx::Error> {
+    // A period that a move closed says nothing about the customer's other sites.
+    let billed = sqlx::query_as(
+        "SELECT s.customer, (SELECT max(p.until_ms) FROM bill_periods p WHERE p.customer = s.customer
+             AND NOT EXISTS (SELECT 1 FROM site_moves m WHERE m.site = p.site AND m.until_ms = p.until_ms))
+         FROM sites s WHERE s.key = $1",
+    );
+    let (customer, billed_ms): (i64, Option<i64>) = billed.bind(site).fetch_one(&mut *db).await?;
+    let payer = payer(store, db, customer).await?;
+    let begins = payer.schedule.first_not_final(None, now, &payer.zone).from;
+    let begins = i64::try_from(begins.0).unwrap_or(i64::MAX).max(billed_ms.unwrap_or(0));
+    let begin = sqlx::query(
+        "UPDATE sites SET billed_from_ms = $1, ended_ms = $1, ended_zone = $3 WHERE key = $2 AND ended_ms IS NULL",
+    );
+    begin.bind(begins).bind(site).bind(payer.own_zone).execute(db).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(day: &str) -> Millis {
+        format!("{day}T00:00:00Z").parse().unwrap()
+    }
+
+    fn days(period: Option<Period>) -> String {
+        period.map(|period| period.days(&TimeZone::UTC)).unwrap_or_default()
+    }
+
+    fn schedule(billing_day: i64, billing_months: i64) -> BillingSchedule {
+        BillingSchedule { billing_day, billing_months, billing_first_month: 1 }
+    }
+
+    #[test]
+    fn a_period_is_named_by_the_month_of_its_last_day() {
+        for (day, months, month, wanted) in [
+            (1, 1, "2026-12", "1 to 31 December 2026"),
+            (15, 1, "2027-01", "15 December 2026 to 14 January 2027"),
+            (31, 1, "2027-02", "31 January to 27 February 2027"),
+            (31, 1, "2027-03", "28 February to 30 March 2027"),
+            (30, 1, "2028-03", "29 February to 29 March 2028"),
+            (1, 3, "2026-12", "1 October to 31 December 2026"),
+            (1, 3, "2026-11", ""),
+            (10, 3, "2027-04", "10 January to 9 April 2027"),
+        ] {
+            assert_eq!(days(schedule(day, months).period_in(month.parse().unwrap(), &TimeZone::UTC)), wanted);
+        }
+    }
+
+    #[test]
+    fn the_open_period_ends_on_a_billing_day_that_was_not_final_at_the_change() {
+        for (ended, changed, (day, months), wanted) in [
+            ("2026-12-01", "2026-12-10", (15, 1), "1 to 14 December 2026"),
+            ("2026-12-01", "2026-12-20", (10, 1), "1 December 2026 to 9 January 2027"),
+            ("2026-11-01", "2026-12-03", (1, 1), "1 to 30 November 2026"),
+            ("2026-12-15", "2026-12-20", (1, 1), "15 December 2026 to 31 January 2027"),
+            ("2026-11-01", "2026-11-20", (1, 3), "1 November to 31 December 2026"),
+            ("2026-10-01", "2026-12-20", (1, 1), "1 October to 31 December 2026"),
+        ] {
+            let site = SiteBilling {
+                key: 1,
+                name: String::new(),
+                folded: String::new(),
+                customer_key: 1,
+                customer: String::new(),
+                billed_from_ms: Some(0),
+                ended_ms: Some(at(ended).0.cast_signed()),
+                revoked_at_ms: None,
+                payer: SitePayer {
+                    key: 1,
+                    name: None,
+                    schedule: schedule(day, months),
+                    zone: TimeZone::UTC,
+                    own_zone: None,
+                    meters: BillingMeters::default(),
+                    rescheduled_ms: at(changed).0.cast_signed(),
+                    until: None,
+                    entered_at: Millis(0),
+                },
+                former_payers: Vec::new(),
+                ended_zone: TimeZone::UTC,
+                is_superseded: false,
+                is_replaced: false,
+            };
+            assert_eq!(days(site.open_period().map(|of| of.period)), wanted);
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! What a dealer records about a machine, each with a day and a meter: moved, replaced, removed, managed or not.
+
+use jiff::civil::Date;
+use quire_proto::id::Millis;
+use serde::Deserialize;
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use crate::billing::calendar::SiteBilling;
+use crate::billing::effect::{BillChange, BillEffect};
+use crate::billing::machine::list::machine_sources;
+use crate::billing::machine::load::shown_meters;
+use crate::billing::machine::refresh::refresh_in;
+use crate::billing::manual_devices::{NewManualDevice, put_manual_device};
+use crate::billing::pages::BillingMeters;
+use crate::billing::typed_input::{TypedCounts, parse_count};
+use crate::billing::typed_meters::{
+    MeteredDevice, NewTypedMeter, billed_site, find_metered_device, metered_device, put_meter,
+};
+use crate::billing::typed_time;
+use crate::database::{fold_case, int, uint};
+use crate::equipment::terms::{ContractState, NewTerm, put_site_term};
+use crate::equipment::{self, EquipmentEdit, EquipmentLine};
+use crate::model::choice::parse_managed;
+use crate::model::{ActionError, period};
+use crate::store::AdminStore;
+
+/// What happened to a machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum MachineChangeKind {
+    /// It comes under contract
+    #[default]
+    Managed,
+    /// Its contract ends
+    Unmanaged,
+    /// It goes to another site
+    Moved,
+    /// Another machine takes its place
+    Replaced,
+    /// It is taken away
+    Removed,
+    /// It gets billing meters of its own; without any, those of its customer
+    Meters,
+}
+
+/// A change of one machine.
+#[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub struct MachineChange {
+    /// The site's name
+    pub site: String,
+    /// The device's id or serial number
+    pub device: String,
+    /// What happened
+    #[arg(value_enum)]
+    pub kind: MachineChangeKind,
+    /// The day on which it happened [default: today]
+    #[arg(long, value_name = "DAY")]
+    pub date: Option<String>,
+    /// The total meter at that moment; a move needs it
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub total: Option<u64>,
+    /// The colour meter at that moment
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub color: Option<u64>,
+    /// The site that it moved to
+    #[arg(long, value_name = "NAME")]
+    pub to_site: Option<String>,
+    /// The serial number of the machine that replaces it
+    #[arg(long, value_name = "SERIAL")]
+    pub new_serial: Option<String>,
+    /// The first total meter of that machine
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub new_total: Option<u64>,
+    /// The first colour meter of that machine
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub new_color: Option<u64>,
+    /// Whether a large page is billed as two
+    #[arg(long, value_name = "yes|no", value_parser = parse_managed)]
+    pub large_twice: Option<bool>,
+    /// Whether unclassified pages are billed as mono
+    #[arg(long, value_name = "yes|no", value_parser = parse_managed)]
+    pub unclassified_as_mono: Option<bool>,
+    /// Store a meter although it looks like a typo
+    #[arg(long)]
+    #[serde(default)]
+    pub confirm: bool,
+    /// Only show the effect on the bills
+    #[arg(long)]
+    #[serde(default)]
+    pub preview: bool,
+}
+
+/// A change while it is written.
+struct Writer<'a> {
+    store: &'a AdminStore,
+    tx: &'a mut Transaction<'static, Any>,
+    change: &'a MachineChange,
+    day: Date,
+    now: Millis,
+}
+
+fn invalid<T>(why: &str) -> Result<T, ActionError> {
+    Err(ActionError::Invalid(why.to_owned()))
+}
+
+/// Records a change of a machine.
+///
+/// # Errors
+/// [`ActionError::Conflict`] for a meter that looks like a typo; others for an unknown device or site, a missing value, and
+/// a day in a final period.
+pub async fn change_machine(
+    store: &AdminStore,
+    change: &MachineChange,
+    now: Millis,
+) -> Result<Vec<BillEffect>, ActionError> {
+    let device = metered_device(store, &change.site, &change.device).await?;
+    let target = match change.to_site.as_deref().filter(|_| change.kind == MachineChangeKind::Moved) {
+        Some(name) => billed_site(store, name).await?,
+        None => billed_site(store, &change.site).await?,
+    };
+    let day = period::parse_day(change.date.as_deref().unwrap_or("today"), device.site.zone(), now)
+        .map_err(ActionError::Invalid)?;
+    let sources = machine_sources(store, device.site.key, &device.id).await?;
+    let concerns = |site: &SiteBilling| {
+        [&device.site.folded, &target.folded].contains(&&site.folded)
+            || sources.iter().any(|it| it.site_key == site.key)
+    };
+    let mut bills = BillChange::begin(store, &concerns, now).await?;
+    for site in bills.sites.iter().filter(|site| [device.site.key, target.key].contains(&site.key)) {
+        site.open_midnight(day)?;
+    }
+    let mut writer = Writer { store, tx: &mut bills.tx, change, day, now };
+    let what = match change.kind {
+        MachineChangeKind::Managed => writer.set_state(&device, ContractState::Managed, "Managed").await?,
+        MachineChangeKind::Unmanaged => {
+            writer.set_state(&device, ContractState::Unmanaged, "Not managed").await?
+        }
+        MachineChangeKind::Removed => writer.set_state(&device, ContractState::Removed, "Removed").await?,
+        MachineChangeKind::Moved => Box::pin(writer.move_to(&device, &target)).await?,
+        MachineChangeKind::Replaced => Box::pin(writer.replace(&device, &target)).await?,
+        MachineChangeKind::Meters => writer.set_billing_meters(&device).await?,
+    };
+    store
+        .audit_site_in(
+            &mut bills.tx,
+            device.site.key,
+            "machine.change",
+            &format!("device {} on {day}: {what}", device.id),
+        )
+        .await?;
+    Ok(bills.finish(change.preview).await?)
+}
+
+impl Writer<'_> {
+    /// The moment of the change: that at which the device showed the typed total. Without one, a contract begins or ends at
+    /// midnight, and a machine leaves after its last reading of the day.
+    async fn moment(
+        &mut self,
+        device: &MeteredDevice,
+        total: Option<u64>,
+        leaves: bool,
+    ) -> Result<u64, ActionError> {
+        let day = period::whole_day(self.day, device.site.zone());
+        let read =
+            shown_meters(self.tx, device.site.key, &device.id, (int(day.from.0)?, int(day.to.0)?)).await?;
+        Ok(match total {
+            Some(total) => typed_time::when_shown(
+                &read,
+                day,
+                total,
+                typed_time::usual(self.day, device.site.zone(), self.now)?,
+            ),
+            None => read.last().filter(|_| leaves).map_or(0, |last| last.at_ms).max(day.from.0),
+        })
+    }
+
+    async fn type_meter(
+        &mut self,
+        device: &MeteredDevice,
+        [total, mono, color]: TypedCounts,
+        at_ms: u64,
+    ) -> Result<TypedCounts, ActionError> {
+        if total.or(color).is_none() {
+            return Ok([None; 3]);
+        }
+        let new =
+            NewTypedMeter { total, mono, color, confirm: self.change.confirm, ..NewTypedMeter::default() };
+        Box::pin(put_meter(self.store, self.tx, (device, &new), (self.day, at_ms), self.now)).await
+    }
+
+    async fn set_state(
+        &mut self,
+        device: &MeteredDevice,
+        state: ContractState,
+        note: &str,
+    ) -> Result<String, ActionError> {
+        let from_ms = self.moment(device, self.change.total, state == ContractState::Removed).await?;
+        self.type_meter(device, [self.change.total, None, self.change.color], from_ms).await?;
+        // The contract is the machine's, so it also holds at the customer's other sites that read it.
+        let readers = sqlx::query_as(
+            "SELECT o.site, o.device FROM machine_sources m JOIN machine_sources o ON o.machine = m.machine
+             JOIN sites s ON s.key = o.site
+             WHERE m.site = $1 AND m.device = $2 AND s.customer = $3 AND (o.key = m.key OR m.role <> 1 AND o.role <> 1)",
+        );
+        let readers: Vec<(i64, String)> = readers
+            .bind(device.site.key)
+            .bind(&device.id)
+            .bind(device.site.customer_key)
+            .fetch_all(&mut **self.tx)
+            .await?;
+        for (site, device) in readers {
+            put_site_term(self.tx, site, &device, NewTerm { from_ms, state, note }).await?;
+        }
+        Ok(note.to_owned())
+    }
+
+    /// The site's device with a serial number. A manual one is added if the site has not found it yet.
+    async fn device_at(
+        &mut self,
+        site: &SiteBilling,
+        serial: &str,
+        model: Option<String>,
+    ) -> Result<MeteredDevice, ActionError> {
+        match find_metered_device(self.tx, site, serial).await? {
+            Some(known) if known.removed_at.is_none() => Ok(known),
+            _ => {
+                let new = NewManualDevice {
+                    site: site.name.clone(),
+                    serial: serial.to_owned(),
+                    model,
+                    equipment_id: None,
+                };
+                let id = put_manual_device(self.store, self.tx, site, &new, self.now).await?;
+                find_metered_device(self.tx, site, &id).await?.ok_or_else(|| ActionError::no_site(&site.name))
+            }
+        }
+    }
+
+    async fn move_to(&mut self, device: &MeteredDevice, site: &SiteBilling) -> Result<String, ActionError> {
+        let Some(serial) = &device.serial else {
+            return invalid(
+                "another site cannot recognise a machine without a serial number: record it as removed",
+            );
+        };
+        if site.folded == device.site.folded {
+            return invalid("choose the site that the machine moved to");
+        }
+        if self.change.total.is_none() {
+            return invalid("type in the total meter with which the machine left");
+        }
+        let mut from_ms = self.moment(device, self.change.total, true).await?;
+        let latest = sqlx::query_as(
+            "SELECT p.from_ms, p.role FROM placements p JOIN machine_sources m ON m.key = p.source
+             WHERE m.site = $1 AND m.device = $2 AND p.from_ms <= $3 ORDER BY p.from_ms DESC LIMIT 1",
+        );
+        let latest: Option<(i64, i64)> = latest
+            .bind(device.site.key)
+            .bind(&device.id)
+            .bind(int(from_ms + 1)?)
+            .fetch_optional(&mut **self.tx)
+            .await?;
+        if let Some((left_ms, 1..)) = latest {
+            from_ms = uint(left_ms - 2);
+            if from_ms <= period::midnight(self.day, device.site.zone()).0 {
+                return invalid("the machine was not billed at this site on that day: choose an earlier day");
+            }
+        }
+        let counts = self.type_meter(device, [self.change.total, None, self.change.color], from_ms).await?;
+        let term = NewTerm { from_ms, state: ContractState::Removed, note: "Moved away" };
+        put_site_term(self.tx, device.site.key, &device.id, term).await?;
+        let arrived = self.device_at(site, serial, Some(device.title.chars().take(64).collect())).await?;
+        // The former site has checked the meter.
+        let new = NewTypedMeter {
+            total: counts[0],
+            mono: counts[1],
+            color: counts[2],
+            confirm: true,
+            ..NewTypedMeter::default()
+        };
+        put_meter(self.store, self.tx, (&arrived, &new), (self.day, from_ms + 1), self.now).await?;
+        let mark =
+            sqlx::query("UPDATE typed_meters SET arrival = 1 WHERE site = $1 AND device = $2 AND day = $3");
+        mark.bind(site.key).bind(&arrived.id).bind(self.day.to_string()).execute(&mut **self.tx).await?;
+        Ok(term.note.to_owned())
+    }
+
+    async fn replace(&mut self, device: &MeteredDevice, site: &SiteBilling) -> Result<String, ActionError> {
+        let new = self.device_at(site, self.change.new_serial.as_deref().unwrap_or_default(), None).await?;
+        if new.id == device.id {
+            return invalid("that is this machine's own serial number: type in that of the new one");
+        }
+        let name = |device: &MeteredDevice| device.serial.clone().unwrap_or_else(|| device.title.clone());
+        let from_ms = self.moment(&new, self.change.new_total, false).await?;
+        self.type_meter(&new, [self.change.new_total, None, self.change.new_color], from_ms).await?;
+        let note = &format!("Replaces {}", name(device));
+        put_site_term(self.tx, site.key, &new.id, NewTerm { from_ms, state: ContractState::Managed, note })
+            .await?;
+        refresh_in(self.tx, self.now).await?;
+        let copy = sqlx::query(
+            "INSERT INTO machine_meters (machine, customer, billing_meters)
+             SELECT n.machine, r.customer, r.billing_meters FROM machine_sources n, machine_sources o, machine_meters r
+             WHERE n.site = $1 AND n.device = $2 AND o.site = $3 AND o.device = $4 AND r.machine = o.machine AND r.customer = $5
+             ON CONFLICT DO NOTHING",
+        );
+        copy.bind(site.key)
+            .bind(&new.id)
+            .bind(device.site.key)
+            .bind(&device.id)
+            .bind(site.customer_key)
+            .execute(&mut **self.tx)
+            .await?;
+        self.set_state(device, ContractState::Removed, &format!("Replaced by {}", name(&new))).await
+    }
+
+    async fn set_billing_meters(&mut self, device: &MeteredDevice) -> Result<String, ActionError> {
+        let (site, MachineChange { large_twice, unclassified_as_mono, .. }) = (&device.site, self.change);
+        let delete = sqlx::query_scalar(
+            "DELETE FROM machine_meters WHERE machine = (SELECT machine FROM machine_sources WHERE site = $1 AND device = $2)
+                 AND customer = $3 RETURNING billing_meters",
+        );
+        let own: Option<i64> = delete
+            .bind(site.key)
+            .bind(&device.id)
+            .bind(site.customer_key)
+            .fetch_optional(&mut **self.tx)
+            .await?;
+        if large_twice.or(*unclassified_as_mono).is_none() {
+            return Ok("the customer's billing meters".to_owned());
+        }
+        let meters =
+            own.map_or(site.payer.meters, BillingMeters::from).with(*large_twice, *unclassified_as_mono);
+        let insert = sqlx::query(
+            "INSERT INTO machine_meters (machine, customer, billing_meters)
+             SELECT machine, $3, $4 FROM machine_sources WHERE site = $1 AND device = $2",
+        );
+        insert
+            .bind(site.key)
+            .bind(&device.id)
+            .bind(site.customer_key)
+            .bind(meters.stored())
+            .execute(&mut **self.tx)
+            .await?;
+        Ok(meters.describe())
+    }
+}
+
+/// When a change takes effect, and whether it is only tried.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeDate<'a> {
+    /// Its first day; `None` for the beginning of the open period.
+    pub from: Option<&'a str>,
+    /// Only its effect is computed.
+    pub preview: bool,
+    /// The present time.
+    pub now: Millis,
+}
+
+/// Like [`equipment::set_equipment`], with a day from which the managed flag holds, and with the effect on the bills.
+///
+/// # Errors
+/// [`ActionError`] for an unknown device, an invalid edit, and a day in a final period.
+pub async fn change_equipment(
+    store: &AdminStore,
+    devices: &[(String, String)],
+    edit: &EquipmentEdit,
+    date: ChangeDate<'_>,
+) -> Result<(Vec<EquipmentLine>, Vec<BillEffect>), ActionError> {
+    let (lines, mut edit) = equipment::checked_edit(store, devices, edit).await?;
+    if date.from.is_some() && edit.managed.is_none() {
+        return invalid("a day is for the managed flag: say whether the device is managed from then on");
+    }
+    let mut names: Vec<String> = lines.iter().map(|line| fold_case(&line.site)).collect();
+    if let [line] = &lines[..] {
+        names.extend(
+            machine_sources(store, line.site_key, &line.device).await?.iter().map(|it| fold_case(&it.site)),
+        );
+    }
+    names.dedup();
+    let mut bills = BillChange::begin(store, &|site| names.contains(&site.folded), date.now).await?;
+    if let Some((from, managed)) = date.from.and_then(|from| Some((from, edit.managed.take()?))) {
+        for line in &lines {
+            let site = bills
+                .sites
+                .iter()
+                .find(|site| site.key == line.site_key)
+                .ok_or_else(|| ActionError::no_site(&line.site))?;
+            let day = period::parse_day(from, site.zone(), date.now).map_err(ActionError::Invalid)?;
+            let term = NewTerm {
+                from_ms: site.open_midnight(day)?.0,
+                state: ContractState::of(managed.into()),
+                note: "",
+            };
+            put_site_term(&mut bills.tx, site.key, &line.device, term).await?;
+            let (name, not) =
+                (line.serial.as_ref().unwrap_or(&line.device), if managed { "" } else { "not " });
+            store
+                .audit_site_in(
+                    &mut bills.tx,
+                    site.key,
+                    "equipment.set",
+                    &format!("{name}: {not}managed from {day}"),
+                )
+                .await?;
+        }
+    }
+    let edits: Vec<_> = lines.iter().map(|line| (line, edit.differences(line))).collect();
+    equipment::write_edits(store, &mut bills.tx, &edits, "equipment.set").await?;
+    let effects = bills.finish(date.preview).await?;
+    Ok((equipment::checked_edit(store, devices, &edit).await?.0, effects))
+}

@@ -1,0 +1,192 @@
+//! Dated changes of who pays for a site: its move to another customer, and the end of a customer's contract.
+//!
+//! Both end the open period on their day. Its bill goes to the customer that had the site until then.
+
+use jiff::ToSpan as _;
+use quire_proto::id::Millis;
+use serde::Deserialize;
+use sqlx::{Any, AnyConnection, Transaction};
+use utoipa::ToSchema;
+
+use crate::billing::calendar::{SiteBilling, lock_billing, payer};
+use crate::billing::effect::{BillChange, BillEffect};
+use crate::database::{AdminStoreError, int};
+use crate::model::{ActionError, period};
+use crate::store::AdminStore;
+use crate::store::audit::AuditEvent;
+use crate::store::scope::CustomerScope;
+use crate::store::sites::end_registration;
+
+/// The end of a customer's contract.
+#[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
+#[serde(default, deny_unknown_fields)]
+pub struct ContractEnd {
+    /// The last day that is billed [default: today]
+    #[arg(long, value_name = "DAY")]
+    pub last_day: Option<String>,
+    /// Take the end back
+    #[arg(long, conflicts_with = "last_day")]
+    pub undo: bool,
+    /// Only show the effect on the bills
+    #[arg(long)]
+    pub preview: bool,
+}
+
+/// A bill is sent once, so no period may end with one that is final.
+async fn refuse_sent_bill(
+    db: &mut AnyConnection,
+    site: &SiteBilling,
+    until: Millis,
+) -> Result<(), ActionError> {
+    let sent = sqlx::query("SELECT 1 FROM bill_periods WHERE customer = $1 AND until_ms = $2 LIMIT 1");
+    match sent.bind(site.customer_key).bind(int(until.0)?).fetch_optional(db).await? {
+        Some(_)
+            if site.ended_ms.is_some_and(|ended| ended.cast_unsigned() < until.0)
+                && !site.is_superseded() =>
+        {
+            Err(ActionError::Invalid(format!(
+                "`{}` has a final bill that ends at that time: choose a later day",
+                site.customer
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a new site for a customer whose contract ends.
+pub(crate) async fn require_contract(db: &mut AnyConnection, customer: i64) -> Result<(), ActionError> {
+    let ended =
+        sqlx::query_scalar::<_, String>("SELECT name FROM customers WHERE key = $1 AND ends_ms IS NOT NULL");
+    match ended.bind(customer).fetch_optional(db).await? {
+        Some(name) => Err(ActionError::Conflict(format!(
+            "the contract of `{name}` is ended: resume it on the customer's page first"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Records that a registration, as it was before, belongs to the customer `to` from a day on. Without a day, it takes its
+/// open period along.
+pub(crate) async fn record_move(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    (site, to): (&SiteBilling, i64),
+    from: Option<&str>,
+    now: Millis,
+) -> Result<(), ActionError> {
+    require_contract(tx, to).await?;
+    let day =
+        from.map(|day| period::parse_day(day, site.zone(), now)).transpose().map_err(ActionError::Invalid)?;
+    let (until, began) = (day.map(|day| site.own_midnight(day)).transpose()?, site.own_since());
+    let mut rescheduled_ms = site.payer.rescheduled_ms;
+    if let Some(until) = until.filter(|until| *until > began && site.ended_ms.is_some()) {
+        if site.payer.until.is_some_and(|ends| ends < until) {
+            return Err(ActionError::Invalid(format!(
+                "the contract of `{}` ends before that day: choose an earlier one",
+                site.customer
+            )));
+        }
+        refuse_sent_bill(tx, site, until).await?;
+        let insert = sqlx::query(
+            "INSERT INTO site_moves (site, until_ms, customer, entered_ms, rescheduled_ms) VALUES ($1, $2, $3, $4, $5)",
+        );
+        let insert = insert.bind(site.key).bind(int(until.0)?).bind(site.customer_key).bind(int(now.0)?);
+        insert.bind(rescheduled_ms).execute(&mut **tx).await?;
+        rescheduled_ms = int(now.0)?;
+    } else {
+        // Moving it back undoes a move whose bill is not final.
+        let undo = sqlx::query(
+            "DELETE FROM site_moves WHERE site = $1 AND until_ms = $2 AND customer = $3 AND until_ms > $4",
+        );
+        undo.bind(site.key)
+            .bind(int(began.0)?)
+            .bind(to)
+            .bind(site.ended_ms.unwrap_or(0))
+            .execute(&mut **tx)
+            .await?;
+        let new = payer(store, tx, to).await?;
+        if new.schedule != site.payer.schedule || new.zone != site.payer.zone || site.payer.until.is_some() {
+            rescheduled_ms = int(now.0)?;
+        }
+    }
+    sqlx::query("UPDATE sites SET rescheduled_ms = $1 WHERE key = $2")
+        .bind(rescheduled_ms)
+        .bind(site.key)
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
+}
+
+/// Ends a customer's contract, or takes that back. Once its last bill is final, it is archived and its sites are revoked.
+///
+/// # Errors
+/// [`ActionError`] for an unknown customer, and for a day in a final period.
+pub async fn end_contract(
+    store: &AdminStore,
+    customer: &str,
+    end: &ContractEnd,
+    now: Millis,
+) -> Result<Vec<BillEffect>, ActionError> {
+    let customer = store.customer(customer).await?;
+    let mut bills = BillChange::begin(store, &|site| site.customer_key == customer.key, now).await?;
+    let (mut ends_ms, mut detail) = (None, "resumed".to_owned());
+    if !end.undo {
+        let zone = payer(store, &mut bills.tx, customer.key).await?.zone;
+        let last_day = period::parse_day(end.last_day.as_deref().unwrap_or("today"), &zone, now)
+            .map_err(ActionError::Invalid)?;
+        let next_day = last_day.saturating_add(1.days());
+        for site in &bills.sites {
+            refuse_sent_bill(&mut bills.tx, site, site.own_midnight(next_day)?).await?;
+        }
+        (ends_ms, detail) = (Some(int(period::midnight(next_day, &zone).0)?), format!("last day {last_day}"));
+    }
+    let update = sqlx::query(
+        "UPDATE customers SET ends_ms = $1, end_entered_ms = $2, archived_ms = NULL WHERE key = $3",
+    );
+    update.bind(ends_ms).bind(int(now.0)?).bind(customer.key).execute(&mut *bills.tx).await?;
+    let (target, concerns) = (&customer.name, &CustomerScope::one(customer.key));
+    store
+        .audit_in(
+            &mut bills.tx,
+            AuditEvent { action: "customer.contract", target, detail: &detail, concerns },
+        )
+        .await?;
+    Ok(bills.finish(end.preview).await?)
+}
+
+/// Customers whose contract ended, and was entered, over a day before `$1`, and whose last bill is final.
+const ENDED_SQL: &str = "SELECT c.key, c.name FROM customers c
+     WHERE c.archived_ms IS NULL AND c.ends_ms < $1 - 86400000 AND c.end_entered_ms < $1 - 86400000 AND NOT EXISTS
+         (SELECT 1 FROM sites s WHERE s.customer = c.key AND s.revoked_at_ms IS NULL AND s.ended_ms < c.ends_ms)";
+
+/// Archives the customers whose last bill is final, and revokes their sites.
+pub(super) async fn archive_ended(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    if sqlx::query(ENDED_SQL).bind(int(now.0)?).fetch_optional(&store.read).await?.is_none() {
+        return Ok(());
+    }
+    let (mut tx, store) = (store.begin().await?, store.acting_as("Web Admin"));
+    lock_billing(&mut tx).await?;
+    let ended: Vec<(i64, String)> = sqlx::query_as(ENDED_SQL).bind(int(now.0)?).fetch_all(&mut *tx).await?;
+    for (key, name) in ended {
+        let sites = sqlx::query_scalar(
+            "SELECT key FROM sites WHERE customer = $1 AND revoked_at_ms IS NULL ORDER BY key",
+        );
+        let sites: Vec<i64> = sites.bind(key).fetch_all(&mut *tx).await?;
+        for site in sites {
+            end_registration(&mut tx, site, now).await?;
+            store.audit_site_in(&mut tx, site, "site.revoke", "the contract ended").await?;
+        }
+        sqlx::query("UPDATE customers SET archived_ms = $1 WHERE key = $2")
+            .bind(int(now.0)?)
+            .bind(key)
+            .execute(&mut *tx)
+            .await?;
+        let concerns = &CustomerScope::one(key);
+        store
+            .audit_in(&mut tx, AuditEvent { action: "customer.archive", target: &name, detail: "", concerns })
+            .await?;
+    }
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}

@@ -1,0 +1,321 @@
+//! Derivation of one family's placements from stored meters, and what follows a machine: its equipment ID, its contract
+//! and its credits.
+
+use prost::Message as _;
+use quire_proto::id::Millis;
+use quire_proto::input::fold_word;
+use quire_proto::reading::{Counters, Reading};
+use quire_proto::store::Tally;
+use sqlx::{Any, AnyConnection, Transaction};
+
+use crate::billing::machine::history::MeterHistory;
+use crate::billing::machine::load::{self, PlacementRow, own_registrations_sql};
+use crate::billing::machine::placement::{MachinePlacement, MachineSource, MeterOrigin, SourceRole, place};
+use crate::database::{AdminStoreError, int, uint};
+use crate::equipment::terms::{ContractState, ContractTerms, NewTerm, apply_due_terms, put_term};
+use crate::model::period::DAY_MS;
+use crate::model::tally;
+use crate::store::sites::lock_site;
+use crate::store::tallies;
+
+/// A serial number at more devices than this is a placeholder. Further ones stay machines of their own.
+const MAX_SOURCES: i64 = 32;
+/// How far a new meter can change earlier placements. It is longer than any silence that `placement` waits for.
+const LOOKBACK_MS: u64 = DAY_MS;
+
+/// Whether source `m` of device `d` has readings that may change a placement. Those of a holder do not, once they are the
+/// family's latest.
+macro_rules! has_news_sql {
+    () => {
+        "m.placed_ms > 0 AND d.metered_at_ms > m.placed_ms AND (m.role <> 0 OR m.placed_ms = 1
+             OR EXISTS (SELECT 1 FROM machine_sources o WHERE o.family = m.family AND o.placed_ms > m.placed_ms))"
+    };
+}
+pub(super) use has_news_sql;
+
+const SOURCES_SQL: &str = concat!(
+    "SELECT m.key, m.site, m.device, m.own_machine, m.serial_chars, m.placed_ms, m.stale_ms, m.copied_id, m.copied_terms,
+            s.customer, s.folded, s.revoked_at_ms, s.machines_from_ms, s.billed_from_ms, d.vendor, d.model, d.expired_at_ms,
+            d.metered_at_ms, CASE WHEN ",
+    has_news_sql!(),
+    " THEN m.placed_ms END AS news_ms
+     FROM machine_sources m JOIN sites s ON s.key = m.site LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
+     WHERE m.family = $1 ORDER BY m.key"
+);
+
+/// The time of the first meter of device `$2` of site `$1`.
+const FIRST_METER_SQL: &str = concat!(
+    "SELECT min(at_ms) FROM (SELECT at_ms FROM typed_meters WHERE site = $1 AND device = $2
+         UNION ALL SELECT (SELECT min(r.at_ms) FROM readings r WHERE r.site = o.key AND r.device = $2)",
+    own_registrations_sql!(),
+    ") meters"
+);
+
+#[derive(sqlx::FromRow)]
+struct SourceRow {
+    key: i64,
+    site: i64,
+    device: String,
+    own_machine: String,
+    serial_chars: i64,
+    placed_ms: i64,
+    stale_ms: Option<i64>,
+    news_ms: Option<i64>,
+    copied_id: i64,
+    copied_terms: i64,
+    customer: i64,
+    folded: String,
+    revoked_at_ms: Option<i64>,
+    machines_from_ms: i64,
+    billed_from_ms: Option<i64>,
+    vendor: Option<String>,
+    model: Option<String>,
+    expired_at_ms: Option<i64>,
+    metered_at_ms: Option<i64>,
+}
+
+/// Brings a family's placements up to date. The caller holds the billing lock.
+pub(super) async fn derive(
+    tx: &mut Transaction<'_, Any>,
+    family: &str,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let surplus = sqlx::query(
+        "UPDATE machine_sources SET family = own_machine, stale_ms = NULL WHERE family = $1 AND placed_ms = 0
+             AND key NOT IN (SELECT key FROM machine_sources WHERE family = $1 ORDER BY key LIMIT $2)",
+    );
+    surplus.bind(family).bind(MAX_SOURCES).execute(&mut **tx).await?;
+    let sites =
+        sqlx::query_scalar("SELECT DISTINCT site FROM machine_sources WHERE family = $1 ORDER BY site");
+    let sites: Vec<i64> = sites.bind(family).fetch_all(&mut **tx).await?;
+    for site in sites {
+        lock_site(tx, site).await?;
+    }
+    let rows: Vec<SourceRow> = sqlx::query_as(SOURCES_SQL).bind(family).fetch_all(&mut **tx).await?;
+    let (since_ms, mut sources) = (changed_since(tx, &rows).await?, Vec::new());
+    for row in &rows {
+        sources.push(load_source(tx, row, since_ms).await?);
+    }
+    let before: Vec<_> = sources.iter().map(|it| (it.placements.clone(), it.terms.0.is_empty())).collect();
+    place(&mut sources, since_ms);
+    let mut changed: Vec<usize> =
+        (0..rows.len()).filter(|n| sources[*n].placements != before[*n].0).collect();
+    // An equipment ID passes from each placement to the next.
+    changed.sort_by_key(|n| sources[*n].placements.first().map(|first| first.meter.at_ms));
+    for &n in &changed {
+        store_placements(tx, &sources[n]).await?;
+        follow_machine(tx, &rows, (n, &sources[n]), before[n].1).await?;
+        apply_due_terms(tx, rows[n].site, now).await?;
+    }
+    for n in changed.into_iter().filter(|n| sources[*n].role() != SourceRole::Holder) {
+        let source = &sources[n];
+        let holder =
+            sources.iter().position(|it| it.machine() == source.machine() && it.role() == SourceRole::Holder);
+        if let Some(holder) = holder.filter(|holder| rows[*holder].customer == source.customer) {
+            move_credit(tx, (&rows[n], &source.terms), &rows[holder]).await?;
+        }
+    }
+    for (row, source) in rows.iter().zip(&sources) {
+        let latest_ms = source.meters.last().map_or(1, |last| last.0.at_ms);
+        let update = sqlx::query(
+            "UPDATE machine_sources SET machine = $1, role = $2, placed_ms = $3, stale_ms = NULL WHERE key = $4",
+        );
+        let update = update.bind(source.machine()).bind(source.role() as i64);
+        update
+            .bind(row.metered_at_ms.unwrap_or(int(latest_ms)?).max(1))
+            .bind(row.key)
+            .execute(&mut **tx)
+            .await?;
+    }
+    Ok(())
+}
+
+/// The time up to which the family's placements cannot have changed.
+async fn changed_since(db: &mut AnyConnection, rows: &[SourceRow]) -> Result<u64, sqlx::Error> {
+    let mut firsts: Vec<Option<i64>> = Vec::new();
+    for row in rows {
+        firsts.push(
+            sqlx::query_scalar(FIRST_METER_SQL).bind(row.site).bind(&row.device).fetch_one(&mut *db).await?,
+        );
+    }
+    let mut known: Vec<i64> = firsts.iter().flatten().copied().collect();
+    known.sort_unstable();
+    let since = |(row, first): (&SourceRow, Option<i64>)| match row.placed_ms {
+        // Before the second source's first meter there is nothing to decide.
+        0 => Some(first?.max(*known.get(1)?)),
+        _ => row.stale_ms.into_iter().chain(row.news_ms).min(),
+    };
+    Ok(uint(rows.iter().zip(firsts).filter_map(since).min().unwrap_or(i64::MAX)).saturating_sub(LOOKBACK_MS))
+}
+
+async fn load_source(
+    db: &mut AnyConnection,
+    row: &SourceRow,
+    since_ms: u64,
+) -> Result<MachineSource, AdminStoreError> {
+    let read =
+        load::shown_meters(db, row.site, &row.device, (int(since_ms)?.max(row.machines_from_ms), i64::MAX))
+            .await?;
+    let unit = read.last().and_then(|last| tally::lifetime_totals(last).unit);
+    let mut meters: Vec<_> = read.into_iter().map(|meter| (meter, MeterOrigin::Read)).collect();
+    let typed = sqlx::query_as::<_, (i64, Option<i64>, Option<i64>, Option<i64>, i64)>(
+        "SELECT at_ms, total, mono, color, arrival FROM typed_meters WHERE site = $1 AND device = $2",
+    );
+    for (at_ms, total, mono, color, arrival) in
+        typed.bind(row.site).bind(&row.device).fetch_all(&mut *db).await?
+    {
+        let [total, mono, color] = [total, mono, color].map(|value| value.map(uint));
+        let counters = Counters { total, mono, color, unit: unit.clone(), ..Counters::default() };
+        let origin = if arrival == 1 { MeterOrigin::Arrival } else { MeterOrigin::Typed };
+        meters.push((tally::shown(&Reading { counters, ..Reading::default() }, uint(at_ms)), origin));
+    }
+    meters.sort_by_key(|meter| meter.0.at_ms);
+    let billed = meters.partition_point(|meter| meter.0.at_ms <= uint(row.machines_from_ms));
+    meters.drain(..billed.saturating_sub(1));
+    let mut terms = ContractTerms::load(db, row.site, &row.device).await?;
+    if terms.0.is_empty() && (billed > 0 || row.placed_ms > 1) {
+        terms.0.push((0, ContractState::Managed));
+    }
+    let placements = sqlx::query_as("SELECT * FROM placements WHERE source = $1 ORDER BY from_ms");
+    let placements: Vec<PlacementRow> = placements.bind(row.key).fetch_all(db).await?;
+    Ok(MachineSource {
+        key: row.key,
+        own_machine: row.own_machine.clone(),
+        customer: row.customer,
+        site: row.folded.clone(),
+        registration: row.site,
+        make: row.vendor.as_deref().map(fold_word).unwrap_or_default(),
+        model: row.model.as_deref().map(fold_word).unwrap_or_default(),
+        has_serial: row.serial_chars > 0,
+        is_expired: row.expired_at_ms > Some(0),
+        is_revoked: row.revoked_at_ms.is_some(),
+        is_billed: billed > 0,
+        terms,
+        meters,
+        placements: placements.into_iter().map(MachinePlacement::from).collect(),
+    })
+}
+
+async fn store_placements(db: &mut AnyConnection, source: &MachineSource) -> Result<(), AdminStoreError> {
+    sqlx::query("DELETE FROM placements WHERE source = $1").bind(source.key).execute(&mut *db).await?;
+    for it in &source.placements {
+        let insert = sqlx::query(
+            "INSERT INTO placements (source, from_ms, machine, role, other, meter, previous, payer)
+             VALUES ($1, $2, $3, $4, $5, $6, $7, $8)",
+        );
+        let insert = insert
+            .bind(source.key)
+            .bind(int(it.meter.at_ms)?)
+            .bind(&it.machine)
+            .bind(it.role as i64)
+            .bind(it.other);
+        insert
+            .bind(it.meter.encode_to_vec())
+            .bind(it.previous.encode_to_vec())
+            .bind(it.payer as i64)
+            .execute(&mut *db)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Gives source `n` the equipment ID of its machine and, if it `is_new`, the contract. It loses both again if it turns out
+/// to be another machine. An observer of another customer gets neither.
+async fn follow_machine(
+    db: &mut AnyConnection,
+    rows: &[SourceRow],
+    (n, source): (usize, &MachineSource),
+    is_new: bool,
+) -> Result<(), AdminStoreError> {
+    let (row, mut own) =
+        (&rows[n], source.placements.iter().rev().filter(|it| it.machine == source.machine()));
+    let donor = own.find_map(|it| {
+        let donor = rows.iter().find(|other| Some(other.key) == it.other)?;
+        let is_entitled = it.role == SourceRole::Holder
+            || it.role == SourceRole::Observer && donor.customer == row.customer;
+        is_entitled.then_some((donor, it))
+    });
+    let (mut copied_id, mut copied_terms, mut terms) = (0, 0, Vec::new());
+    if let Some((donor, placement)) = donor {
+        let copy = sqlx::query(
+            "INSERT INTO equipment (site, device, equipment_id, search)
+             SELECT $1, $2, equipment_id, search FROM equipment WHERE site = $3 AND device = $4 AND equipment_id IS NOT NULL
+             ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search
+             WHERE equipment.equipment_id IS NULL",
+        );
+        let copy = copy.bind(row.site).bind(&row.device).bind(donor.site).bind(&donor.device);
+        (copied_id, copied_terms) =
+            (row.copied_id.max(int(copy.execute(&mut *db).await?.rows_affected())?), row.copied_terms);
+        let from_ms = placement.meter.at_ms.saturating_sub(1);
+        if is_new && source.terms.0.iter().any(|term| term.1 != ContractState::Managed) {
+            (terms, copied_terms) = (source.terms.0.clone(), 1);
+        } else if let [.., (_, state), (removed_ms, ContractState::Removed)] = source.terms.0[..]
+            && removed_ms < from_ms
+            && placement.role == SourceRole::Holder
+            && donor.folded != row.folded
+        {
+            // The machine is back from elsewhere.
+            terms.push((from_ms, state));
+        }
+    } else {
+        if row.copied_id == 1 {
+            let clear = sqlx::query(
+                "UPDATE equipment SET equipment_id = NULL, search = '' WHERE site = $1 AND device = $2",
+            );
+            clear.bind(row.site).bind(&row.device).execute(&mut *db).await?;
+        }
+        terms.extend((row.copied_terms == 1).then_some((0, ContractState::Managed)));
+    }
+    for (from_ms, state) in terms {
+        put_term(db, row.site, &row.device, NewTerm { from_ms, state, note: "" }).await?;
+    }
+    let mark = sqlx::query("UPDATE machine_sources SET copied_id = $1, copied_terms = $2 WHERE key = $3");
+    mark.bind(copied_id).bind(copied_terms).bind(row.key).execute(db).await?;
+    Ok(())
+}
+
+async fn billed_tally(db: &mut AnyConnection, row: &SourceRow) -> Result<Option<Tally>, sqlx::Error> {
+    let billed = sqlx::query_scalar("SELECT tally FROM billed WHERE site = $1 AND device = $2");
+    let billed: Option<Vec<u8>> = billed.bind(row.site).bind(&row.device).fetch_optional(db).await?;
+    Ok(billed.as_deref().map(tally::decode))
+}
+
+async fn history_at(
+    tx: &mut Transaction<'_, Any>,
+    row: &SourceRow,
+    at_ms: i64,
+) -> Result<MeterHistory, sqlx::Error> {
+    let mut history =
+        load::histories(tx, row.site, Some(&row.device)).await?.remove(&row.device).unwrap_or_default();
+    let (before, after) = tallies::neighbours(tx, row.site, &row.device, at_ms).await?;
+    history.read.extend(before.into_iter().chain(after));
+    Ok(history)
+}
+
+/// Moves what a source was billed beyond its pages to the machine's holder, whose next pages use the credit up.
+async fn move_credit(
+    tx: &mut Transaction<'_, Any>,
+    (from, terms): (&SourceRow, &ContractTerms),
+    to: &SourceRow,
+) -> Result<(), sqlx::Error> {
+    let billed =
+        billed_tally(tx, from).await?.filter(|billed| terms.at(billed.at_ms) == ContractState::Managed);
+    let Some(mut credit) = billed else { return Ok(()) };
+    let Some((mut due, _)) = history_at(tx, from, i64::MAX).await?.counted(u64::MAX) else { return Ok(()) };
+    tally::deduct_from(&mut due, &mut credit);
+    if credit.stands.iter().all(|stand| stand.used == 0) {
+        return Ok(());
+    }
+    let since_ms = to.billed_from_ms.unwrap_or(0);
+    let unbilled = history_at(tx, to, since_ms).await?.start(uint(since_ms)).map(|start| start.0);
+    let Some(mut raised) = billed_tally(tx, to).await?.or(unbilled) else { return Ok(()) };
+    tally::add_used(&mut raised, &credit);
+    for (row, tally) in [(from, due), (to, raised)] {
+        let put = sqlx::query(
+            "INSERT INTO billed (site, device, tally, shared) VALUES ($1, $2, $3, 1)
+             ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, shared = 1",
+        );
+        put.bind(row.site).bind(&row.device).bind(tally.encode_to_vec()).execute(&mut **tx).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,176 @@
+//! Usage as a function of a source's meters, placements and contract terms. No I/O.
+//!
+//! [`MeterHistory::counted`] is the running total of the pages that belong to the source. A bill takes what lies between
+//! the end of the last bill and that total, so a placement that is derived late corrects the next bill.
+
+use std::collections::BTreeMap;
+
+use quire_proto::store::{Stand, Tally};
+
+use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
+use crate::billing::typed_chain::{MarkedTally, TypedChain};
+use crate::equipment::terms::{ContractState, ContractTerms};
+use crate::model::period::Period;
+use crate::model::tally::{self, stand_of, stand_or_insert};
+use crate::model::units;
+
+/// What is known of one source.
+#[derive(Debug, Default)]
+pub(crate) struct MeterHistory {
+    /// Tallies of readings in any order. It needs those around the ends of the period, of placements and of terms.
+    pub(crate) read: Vec<Tally>,
+    pub(crate) typed: TypedChain,
+    pub(crate) placements: Vec<MachinePlacement>,
+    pub(crate) terms: ContractTerms,
+}
+
+/// The usage of one placement under one contract term, in one period.
+#[derive(Clone, Debug)]
+pub(crate) struct UsagePart {
+    pub(crate) start: MarkedTally,
+    pub(crate) end: MarkedTally,
+    pub(crate) state: ContractState,
+}
+
+/// Pages by counter. They may be negative while they are summed.
+#[derive(Default)]
+struct Pages(BTreeMap<u32, i128>);
+
+impl Pages {
+    /// Adds the usage between two tallies of one source.
+    fn add_used(&mut self, from: &Tally, to: &Tally) {
+        for stand in &to.stands {
+            let before = stand_of(from, stand.counter).map_or(0, |before| before.used);
+            *self.0.entry(stand.counter).or_default() += i128::from(stand.used.saturating_sub(before));
+        }
+    }
+
+    /// Adds the difference between the values of two meters, but no less than `least` for a counter.
+    fn add_shown(&mut self, from: &Tally, to: &Tally, least: i128) {
+        for stand in &to.stands {
+            let Some(before) = stand_of(from, stand.counter) else { continue };
+            for counter in [stand.counter].into_iter().chain(units::unit_entry(to, stand)) {
+                *self.0.entry(counter).or_default() +=
+                    (i128::from(stand.value) - i128::from(before.value)).max(least);
+            }
+        }
+    }
+
+    fn add_to(self, tally: &mut Tally) {
+        for (counter, pages) in self.0.into_iter().filter(|(_, pages)| *pages > 0) {
+            let stand = stand_or_insert(tally, &Stand { counter, ..Stand::default() });
+            stand.used = stand.used.saturating_add(u64::try_from(pages).unwrap_or(u64::MAX));
+        }
+    }
+}
+
+/// `shown` with the usage of `counted`.
+fn with_usage(shown: &Tally, counted: &Tally) -> Tally {
+    let mut tally = shown.clone();
+    tally.stands.iter_mut().for_each(|stand| stand.used = 0);
+    tally::add_used(&mut tally, counted);
+    tally
+}
+
+fn show_values(tally: &mut Tally, meter: &Tally) {
+    tally.at_ms = meter.at_ms;
+    for stand in &mut tally.stands {
+        stand.value = stand_of(meter, stand.counter).map_or(stand.value, |shown| shown.value);
+    }
+}
+
+impl MeterHistory {
+    fn last_until(&self, at_ms: u64) -> Option<MarkedTally> {
+        let read = self.read.iter().filter(|read| read.at_ms <= at_ms).max_by_key(|read| read.at_ms);
+        self.typed.at(at_ms, read.cloned())
+    }
+
+    fn first_after(&self, at_ms: u64) -> Option<MarkedTally> {
+        let read = self.read.iter().filter(|read| read.at_ms > at_ms).min_by_key(|read| read.at_ms);
+        self.typed.after(at_ms, read.cloned())
+    }
+
+    /// The last billed meter up to a time, with all pages that belong to this source by then as its usage.
+    pub(crate) fn counted(&self, at_ms: u64) -> Option<MarkedTally> {
+        let end_of = |n: usize| self.placements.get(n).map_or(at_ms, |next| next.meter.at_ms.min(at_ms));
+        let first = || self.first_after(end_of(0)).filter(|first| first.0.at_ms <= at_ms);
+        let mut counted = self.last_until(end_of(0)).or_else(first)?;
+        for (n, MachinePlacement { role, meter, previous, payer, .. }) in self.placements.iter().enumerate() {
+            let mut pages = Pages::default();
+            if *role == SourceRole::Holder && meter.at_ms <= at_ms {
+                if *payer == GapPayer::Later {
+                    // Negative after a typed meter that was too high.
+                    pages.add_shown(previous, meter, i128::MIN);
+                }
+                let first =
+                    self.first_after(meter.at_ms.saturating_sub(1)).filter(|it| it.0.at_ms <= end_of(n + 1));
+                if let Some(((first, _), (last, is_typed))) = first.zip(self.last_until(end_of(n + 1))) {
+                    if first.at_ms > meter.at_ms {
+                        // The placement's first reading was thinned out.
+                        pages.add_shown(meter, &first, 0);
+                    }
+                    pages.add_used(&first, &last);
+                    counted = (with_usage(&last, &counted.0), is_typed);
+                }
+            } else if (*role, *payer) == (SourceRole::Former, GapPayer::Earlier) && previous.at_ms <= at_ms {
+                pages.add_shown(previous, meter, 0);
+                show_values(&mut counted.0, meter);
+            }
+            pages.add_to(&mut counted.0);
+        }
+        Some(counted)
+    }
+
+    /// Where usage begins that counts from a time on, for a source without an earlier bill.
+    pub(crate) fn start(&self, since_ms: u64) -> Option<MarkedTally> {
+        self.counted(since_ms).or_else(|| self.first_after(since_ms))
+    }
+
+    /// Divides the usage from `start` to a period's end. Parts without pages are kept only if the source is `expected`, and
+    /// held the machine in the period.
+    pub(crate) fn parts(&self, mut start: MarkedTally, period: Period, expected: bool) -> Vec<UsagePart> {
+        // A holder's first meter belongs to its own placement.
+        let begins =
+            |it: &MachinePlacement| it.meter.at_ms.saturating_sub(u64::from(it.role == SourceRole::Holder));
+        let changes = self.terms.0.windows(2).filter(|pair| pair[0].1 != pair[1].1).map(|pair| pair[1].0);
+        let mut ends: Vec<u64> =
+            self.placements.iter().map(begins).chain(changes).filter(|end| *end < period.to.0).collect();
+        ends.push(period.to.0);
+        ends.sort_unstable();
+        ends.dedup();
+        let (mut parts, mut from_ms) = (Vec::new(), 0);
+        for end_ms in ends {
+            let from_ms = std::mem::replace(&mut from_ms, end_ms);
+            let Some((end, is_typed)) = self.counted(end_ms) else { continue };
+            let placement = self.placements.iter().rfind(|it| begins(it) < end_ms);
+            let is_holder = match placement {
+                Some(placement) => placement.role == SourceRole::Holder,
+                None => self.placements.first().is_none_or(|first| first.role == SourceRole::Former),
+            };
+            let mut pages = Pages::default();
+            pages.add_used(&start.0, &end);
+            let state = self.terms.at(end_ms);
+            let is_listed =
+                expected && is_holder && state != ContractState::Removed && end_ms > period.from.0;
+            if !is_listed && pages.0.values().all(|pages| *pages == 0) {
+                continue;
+            }
+            let is_new = |it: &&MachinePlacement| {
+                is_holder
+                    && begins(it) == from_ms
+                    && (start.0.at_ms < it.meter.at_ms || from_ms >= period.from.0)
+            };
+            if let Some((placement, (first, is_typed))) =
+                placement.filter(is_new).zip(self.first_after(from_ms))
+            {
+                let has_gap = placement.payer == GapPayer::Later;
+                start = (with_usage(&first, &start.0), is_typed && !has_gap);
+                show_values(&mut start.0, if has_gap { &placement.previous } else { &placement.meter });
+            }
+            // What was billed too much is a credit, which later pages use up.
+            let end = (tally::at_least(&end, &start.0), is_typed);
+            parts.push(UsagePart { start: std::mem::replace(&mut start, end.clone()), end, state });
+        }
+        parts
+    }
+}

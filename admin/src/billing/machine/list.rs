@@ -1,0 +1,163 @@
+//! The list of machines, and the placements of one. Both have only the sites in the caller's scope.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::billing::machine::placement::SourceRole;
+use crate::billing::machine::refresh::try_refresh_machines;
+use crate::billing::usage::device_title;
+use crate::database::AdminStoreError;
+use crate::model::{format_time, tally};
+use crate::store::{AdminStore, ListScope};
+
+/// A machine where it stands now.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct MachineLine {
+    /// It stays the same when the machine moves or its collector is replaced.
+    pub id: String,
+    /// Make and model.
+    pub title: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serial: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equipment_id: Option<String>,
+    pub customer: String,
+    pub site: String,
+    pub managed: bool,
+    /// The id of the reported or manual device by whose meters it is billed.
+    pub device: String,
+}
+
+/// The machines of a list, by site and serial number. Those of archived customers are left out.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn machines(scope: &ListScope) -> Result<Vec<MachineLine>, AdminStoreError> {
+    type Text = Option<String>;
+    type Row = (String, Text, Text, Text, Text, String, String, i64, String);
+    try_refresh_machines(&scope.store).await;
+    let conditions = scope.conditions("m.site", "coalesce(e.managed, 1)");
+    let sql = scope.store.scoped(format!(
+        "SELECT m.machine, d.vendor, coalesce(d.model, a.model), coalesce(d.serial, a.serial), e.equipment_id, c.name, s.name,
+                coalesce(e.managed, 1), m.device
+         FROM machine_sources m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
+         LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
+         LEFT JOIN manual_devices a ON a.site = m.site AND a.id = m.device
+         LEFT JOIN equipment e ON e.site = m.site AND e.device = m.device
+         WHERE m.role = 0 AND c.archived_ms IS NULL AND (d.id IS NOT NULL OR a.retired_at_ms = 0) AND {}
+         ORDER BY s.folded, 4, m.key",
+        conditions.sql()
+    ));
+    let rows: Vec<Row> = conditions.query(sql).fetch_all(&scope.store.read).await?;
+    let line = |(id, vendor, model, serial, equipment_id, customer, site, managed, device): Row| {
+        let title = device_title(vendor.as_deref(), model.as_deref(), serial.as_ref().unwrap_or(&device));
+        MachineLine { id, title, serial, equipment_id, customer, site, managed: managed == 1, device }
+    };
+    Ok(rows.into_iter().map(line).collect())
+}
+
+/// A source of a machine, at a site in scope.
+#[derive(Debug, sqlx::FromRow)]
+pub(crate) struct SourceLine {
+    pub(crate) site_key: i64,
+    pub(crate) site: String,
+    pub(crate) customer: String,
+    pub(crate) device: String,
+    pub(crate) equipment_id: Option<String>,
+    pub(crate) managed: i64,
+    pub(crate) billing_meters: Option<i64>,
+    key: i64,
+    role: i64,
+    first_ms: Option<i64>,
+}
+
+impl SourceLine {
+    pub(crate) fn is_holder(&self) -> bool {
+        self.role == SourceRole::Holder as i64
+    }
+}
+
+/// The sources of a device's machine, the oldest first.
+pub(crate) async fn machine_sources(
+    store: &AdminStore,
+    site: i64,
+    device: &str,
+) -> Result<Vec<SourceLine>, sqlx::Error> {
+    try_refresh_machines(store).await;
+    let rows = sqlx::query_as(store.scoped(
+        "SELECT m.key, m.role, m.site AS site_key, s.name AS site, c.name AS customer, m.device, e.equipment_id,
+                coalesce(e.managed, 1) AS managed, r.billing_meters,
+                coalesce((SELECT first_seen_ms FROM device_list l WHERE l.site = m.site AND l.id = m.device),
+                         (SELECT min(at_ms) FROM typed_meters t WHERE t.site = m.site AND t.device = m.device)) AS first_ms
+         FROM machine_sources m JOIN sites s ON s.key = m.site JOIN customers c ON c.key = s.customer
+         LEFT JOIN equipment e ON e.site = m.site AND e.device = m.device
+         LEFT JOIN machine_meters r ON r.machine = m.machine AND r.customer = c.key
+         WHERE m.machine = (SELECT machine FROM machine_sources WHERE site = $1 AND device = $2) ORDER BY m.key",
+    ));
+    rows.bind(site).bind(device).fetch_all(&store.read).await
+}
+
+/// Something that changed where or whether a machine is billed.
+#[derive(Debug)]
+pub(crate) struct MachineEvent {
+    pub(crate) at: String,
+    pub(crate) site: String,
+    pub(crate) customer: String,
+    pub(crate) what: String,
+    pub(crate) total: Option<u64>,
+}
+
+/// The placements and contract terms of these sources, latest first.
+pub(crate) async fn machine_events(
+    store: &AdminStore,
+    sources: &[SourceLine],
+) -> Result<Vec<MachineEvent>, sqlx::Error> {
+    let mut events = Vec::new();
+    for source in sources {
+        let mut add = |at_ms, what: &str, total| {
+            let (site, customer) = (source.site.clone(), source.customer.clone());
+            events.push(MachineEvent {
+                at: format_time(at_ms),
+                site,
+                customer,
+                what: what.to_owned(),
+                total,
+            });
+        };
+        let rows = sqlx::query_as(
+            "SELECT role, CASE WHEN role = 1 THEN previous ELSE meter END FROM placements WHERE source = $1 ORDER BY from_ms",
+        );
+        let rows: Vec<(i64, Vec<u8>)> = rows.bind(source.key).fetch_all(&store.read).await?;
+        if let Some(first_ms) = source.first_ms.filter(|_| rows.first().is_none_or(|first| first.0 == 1)) {
+            add(first_ms, "First seen", None);
+        }
+        for (role, meter) in rows {
+            let what = match role {
+                0 => "First meter of this placement",
+                1 => "Last meter of this placement",
+                _ => "Also read here, and not billed here",
+            };
+            let meter = tally::decode(&meter);
+            add(meter.at_ms.cast_signed(), what, tally::lifetime_totals(&meter).total);
+        }
+        let terms = sqlx::query_as::<_, (i64, i64, String, Option<i64>)>(
+            "SELECT t.from_ms, t.state, t.note, m.total FROM contract_terms t
+             LEFT JOIN typed_meters m ON m.site = t.site AND m.device = t.device AND m.at_ms = t.from_ms
+             WHERE t.site = $1 AND t.device = $2 AND t.from_ms > 0",
+        );
+        for (from_ms, state, note, total) in
+            terms.bind(source.site_key).bind(&source.device).fetch_all(&store.read).await?
+        {
+            let what = match state {
+                _ if !note.is_empty() => note.as_str(),
+                0 => "Not managed",
+                1 => "Managed",
+                _ => "Removed",
+            };
+            add(from_ms, what, total.map(i64::cast_unsigned));
+        }
+    }
+    events.sort_by(|one, other| other.at.cmp(&one.at));
+    Ok(events)
+}

@@ -1,0 +1,111 @@
+//! The register of sources: each device gets a machine of its own, and a family in which it may join another.
+
+use quire_proto::input::fold_word;
+use sqlx::{AnyConnection, AssertSqlSafe};
+
+use crate::billing::machine::placement::derived_id;
+use crate::database::value_rows;
+use crate::model::device::decode_reading;
+
+/// Rows that one statement writes.
+const ROWS_PER_STATEMENT: usize = 32;
+
+/// Devices that are not registered, or whose serial number became known, the oldest first.
+const UNREGISTERED_SQL: &str = "SELECT x.site, s.id AS site_id, x.id AS device, x.serial,
+        CAST(coalesce(length(x.serial), 0) AS BIGINT) AS serial_chars,
+        (SELECT d.reading FROM devices d WHERE x.serial IS NULL AND d.site = x.site AND d.id = x.id) AS reading
+     FROM (SELECT site, id, serial, first_seen_ms FROM device_list UNION ALL SELECT site, id, folded, 0 FROM manual_devices) x
+     JOIN sites s ON s.key = x.site LEFT JOIN machine_sources m ON m.site = x.site AND m.device = x.id
+     WHERE (m.key IS NULL OR m.serial_chars <> coalesce(length(x.serial), 0)) AND x.site NOT IN
+         (SELECT o.key FROM sites o JOIN sites l ON l.cluster_id = o.cluster_id AND +l.customer = o.customer
+          WHERE l.enrolled_at_ms > o.enrolled_at_ms)
+     ORDER BY x.first_seen_ms, x.site, x.id LIMIT 10000";
+
+/// A device to register.
+#[derive(sqlx::FromRow)]
+pub(super) struct NewSource {
+    site: i64,
+    site_id: String,
+    device: String,
+    serial: Option<String>,
+    serial_chars: i64,
+    reading: Option<Vec<u8>>,
+}
+
+impl NewSource {
+    /// Without a serial number, a site's next collector finds the machine by its model and the end of its MAC address.
+    /// Two bytes of that identify nothing, so they stay if the site masks MAC addresses.
+    fn family(&self) -> Option<String> {
+        if let Some(serial) = self.serial.as_deref().map(fold_word).filter(|serial| !serial.is_empty()) {
+            return Some(derived_id(&serial));
+        }
+        let reading = decode_reading(self.reading.as_deref()?);
+        let (model, mac) = (reading.facts.model.as_ref()?, reading.facts.mac?.to_string());
+        Some(derived_id(&format!("{model} {}", mac.get(12..)?)))
+    }
+}
+
+/// The next devices to register.
+pub(super) async fn unregistered(db: &mut AnyConnection) -> Result<Vec<NewSource>, sqlx::Error> {
+    sqlx::query_as(UNREGISTERED_SQL).fetch_all(db).await
+}
+
+/// Registers the next devices. Returns the families that are stale and have placements to derive.
+pub(super) async fn register(db: &mut AnyConnection) -> Result<Vec<String>, sqlx::Error> {
+    for rows in unregistered(db).await?.chunks(ROWS_PER_STATEMENT) {
+        let mut insert = sqlx::query(AssertSqlSafe(format!(
+            "INSERT INTO machine_sources (site, device, own_machine, machine, family, serial_chars) VALUES {}
+             ON CONFLICT (site, device) DO UPDATE SET serial_chars = excluded.serial_chars, stale_ms = 0,
+                 family = CASE WHEN machine_sources.placed_ms > 0 THEN machine_sources.family ELSE excluded.family END",
+            value_rows(rows.len(), 0, 6)
+        )));
+        for row in rows {
+            let id = derived_id(&format!("{} {}", row.site_id, row.device));
+            insert = insert.bind(row.site).bind(&row.device).bind(&id).bind(&id);
+            insert = insert.bind(row.family().unwrap_or(id)).bind(row.serial_chars);
+        }
+        insert.execute(&mut *db).await?;
+    }
+    let alone = "UPDATE machine_sources SET stale_ms = NULL WHERE stale_ms IS NOT NULL AND placed_ms = 0 AND NOT EXISTS
+         (SELECT 1 FROM machine_sources o WHERE o.family = machine_sources.family AND o.key <> machine_sources.key)";
+    sqlx::query(alone).execute(&mut *db).await?;
+    sqlx::query_scalar("SELECT DISTINCT family FROM machine_sources WHERE stale_ms IS NOT NULL")
+        .fetch_all(db)
+        .await
+}
+
+/// Has a device's placements derived again from a time on.
+pub(crate) async fn mark_stale(
+    db: &mut AnyConnection,
+    site: i64,
+    device: &str,
+    from_ms: i64,
+) -> Result<(), sqlx::Error> {
+    let update = sqlx::query(
+        "UPDATE machine_sources SET stale_ms = $3 WHERE site = $1 AND device = $2 AND (stale_ms IS NULL OR stale_ms > $3)",
+    );
+    update.bind(site).bind(device).bind(from_ms).execute(db).await.map(drop)
+}
+
+/// Joins the source of a device that is gone with that of the device that took its place. The one with placements stays,
+/// or else the one with a serial number, or else the older one.
+pub(crate) async fn join_sources(
+    db: &mut AnyConnection,
+    site: i64,
+    (gone, kept): (&str, &str),
+) -> Result<(), sqlx::Error> {
+    let both = sqlx::query_scalar(
+        "SELECT key FROM machine_sources WHERE site = $1 AND device IN ($2, $3) ORDER BY placed_ms = 0, serial_chars = 0, key",
+    );
+    let both: Vec<i64> = both.bind(site).bind(gone).bind(kept).fetch_all(&mut *db).await?;
+    if let Some(dropped) = both.get(1) {
+        for statement in
+            ["DELETE FROM placements WHERE source = $1", "DELETE FROM machine_sources WHERE key = $1"]
+        {
+            sqlx::query(statement).bind(*dropped).execute(&mut *db).await?;
+        }
+    }
+    let rename = sqlx::query("UPDATE machine_sources SET device = $3 WHERE site = $1 AND device = $2");
+    rename.bind(site).bind(gone).bind(kept).execute(&mut *db).await?;
+    mark_stale(db, site, kept, 0).await
+}

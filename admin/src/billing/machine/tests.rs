@@ -1,0 +1,133 @@
+//! Placements and usage against a ledger of what was printed.
+
+use proptest::prelude::*;
+use quire_proto::id::Millis;
+use quire_proto::reading::{Counters, Reading};
+use quire_proto::store::Tally;
+
+use super::history::MeterHistory;
+use super::placement::{GapPayer, MachineSource, MeterOrigin, SourceRole, pages_between, place};
+use crate::equipment::terms::{ContractState, ContractTerms};
+use crate::model::period::{DAY_MS, Period};
+use crate::model::tally;
+
+const HOUR_MS: u64 = DAY_MS / 24;
+/// The customer of each site.
+const CUSTOMERS: [usize; 4] = [0, 0, 1, 2];
+
+/// A site, an hour, and the total that it read then.
+type Read = (usize, u64, u64);
+
+fn reading(total: u64) -> Reading {
+    Reading { counters: Counters { total: Some(total), ..Counters::default() }, ..Reading::default() }
+}
+
+/// The sources after these readings, with placements derived after each one, or only at the end.
+fn placed(reads: &[Read], each_time: bool) -> Vec<MachineSource> {
+    let source = |site: usize| MachineSource {
+        key: reads.iter().position(|read| read.0 == site).unwrap_or(reads.len() + site) as i64,
+        own_machine: site.to_string(),
+        customer: CUSTOMERS[site] as i64,
+        site: site.to_string(),
+        registration: site as i64,
+        has_serial: true,
+        ..MachineSource::default()
+    };
+    let mut sources: Vec<_> = (0..CUSTOMERS.len()).map(source).collect();
+    for &(site, hour, total) in reads {
+        let since_ms =
+            sources[site].meters.last().map_or(hour * HOUR_MS, |last| last.0.at_ms).saturating_sub(DAY_MS);
+        sources[site].meters.push((tally::shown(&reading(total), hour * HOUR_MS), MeterOrigin::Read));
+        if each_time {
+            place(&mut sources, since_ms);
+        }
+    }
+    if !each_time {
+        place(&mut sources, 0);
+    }
+    sources
+}
+
+/// The managed pages of each customer in bills of 30 days, and the pages that wait for a decision.
+fn billed(sources: &[MachineSource], terms: &ContractTerms) -> ([u64; 3], u64) {
+    let (mut pages, mut waiting) = ([0; 3], 0);
+    for (source, customer) in sources.iter().zip(CUSTOMERS) {
+        let mut meters = Vec::new();
+        let read = source.meters.iter().map(|(it, _)| {
+            tally::advance(&mut meters, &Tally::default(), &reading(it.stands[0].value), it.at_ms)
+        });
+        let history = MeterHistory {
+            read: read.collect(),
+            placements: source.placements.clone(),
+            terms: terms.clone(),
+            ..MeterHistory::default()
+        };
+        let Some(mut start) = history.start(0) else { continue };
+        for month in 0..12 {
+            let [from, to] = [month, month + 1].map(|month| Millis(month * 30 * DAY_MS));
+            for part in history.parts(start.clone(), Period { from, to }, true) {
+                let used = tally::used(&part.start.0, &part.end.0).total.unwrap();
+                pages[customer] += if part.state == ContractState::Managed { used } else { 0 };
+                start = part.end;
+            }
+        }
+        let open = source
+            .placements
+            .iter()
+            .filter(|it| (it.role, it.payer) == (SourceRole::Holder, GapPayer::Undecided));
+        waiting += open.map(|it| pages_between(&it.previous, &it.meter)).sum::<u64>();
+    }
+    (pages, waiting)
+}
+
+proptest! {
+    #[test]
+    fn each_page_is_billed_where_it_was_printed_or_waits(
+        stays in prop::collection::vec((0..4_usize, prop::collection::vec((48..120_u64, 1..900_u64), 3..6)), 1..10),
+        unmanaged in (1..200_u64, 1..60_u64),
+    ) {
+        let (from_ms, until_ms) = (unmanaged.0 * DAY_MS, (unmanaged.0 + unmanaged.1) * DAY_MS);
+        let terms = ContractTerms(vec![(0, ContractState::Managed), (from_ms, ContractState::Unmanaged), (until_ms, ContractState::Managed)]);
+        let (mut reads, mut ledger) = (Vec::<Read>::new(), ([0; 3], 0));
+        for (site, steps) in stays {
+            for (hours, pages) in steps {
+                let (was, hour, total) = reads.last().copied().unwrap_or((site, 0, 50_000));
+                if CUSTOMERS[was] != CUSTOMERS[site] {
+                    ledger.1 += pages;
+                } else if !reads.is_empty() && !(from_ms + 1..=until_ms).contains(&((hour + hours) * HOUR_MS)) {
+                    ledger.0[CUSTOMERS[site]] += pages;
+                }
+                reads.push((site, hour + hours, total + pages));
+            }
+        }
+        for each_time in [false, true] {
+            prop_assert_eq!(billed(&placed(&reads, each_time), &terms), ledger);
+        }
+    }
+
+    #[test]
+    fn another_customers_claims_change_nothing_while_the_machine_is_read(
+        claims in prop::collection::btree_map(1..300_u64, 49_000..54_000_u64, 1..30),
+    ) {
+        let own = (10..=50).map(|n| (0, 6 * n, 50_000 + 60 * n));
+        let reads: Vec<Read> = own.chain(claims.into_iter().map(|(hour, total)| (2, hour, total))).collect();
+        prop_assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()).0[0], 2_400);
+    }
+}
+
+#[test]
+fn two_sites_that_read_at_once_are_billed_once_unless_their_meters_differ() {
+    for (other, rate, pages) in
+        [(1, 10, [990, 0, 0]), (2, 10, [990, 0, 0]), (1, 3, [1_284, 0, 0]), (2, 3, [990, 294, 0])]
+    {
+        let both = |n: u64| [(0, 2 * n + 1, 50_000 + 10 * n), (other, 2 * n + 2, 50_000 + rate * n)];
+        let reads: Vec<Read> = (0..100).flat_map(both).take(199).collect();
+        for each_time in [false, true] {
+            assert_eq!(
+                billed(&placed(&reads, each_time), &ContractTerms::default()),
+                (pages, 0),
+                "site {other}, rate {rate}"
+            );
+        }
+    }
+}

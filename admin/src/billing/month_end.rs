@@ -1,0 +1,152 @@
+//! The month end: for each customer its pages, what is left to settle, and whether its bill was sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_proto::id::Millis;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::billing::checks::billing_checks;
+use crate::billing::effect::BilledPages;
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
+use crate::billing::usage::{SiteUsage, UsageLine};
+use crate::database::{AdminStoreError, fold_case};
+use crate::list::{ListFilter, ManagedFilter};
+use crate::model::ActionError;
+use crate::model::period::Month;
+use crate::store::AdminStore;
+
+/// How far a bill has come. Of several destinations, the worst counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BillState {
+    /// It is final, and no delivery of it is on record.
+    #[default]
+    Final,
+    /// All destinations have it.
+    Sent,
+    /// It is queued.
+    Sending,
+    /// It is not final.
+    Open,
+    /// The last attempt to deliver it failed.
+    Failed,
+}
+
+/// One customer's month.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct MonthEndLine {
+    pub customer: String,
+    /// The days of its periods that end in the month.
+    pub days: String,
+    #[serde(flatten)]
+    pub pages: BilledPages,
+    /// The total of the period before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_total: Option<i64>,
+    pub open_checks: u64,
+    pub overdue_sites: u64,
+    pub missing_equipment_ids: u64,
+    pub bill: BillState,
+}
+
+/// A bill whose last delivery attempt failed.
+#[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
+pub(crate) struct UndeliveredBill {
+    pub(crate) customer: String,
+    /// The name of its period.
+    pub(crate) month: String,
+}
+
+const BILL_DELIVERIES_SQL: &str = "FROM deliveries d JOIN customers c ON c.key = d.customer
+     JOIN bill_periods p ON p.until_ms = d.at_ms AND p.customer = d.customer WHERE d.kind = 'bill'";
+
+/// The bills in scope that could not be delivered, the oldest first.
+pub(crate) async fn undelivered_bills(store: &AdminStore) -> Result<Vec<UndeliveredBill>, sqlx::Error> {
+    let sql = format!(
+        "SELECT DISTINCT c.name AS customer, p.month {BILL_DELIVERIES_SQL} AND d.state <> 'sent' AND d.last_error IS NOT NULL ORDER BY 2, 1"
+    );
+    sqlx::query_as(store.scoped(sql)).fetch_all(&store.read).await
+}
+
+/// Each customer's pages, and its machines without an equipment ID.
+async fn sum_by_customer(
+    report: &UsageReport,
+) -> Result<BTreeMap<String, (BilledPages, u64)>, AdminStoreError> {
+    let mut sums = BTreeMap::<String, (SiteUsage, BTreeSet<String>)>::new();
+    let each = |line: UsageLine| {
+        let (sum, without_id) = sums.entry(line.customer.clone().unwrap_or_default()).or_default();
+        sum.add(&line);
+        without_id.extend(line.equipment_id.is_none().then(|| line.serial.unwrap_or(line.id)));
+        Ok::<(), AdminStoreError>(())
+    };
+    report.each(each).await?;
+    let sums = sums.into_iter().map(|(customer, (sum, without_id))| {
+        let mut pages = BilledPages::default();
+        pages.add(&sum);
+        (customer, (pages, without_id.len() as u64))
+    });
+    Ok(sums.collect())
+}
+
+/// The customers with a period that ends in a month, by name.
+///
+/// # Errors
+/// [`ActionError`] for an unknown customer, and for a month that has not begun.
+pub async fn month_end(
+    store: &AdminStore,
+    month: Month,
+    filter: &ListFilter,
+    now: Millis,
+) -> Result<Vec<MonthEndLine>, ActionError> {
+    let managed = filter.managed.unwrap_or(ManagedFilter::Yes);
+    let query = |back: i32| UsageQuery {
+        managed,
+        ..UsageQuery::of(UsagePeriod::Month(month.add_months(-back)), filter)
+    };
+    let report = usage_report(store, &query(0), now).await?;
+    let (sums, mut lines) = (sum_by_customer(&report).await?, BTreeMap::<String, MonthEndLine>::new());
+    for of in report.billed_sites() {
+        let Some(customer) = &of.customer else { continue };
+        let (line, days) = (lines.entry(customer.clone()).or_default(), of.period.days(&of.zone));
+        (line.pages, line.missing_equipment_ids) = sums.get(customer).copied().unwrap_or_default();
+        line.days =
+            if line.days.is_empty() || line.days == days { days } else { "Several periods".to_owned() };
+        line.bill = line.bill.max(if of.is_final { BillState::Final } else { BillState::Open });
+    }
+    // The period before a quarter ends three months earlier.
+    for back in 1..=3 {
+        let Ok(mut earlier) = usage_report(store, &query(back), now).await else { continue };
+        earlier.sites.retain(|of| {
+            of.customer.as_ref().and_then(|it| lines.get(it)).is_some_and(|it| it.previous_total.is_none())
+        });
+        for (customer, (pages, _)) in sum_by_customer(&earlier).await? {
+            lines.entry(customer).and_modify(|line| line.previous_total = Some(pages.total));
+        }
+    }
+    for check in billing_checks(store, (filter.site.clone(), filter.customer.clone()), now).await? {
+        let is_open = check.accepted_by.is_none() && check.month == month.short();
+        lines.entry(check.customer).and_modify(|line| line.open_checks += u64::from(is_open));
+    }
+    for site in store.current_sites(now).await? {
+        lines.entry(site.customer).and_modify(|line| line.overdue_sites += u64::from(site.overdue));
+    }
+    let deliveries = store.scoped(format!(
+        "SELECT DISTINCT c.name, d.state, d.last_error {BILL_DELIVERIES_SQL} AND p.month = $1"
+    ));
+    let deliveries: Vec<(String, String, Option<String>)> =
+        sqlx::query_as(deliveries).bind(month.short()).fetch_all(&store.read).await?;
+    for (customer, state, error) in deliveries {
+        let state = match (state.as_str(), error) {
+            ("sent", _) => BillState::Sent,
+            ("pending", None) => BillState::Sending,
+            _ => BillState::Failed,
+        };
+        lines.entry(customer).and_modify(|line| line.bill = line.bill.max(state));
+    }
+    let mut lines: Vec<_> =
+        lines.into_iter().map(|(customer, line)| MonthEndLine { customer, ..line }).collect();
+    lines.sort_by_cached_key(|line| fold_case(&line.customer));
+    Ok(lines)
+}

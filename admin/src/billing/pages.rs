@@ -1,0 +1,183 @@
+//! The pages on a line of a bill: what was counted, changed by billing meters and adjustments. No I/O.
+//!
+//! Invariant: total = mono + colour + unclassified.
+
+use quire_proto::reading::Counters;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::model::units;
+
+/// The pages of a period. Total, mono and colour are negative where a credit exceeds them.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "the names are those of a reading's counters")]
+pub struct UsedCounters {
+    pub total: Option<i64>,
+    pub mono: Option<i64>,
+    pub color: Option<i64>,
+    pub prints: Option<u64>,
+    pub copies: Option<u64>,
+    pub faxes: Option<u64>,
+    pub scans: Option<u64>,
+    pub duplex: Option<u64>,
+    pub large: Option<u64>,
+    pub large_mono: Option<u64>,
+    pub large_color: Option<u64>,
+    /// What the total counts, unless that is impressions.
+    pub unit: Option<String>,
+    /// The total less mono and colour. It is negative where those two counted more than the total.
+    pub unclassified: Option<i64>,
+}
+
+/// `None` if none of the three is known.
+pub(super) fn unclassified([total, mono, color]: [Option<i64>; 3]) -> Option<i64> {
+    total.or(mono).or(color)?;
+    Some(total.unwrap_or(0).saturating_sub(mono.unwrap_or(0)).saturating_sub(color.unwrap_or(0)))
+}
+
+impl From<Counters> for UsedCounters {
+    fn from(counters: Counters) -> Self {
+        let Counters {
+            total,
+            mono,
+            color,
+            prints,
+            copies,
+            faxes,
+            scans,
+            duplex,
+            large,
+            large_mono,
+            large_color,
+            unit,
+        } = counters;
+        let [total, mono, color] = [total, mono, color].map(|count| count.map(units::signed));
+        let unclassified = unclassified([total, mono, color]);
+        UsedCounters {
+            total,
+            mono,
+            color,
+            prints,
+            copies,
+            faxes,
+            scans,
+            duplex,
+            large,
+            large_mono,
+            large_color,
+            unit,
+            unclassified,
+        }
+    }
+}
+
+impl UsedCounters {
+    /// Adds to total, mono and colour.
+    pub(super) fn add_pages(&mut self, more: [Option<i64>; 3]) {
+        for (sum, more) in [&mut self.total, &mut self.mono, &mut self.color].into_iter().zip(more) {
+            *sum = units::signed_sum(*sum, more);
+        }
+        self.unclassified = unclassified([self.total, self.mono, self.color]);
+    }
+
+    /// Adds to all other counters.
+    pub(super) fn add_details(&mut self, more: &UsedCounters) {
+        for (sum, more) in [
+            (&mut self.prints, more.prints),
+            (&mut self.copies, more.copies),
+            (&mut self.faxes, more.faxes),
+            (&mut self.scans, more.scans),
+            (&mut self.duplex, more.duplex),
+            (&mut self.large, more.large),
+            (&mut self.large_mono, more.large_mono),
+            (&mut self.large_color, more.large_color),
+        ] {
+            *sum = units::sum(*sum, more);
+        }
+    }
+}
+
+/// The sum of a line's adjustments. A credit is negative.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct AdjustedPages {
+    pub total: i64,
+    pub mono: i64,
+    pub color: i64,
+    /// Several reasons are separated by semicolons.
+    pub reason: String,
+}
+
+/// How counted pages become billed pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+pub struct BillingMeters {
+    /// A large page (A3, ledger) is billed as two.
+    pub large_twice: bool,
+    /// Unclassified pages are billed as mono.
+    pub unclassified_as_mono: bool,
+}
+
+impl From<i64> for BillingMeters {
+    fn from(stored: i64) -> Self {
+        BillingMeters { large_twice: stored & 1 != 0, unclassified_as_mono: stored & 2 != 0 }
+    }
+}
+
+impl BillingMeters {
+    pub(super) fn stored(self) -> i64 {
+        i64::from(self.large_twice) + 2 * i64::from(self.unclassified_as_mono)
+    }
+
+    /// With the values that are given.
+    pub(super) fn with(self, large_twice: Option<bool>, unclassified_as_mono: Option<bool>) -> Self {
+        BillingMeters {
+            large_twice: large_twice.unwrap_or(self.large_twice),
+            unclassified_as_mono: unclassified_as_mono.unwrap_or(self.unclassified_as_mono),
+        }
+    }
+
+    pub(crate) fn describe(self) -> String {
+        let rest = if self.unclassified_as_mono { ", unclassified pages as mono" } else { "" };
+        format!("A3 counts {}{rest}", if self.large_twice { "twice" } else { "once" })
+    }
+
+    /// What they add to total, mono and colour. Totals that are not impressions stay as they are.
+    pub(super) fn extra_pages(self, used: &UsedCounters) -> [i64; 3] {
+        let [mut total, mut mono, mut color] = [0_i64; 3];
+        if self.large_twice && used.unit.is_none() {
+            let is_black_only = used.color.is_none() && used.mono == used.total;
+            mono = used.large_mono.or(used.large.filter(|_| is_black_only)).map_or(0, units::signed);
+            color = used.large_color.map_or(0, units::signed);
+            total = used.large.map_or(0, units::signed).max(mono.saturating_add(color));
+        }
+        if self.unclassified_as_mono && used.unit.is_none() {
+            mono = mono.max(used.unclassified.unwrap_or(0).saturating_add(total - color));
+        }
+        [total, mono, color]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn billing_meters_add_large_pages_and_classify_the_rest() {
+        let color = Counters {
+            total: Some(100),
+            mono: Some(60),
+            color: Some(30),
+            large: Some(12),
+            large_color: Some(5),
+            ..Counters::default()
+        };
+        let extra = |counters: &Counters| {
+            [0, 1, 2, 3].map(|stored| BillingMeters::from(stored).extra_pages(&counters.clone().into()))
+        };
+        assert_eq!(extra(&color), [[0, 0, 0], [12, 0, 5], [0, 10, 0], [12, 17, 5]]);
+        let black = Counters { mono: Some(100), color: None, large_color: None, ..color.clone() };
+        assert_eq!(extra(&black), [[0, 0, 0], [12, 12, 0], [0, 0, 0], [12, 12, 0]]);
+        assert_eq!(extra(&Counters { unit: Some("feet".to_owned()), ..color }), [[0; 3]; 4]);
+    }
+}

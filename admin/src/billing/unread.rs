@@ -1,0 +1,97 @@
+//! Unread pages between two placements that wait for a user's decision. Only a user who sees both sites learns of them.
+
+use sqlx::AnyConnection;
+
+use crate::billing::calendar::{lock_billing, site_billing};
+use crate::billing::machine::placement::{GapPayer, pages_between};
+use crate::billing::typed_meters::MeteredDevice;
+use crate::model::{ActionError, tally};
+use crate::store::AdminStore;
+
+/// A placement that needs a look: it begins with unread pages, or it observes a machine of another customer.
+#[derive(sqlx::FromRow)]
+pub(super) struct OpenPlacement {
+    pub(super) site: i64,
+    pub(super) device: String,
+    pub(super) vendor: Option<String>,
+    pub(super) model: Option<String>,
+    pub(super) serial: Option<String>,
+    pub(super) other_site: String,
+    pub(super) other_customer: String,
+    pub(super) from_ms: i64,
+    other_site_key: i64,
+    source: i64,
+    other: i64,
+    role: i64,
+    meter: Vec<u8>,
+    previous: Vec<u8>,
+}
+
+impl OpenPlacement {
+    /// `None` for an observer.
+    pub(super) fn unread_pages(&self) -> Option<u64> {
+        (self.role == 0).then(|| pages_between(&tally::decode(&self.previous), &tally::decode(&self.meter)))
+    }
+}
+
+/// The oldest open placement of each device.
+pub(super) async fn open_placements(
+    store: &AdminStore,
+    db: &mut AnyConnection,
+) -> Result<Vec<OpenPlacement>, sqlx::Error> {
+    let rows = sqlx::query_as(store.scoped(
+        "SELECT m.site, m.device, d.vendor, coalesce(d.model, a.model) AS model, coalesce(d.serial, a.serial) AS serial,
+                t.name AS other_site, t.key AS other_site_key, c.name AS other_customer, p.source, p.other, p.from_ms, p.role,
+                p.meter, p.previous
+         FROM placements p JOIN machine_sources m ON m.key = p.source JOIN sites s ON s.key = m.site
+         JOIN machine_sources o ON o.key = p.other JOIN sites t ON t.key = o.site JOIN customers c ON c.key = t.customer
+         LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
+         LEFT JOIN manual_devices a ON a.site = m.site AND a.id = m.device
+         LEFT JOIN equipment e ON e.site = m.site AND e.device = m.device
+         WHERE p.role = 0 AND p.payer = 0 OR p.role = 2 AND m.role = 2 AND o.role = 0 AND s.customer <> t.customer
+             AND m.placed_ms > s.ended_ms AND coalesce(e.managed, 1) = 1
+         ORDER BY p.source, p.role, p.from_ms",
+    ));
+    let mut rows: Vec<OpenPlacement> = rows.fetch_all(db).await?;
+    rows.dedup_by_key(|row| row.source);
+    Ok(rows)
+}
+
+/// Decides who pays the oldest unread pages of a device. They go on that site's next bill.
+pub(super) async fn settle(
+    store: &AdminStore,
+    device: &MeteredDevice,
+    payer: GapPayer,
+) -> Result<(), ActionError> {
+    let mut tx = store.begin().await?;
+    lock_billing(&mut tx).await?;
+    let open = open_placements(store, &mut tx)
+        .await?
+        .into_iter()
+        .find(|it| it.site == device.site.key && it.device == device.id);
+    let none = || {
+        ActionError::Invalid(
+            "the device has no unread pages to decide: an adjustment corrects an earlier decision".to_owned(),
+        )
+    };
+    let (pages, open) = open.and_then(|open| Some((open.unread_pages()?, open))).ok_or_else(none)?;
+    let (site, what) = match payer {
+        GapPayer::Undecided => return Ok(()),
+        GapPayer::Earlier => (open.other_site_key, "billed"),
+        GapPayer::Later => (open.site, "billed"),
+        GapPayer::Neither => (open.site, "not billed"),
+    };
+    let sites = site_billing(store, &mut tx, None).await?;
+    if payer != GapPayer::Neither && !sites.iter().any(|it| it.key == site && it.open_period().is_some()) {
+        return Err(ActionError::Invalid(
+            "that site gets no further bill, because its contract has ended".to_owned(),
+        ));
+    }
+    let update = sqlx::query("UPDATE placements SET payer = $1 WHERE from_ms = $2 AND source IN ($3, $4)");
+    update.bind(payer as i64).bind(open.from_ms).bind(open.source).bind(open.other).execute(&mut *tx).await?;
+    let detail = format!("{}: {pages} unread pages are {what}", open.serial.unwrap_or_default());
+    store.audit_site_in(&mut tx, site, "check.accept", &detail).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! The forms that move a site to another customer, end a customer's contract, and confirm a merge.
+
+use axum::extract::Path;
+
+use crate::billing::contracts::{ContractEnd, end_contract};
+use crate::clock;
+use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
+use crate::console::pages::{FormResult, find_site, refuse_at};
+use crate::console::{AdminCaller, RouteAccess, RouteTable};
+use crate::intake::preview_merge;
+use crate::model::href::{percent_encode, site_href};
+use crate::model::{ActionError, period};
+use crate::sites::change_site_on;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/sites/{site}/move", RouteAccess::Admin, move_site)
+        .post("/sites/{site}/move", RouteAccess::Admin, move_site)
+        .get("/customers/{customer}/contract", RouteAccess::Admin, end)
+        .post("/customers/{customer}/contract", RouteAccess::Admin, end)
+        .post("/sites/{site}/merge", RouteAccess::Operator, merge)
+}
+
+async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
+    let (store, site) = (&caller.store, find_site(&caller, &name).await?);
+    input.suggest("date", period::local(clock::now(), &store.zone).date());
+    let (customer, mut outcome) = (input.text("customer"), None);
+    if !input.is_new {
+        outcome = Some(change_site_on(store, &name, None, customer, input.date()).await.map(|moved| moved.1));
+    }
+    let others = store.customers().await?;
+    let others = others
+        .iter()
+        .filter(|it| it.name != site.customer && it.ends_at.is_none())
+        .map(|it| (&*it.name, &*it.name));
+    let form = ChangeForm {
+        title: format!("Move {} to another customer", site.name),
+        about: format!(
+            "{} gets a closing bill up to this day. The new customer's users see the site and its readings at once.",
+            site.customer
+        ),
+        fields: vec![
+            ChangeField::select(
+                "customer",
+                "New customer",
+                [("", "Choose a customer")].into_iter().chain(others),
+            ),
+            ChangeField::text("date", "First day that it pays", ""),
+        ],
+        back: format!("{}/manage", site_href(&site.name)),
+        done: format!("Saved. {} belongs to {}.", site.name, customer.unwrap_or_default()),
+        action: None,
+    };
+    form.respond(caller.frame(), input, outcome)
+}
+
+async fn end(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
+    let (customer, now) = (caller.store.customer(&name).await?, clock::now());
+    input.suggest("date", period::local(now, &customer.zone).date());
+    let undo = input.flag("undo") == Some(true);
+    let end =
+        ContractEnd { last_day: input.text("date").map(str::to_owned), undo, preview: input.is_preview };
+    let outcome = if input.is_new { None } else { Some(end_contract(&caller.store, &name, &end, now).await) };
+    let (verb, about) = match undo {
+        true => ("Resume", "Billing goes on where it ended. A revoked site needs a new connection string."),
+        false => (
+            "End",
+            "The last bill becomes final four days later. Then the customer is archived, and its sites are revoked.",
+        ),
+    };
+    let form = ChangeForm {
+        title: format!("{verb} the contract of {}", customer.name),
+        about: about.to_owned(),
+        fields: (!undo)
+            .then(|| ChangeField::text("date", "Last day that is billed", ""))
+            .into_iter()
+            .collect(),
+        back: format!("/customers/{}", percent_encode(&customer.name)),
+        done: format!("Saved. {about}"),
+        action: None,
+    };
+    form.respond(caller.frame(), input, outcome)
+}
+
+/// Takes the form of a merge job, and passes it on once the user has seen its effect.
+async fn merge(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
+    let href = site_href(&find_site(&caller, &name).await?.name);
+    let (back, devices) = (format!("{href}/duplicates"), input.all("target").collect::<Vec<_>>());
+    let effects = match devices[..] {
+        [one, other] => preview_merge(&caller.store, &name, [one, other], clock::now()).await,
+        _ => Err(ActionError::Invalid("choose exactly two devices to merge".to_owned())),
+    };
+    if let Err(error) = effects {
+        return refuse_at(&back, error);
+    }
+    input.is_preview = true;
+    let form = ChangeForm {
+        title: "Merge two devices".to_owned(),
+        about: "They are one printer from their first readings on. Pages that final bills had twice are credited.".to_owned(),
+        action: Some(format!("{href}/jobs")),
+        back,
+        ..ChangeForm::default()
+    };
+    form.respond(caller.frame(), input, Some(effects))
+}

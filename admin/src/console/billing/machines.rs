@@ -1,0 +1,259 @@
+//! The pages of machines: their list, one machine with its placements, and the forms that change it.
+
+use askama::Template;
+use axum::extract::Path;
+use quire_proto::id::Millis;
+
+use crate::billing::adjustments::{NewAdjustment, adjust};
+use crate::billing::changes::{MachineChange, MachineChangeKind, change_machine};
+use crate::billing::effect::BillEffect;
+use crate::billing::machine::list::{
+    MachineEvent, MachineLine, SourceLine, machine_events, machine_sources, machines,
+};
+use crate::billing::manual_devices::is_manual;
+use crate::billing::pages::BillingMeters;
+use crate::billing::typed_meters::{MeteredDevice, latest_meters, metered_device};
+use crate::billing::usage::CounterSnapshot;
+use crate::clock;
+use crate::console::billing::{MANAGED, count_text, local_time, machine_href, meter_fields};
+use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
+use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::pages::{FormResult, render};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::list::columns::MACHINE_COLUMNS;
+use crate::model::choice::parse_choice;
+use crate::model::href::{device_href, percent_encode};
+use crate::model::{ActionError, period, units};
+use crate::store::AdminStore;
+
+const COLUMNS: &[TableColumn] = &[
+    ("title", "Machine", ""),
+    ("customer", "Customer", ""),
+    ("equipment_id", "Equipment ID", ""),
+    ("managed", "Managed", "extra"),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/usage/machines", RouteAccess::Viewer, list)
+        .get("/sites/{site}/devices/{device}/machine", RouteAccess::Viewer, show)
+        .get("/sites/{site}/devices/{device}/change", RouteAccess::Operator, change)
+        .post("/sites/{site}/devices/{device}/change", RouteAccess::Operator, change)
+        .get("/sites/{site}/devices/{device}/adjust", RouteAccess::Operator, adjust_pages)
+        .post("/sites/{site}/devices/{device}/adjust", RouteAccess::Operator, adjust_pages)
+}
+
+#[derive(Template)]
+#[template(path = "billing/machines.html")]
+struct MachinesPage {
+    frame: PageFrame,
+    table: TableView<MachineLine>,
+}
+
+async fn list(caller: AdminCaller, mut list: ListRequest) -> FormResult {
+    list.prefer_managed();
+    let lines = machines(&list.scope).await?;
+    // The query has filtered them.
+    list.scope.managed = None;
+    let page = MachinesPage { frame: caller.frame(), table: TableView::new(lines, &list, COLUMNS).await? };
+    page.table.export("machines", MACHINE_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}
+
+#[derive(Template)]
+#[template(path = "billing/machine.html")]
+struct MachinePage {
+    frame: PageFrame,
+    device: MeteredDevice,
+    /// Of the device.
+    href: String,
+    source: SourceLine,
+    /// Where it is billed, if that is another device in scope.
+    holder: Option<SourceLine>,
+    meters: BillingMeters,
+    latest: Option<CounterSnapshot>,
+    events: Vec<MachineEvent>,
+    /// The name of the open period.
+    month: String,
+}
+
+async fn show(caller: AdminCaller, Path((site, id)): Path<(String, String)>) -> FormResult {
+    let store = &caller.store;
+    let device = metered_device(store, &site, &id).await?;
+    let mut sources = machine_sources(store, device.site.key, &device.id).await.map_err(ActionError::from)?;
+    let events = machine_events(store, &sources).await.map_err(ActionError::from)?;
+    let own = sources.iter().position(|it| it.site_key == device.site.key && it.device == device.id);
+    let gone = || {
+        ActionError::NotFound(
+            "this device has become another one: find its machine under Machines".to_owned(),
+        )
+    };
+    let source = sources.remove(own.ok_or_else(gone)?);
+    render(&MachinePage {
+        frame: caller.frame(),
+        href: device_href(&device.site.name, &device.id),
+        holder: sources.into_iter().find(SourceLine::is_holder),
+        meters: source.billing_meters.map_or(device.site.payer.meters, BillingMeters::from),
+        latest: latest_meters(store, &device).await?,
+        month: device.site.open_period().map(|open| open.month().short()).unwrap_or_default(),
+        source,
+        events,
+        device,
+    })
+}
+
+fn form_of(device: &MeteredDevice, title: &str, about: &str, fields: Vec<ChangeField>) -> ChangeForm {
+    ChangeForm {
+        title: format!(
+            "{title}: {} {}",
+            device.title,
+            device.serial.as_deref().filter(|it| **it != device.title).unwrap_or_default()
+        ),
+        about: about.to_owned(),
+        fields,
+        back: machine_href(&device.site.name, &device.id),
+        done: "Saved. The open bills include the change.".to_owned(),
+        action: None,
+    }
+}
+
+async fn change_form(
+    store: &AdminStore,
+    device: &MeteredDevice,
+    kind: MachineChangeKind,
+    now: Millis,
+) -> Result<ChangeForm, ActionError> {
+    let latest = latest_meters(store, device).await?;
+    let hint = |count: fn(&CounterSnapshot) -> Option<u64>| {
+        let known = latest.as_ref().filter(|it| count(it).is_some());
+        known
+            .map(|it| {
+                format!("{} on {}", count_text(&count(it)), local_time(&it.at, device.site.zone(), &true))
+            })
+            .unwrap_or_default()
+    };
+    let mut fields = vec![
+        ChangeField::text("date", "Day", ""),
+        ChangeField::text("total", "Total meter", &hint(|it| it.counters.total)),
+        ChangeField::text("color", "Colour meter", &hint(|it| it.counters.color)),
+    ];
+    let (title, about) = match kind {
+        MachineChangeKind::Managed => (
+            "Managed from",
+            "Pages are billed from this meter on, or without one from the beginning of this day.",
+        ),
+        MachineChangeKind::Unmanaged => {
+            fields[0] = ChangeField::text("date", "First day without a contract", "");
+            ("Managed until", "Pages are billed up to this meter, or without one until this day begins.")
+        }
+        MachineChangeKind::Removed => {
+            ("Removed", "Pages are billed up to this meter, or without one up to the day's last reading.")
+        }
+        MachineChangeKind::Moved => {
+            let others =
+                store.current_sites(now).await?.into_iter().filter(|site| site.folded != device.site.folded);
+            let sites = others.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer)));
+            fields.insert(
+                0,
+                ChangeField::select(
+                    "to_site",
+                    "New site",
+                    [(String::new(), "Choose a site".to_owned())].into_iter().chain(sites),
+                ),
+            );
+            ("Moved", "Pages up to this meter are billed here, and later ones at the new site.")
+        }
+        MachineChangeKind::Replaced => {
+            fields.extend([
+                ChangeField::text(
+                    "new_serial",
+                    "New machine's serial number",
+                    "It need not be on the network yet.",
+                ),
+                ChangeField::text(
+                    "new_total",
+                    "New machine's total",
+                    "Without it, pages count from its first reading.",
+                ),
+                ChangeField::text("new_color", "New machine's colour count", ""),
+            ]);
+            ("Replaced", "This machine is billed up to its last meter, and the new one from its first.")
+        }
+        MachineChangeKind::Meters => {
+            fields = meter_fields(&[("", "As for the customer")]).into();
+            ("Billing meters", "They hold for this machine in all open periods.")
+        }
+    };
+    Ok(form_of(device, title, about, fields))
+}
+
+async fn apply(
+    store: &AdminStore,
+    device: &MeteredDevice,
+    kind: MachineChangeKind,
+    input: &ChangeInput,
+) -> Result<Vec<BillEffect>, ActionError> {
+    let [date, to_site, new_serial] =
+        ["date", "to_site", "new_serial"].map(|name| input.text(name).map(str::to_owned));
+    let change = MachineChange {
+        site: device.site.name.clone(),
+        device: device.id.clone(),
+        kind,
+        date,
+        total: input.count("total")?,
+        color: input.count("color")?,
+        to_site,
+        new_serial,
+        new_total: input.count("new_total")?,
+        new_color: input.count("new_color")?,
+        large_twice: input.flag("large_twice"),
+        unclassified_as_mono: input.flag("unclassified_as_mono"),
+        confirm: input.flag("confirm") == Some(true),
+        preview: input.is_preview,
+    };
+    change_machine(store, &change, clock::now()).await
+}
+
+async fn change(
+    caller: AdminCaller,
+    Path((site, id)): Path<(String, String)>,
+    mut input: ChangeInput,
+) -> FormResult {
+    let (store, now) = (&caller.store, clock::now());
+    let device = metered_device(store, &site, &id).await?;
+    let kind = parse_choice("kind", input.text("kind").unwrap_or_default())?.unwrap_or_default();
+    input.suggest("date", period::local(now, device.site.zone()).date());
+    let outcome = if input.is_new { None } else { Some(Box::pin(apply(store, &device, kind, &input)).await) };
+    change_form(store, &device, kind, now).await?.respond(caller.frame(), input, outcome)
+}
+
+async fn adjust_pages(
+    caller: AdminCaller,
+    Path((site, id)): Path<(String, String)>,
+    input: ChangeInput,
+) -> FormResult {
+    let device = metered_device(&caller.store, &site, &id).await?;
+    let adjusting = async {
+        let sign = if input.text("way") == Some("add") { 1 } else { -1 };
+        let [mono, color] = [input.count("mono")?, input.count("color")?]
+            .map(|pages| pages.map(|it| sign * units::signed(it)));
+        let reason = input.text("reason").unwrap_or_default().to_owned();
+        adjust(
+            &caller.store,
+            &NewAdjustment { site, device: id, mono, color, reason, preview: input.is_preview },
+            clock::now(),
+        )
+        .await
+    };
+    let outcome = futures::future::OptionFuture::from((!input.is_new).then_some(adjusting)).await;
+    let fields = vec![
+        ChangeField::select("way", "Adjustment", [("credit", "Credit pages"), ("add", "Add pages")]),
+        ChangeField::text("mono", "Monochrome pages", ""),
+        ChangeField::text("color", "Colour pages", ""),
+        ChangeField::text("reason", "Reason", "The bill and the statement show it."),
+    ];
+    form_of(&device, "Credit or add pages", "The adjustment goes on the next bill.", fields).respond(
+        caller.frame(),
+        input,
+        outcome,
+    )
+}

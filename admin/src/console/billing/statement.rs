@@ -1,0 +1,119 @@
+//! The statement of a machine or a customer, as a page to print and as CSV.
+
+use askama::Template;
+use quire_web::columns::Column;
+use serde::Serialize;
+
+use crate::billing::report::UsageReport;
+use crate::billing::statement::{StatementLine, StatementMeter, statement};
+use crate::billing::usage::{SiteUsage, UsageLine};
+use crate::clock;
+use crate::console::billing::{UsageParams, count_text, cursor_of, local_time, pinned_report, signed_text};
+use crate::console::list::{CsvDownload, ListAddress, ListRequest, parse_cursor};
+use crate::console::pages::{FormResult, render};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::list::PAGE_ROWS;
+use crate::store::AdminStore;
+
+const COLUMNS: &[Column] = &[
+    ("CUSTOMER", "customer"),
+    ("SITE", "site"),
+    ("SERIAL", "serial"),
+    ("EQUIPMENT ID", "equipment_id"),
+    ("ENTRY", "entry"),
+    ("AT", "at"),
+    ("TOTAL", "total"),
+    ("MONO", "mono"),
+    ("COLOR", "color"),
+    ("NOTE", "note"),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default().get("/usage/statement", RouteAccess::Viewer, show)
+}
+
+#[derive(Template)]
+#[template(path = "billing/statement.html")]
+struct StatementPage {
+    frame: PageFrame,
+    address: ListAddress,
+    month: String,
+    standing: String,
+    sum: SiteUsage,
+    lines: Vec<StatementLine>,
+    next_href: Option<String>,
+}
+
+fn source_words(meter: &StatementMeter) -> &'static str {
+    match meter.source {
+        "read" => "Read",
+        "typed" => "Typed in",
+        _ => "Typed in after a reset",
+    }
+}
+
+/// A row of the download: a meter, an adjustment, or the pages of a line.
+#[derive(Serialize)]
+struct StatementRow<'a, T> {
+    customer: &'a Option<String>,
+    site: &'a str,
+    serial: &'a Option<String>,
+    equipment_id: &'a Option<String>,
+    entry: &'a str,
+    at: &'a str,
+    #[serde(flatten)]
+    pages: &'a T,
+    note: &'a str,
+}
+
+fn row<'a, T>(line: &'a UsageLine, [entry, at, note]: [&'a str; 3], pages: &'a T) -> StatementRow<'a, T> {
+    let UsageLine { customer, site, serial, equipment_id, .. } = line;
+    StatementRow { customer, site, serial, equipment_id, entry, at, pages, note }
+}
+
+async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
+    let mut file = CsvDownload::new(store, COLUMNS)?;
+    let mut lines = statement(store, report, None, PAGE_ROWS).await?;
+    while let Some(last) = lines.last() {
+        for StatementLine { usage, meters } in &lines {
+            for meter in meters {
+                file.line(&row(usage, ["meter", &meter.at, meter.source], &meter.counters))?;
+            }
+            if let Some(adjusted) = &usage.adjusted {
+                file.line(&row(usage, ["adjustment", &usage.to, &adjusted.reason], adjusted))?;
+            }
+            let note = usage.billing_meters.map(|meters| meters.describe()).unwrap_or_default();
+            file.line(&row(
+                usage,
+                [if usage.managed { "billed" } else { "not managed" }, &usage.to, &note],
+                &usage.used,
+            ))?;
+        }
+        lines =
+            statement(store, report, Some((last.usage.id.clone(), last.usage.position)), PAGE_ROWS).await?;
+    }
+    file.finish("statement")
+}
+
+async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
+    let store = &caller.store;
+    list.prefer_managed();
+    let report = pinned_report(store, &mut list).await?;
+    if list.address.is_csv() {
+        return download(store, &report).await;
+    }
+    let mut lines = statement(store, &report, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?;
+    let has_next = list.address.cut(&mut lines).next.is_some();
+    render(&StatementPage {
+        frame: caller.frame(),
+        month: list.address.parse::<UsageParams>()?.month(store)?.short(),
+        standing: report.standing(clock::now()).unwrap_or_default(),
+        sum: report.sums().await?.pop().unwrap_or_default(),
+        next_href: lines
+            .last()
+            .filter(|_| has_next)
+            .map(|last| list.address.href(&[("after", &cursor_of(&last.usage))])),
+        lines,
+        address: list.address,
+    })
+}

@@ -1,0 +1,173 @@
+//! The form of a change that alters bills. Its first button shows the effect, and only the second one makes the change.
+
+use askama::Template;
+use axum::extract::rejection::FormRejection;
+use axum::extract::{Form, FromRequest, Request};
+use axum::http::Method;
+use quire_web::{Notice, grouped_signed};
+
+use crate::billing::changes::ChangeDate;
+use crate::billing::effect::{BillEffect, BilledPages};
+use crate::billing::typed_meters::parse_count;
+use crate::clock;
+use crate::console::frame::PageFrame;
+use crate::console::pages::{FormResult, render, render_again};
+use crate::model::ActionError;
+
+/// What a user typed into a [`ChangeForm`], or the query that opens it.
+pub(super) struct ChangeInput {
+    values: Vec<(String, String)>,
+    /// The form is only shown.
+    pub(super) is_new: bool,
+    pub(super) is_preview: bool,
+}
+
+impl<S: Send + Sync> FromRequest<S> for ChangeInput {
+    type Rejection = FormRejection;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, FormRejection> {
+        let is_new = request.method() != Method::POST;
+        let Form(mut values) = Form::<Vec<(String, String)>>::from_request(request, state).await?;
+        let is_preview = values.extract_if(.., |pair| pair.0 == "preview").count() > 0;
+        Ok(ChangeInput { values, is_new, is_preview })
+    }
+}
+
+impl ChangeInput {
+    /// All values of a field, also empty ones.
+    pub(super) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.values.iter().filter(move |pair| pair.0 == name).map(|pair| pair.1.trim())
+    }
+
+    /// `None` if the field is empty.
+    pub(super) fn text<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.all(name).find(|value| !value.is_empty())
+    }
+
+    pub(super) fn count(&self, name: &str) -> Result<Option<u64>, ActionError> {
+        self.text(name).map(parse_count).transpose().map_err(ActionError::Invalid)
+    }
+
+    pub(super) fn flag(&self, name: &str) -> Option<bool> {
+        self.text(name).and_then(|value| value.parse().ok())
+    }
+
+    /// The field `date`.
+    pub(super) fn date(&self) -> ChangeDate<'_> {
+        ChangeDate { from: self.text("date"), preview: self.is_preview, now: clock::now() }
+    }
+
+    /// Fills a field in unless it was sent.
+    pub(super) fn suggest(&mut self, name: &str, value: impl ToString) {
+        if self.all(name).next().is_none() {
+            self.values.push((name.to_owned(), value.to_string()));
+        }
+    }
+}
+
+/// A text field, the date, or a list of choices.
+pub(super) struct ChangeField {
+    name: &'static str,
+    label: &'static str,
+    hint: String,
+    choices: Vec<(String, String)>,
+}
+
+impl ChangeField {
+    pub(super) fn text(name: &'static str, label: &'static str, hint: &str) -> Self {
+        ChangeField { name, label, hint: hint.to_owned(), choices: Vec::new() }
+    }
+
+    pub(super) fn select<T: ToString>(
+        name: &'static str,
+        label: &'static str,
+        choices: impl IntoIterator<Item = (T, T)>,
+    ) -> Self {
+        let choices =
+            choices.into_iter().map(|(value, label)| (value.to_string(), label.to_string())).collect();
+        ChangeField { choices, ..Self::text(name, label, "") }
+    }
+}
+
+/// The texts and fields of a form. Values without a field are sent along unseen.
+#[derive(Default)]
+pub(super) struct ChangeForm {
+    pub(super) title: String,
+    pub(super) about: String,
+    pub(super) fields: Vec<ChangeField>,
+    /// The page to return to.
+    pub(super) back: String,
+    /// The notice after the change.
+    pub(super) done: String,
+    /// Where the confirmed form goes, if not to its own address.
+    pub(super) action: Option<String>,
+}
+
+#[derive(Template)]
+#[template(path = "change_form.html")]
+struct ChangePage {
+    frame: PageFrame,
+    change: ChangeForm,
+    input: ChangeInput,
+    effects: Option<Vec<BillEffect>>,
+    problem: String,
+    /// A meter looks like a typo, and can be confirmed.
+    is_doubted: bool,
+}
+
+impl ChangePage {
+    fn unseen(&self) -> Vec<&(String, String)> {
+        let is_seen =
+            |name: &str| name == "confirm" || self.change.fields.iter().any(|field| field.name == name);
+        self.input.values.iter().filter(|pair| !is_seen(&pair.0)).collect()
+    }
+
+    /// The label and the text of each field that was filled in.
+    fn entered(&self) -> Vec<(&str, &str)> {
+        let entered = self.change.fields.iter().filter_map(|field| {
+            let value = self.input.text(field.name)?;
+            Some((
+                field.label,
+                field.choices.iter().find(|it| it.0 == value).map_or(value, |it| it.1.as_str()),
+            ))
+        });
+        entered.collect()
+    }
+}
+
+fn difference(effect: &BillEffect) -> String {
+    let [before, after] =
+        [effect.before, effect.after].map(|pages| pages.map_or(0, |pages: BilledPages| pages.total));
+    format!("{}{}", if after > before { "+" } else { "" }, grouped_signed(&after.saturating_sub(before)))
+}
+
+impl ChangeForm {
+    /// Shows the form, the effect of the change or why it is refused; or returns once it is made. `outcome` is `None` for a
+    /// new form.
+    pub(super) fn respond(
+        self,
+        frame: PageFrame,
+        input: ChangeInput,
+        outcome: Option<Result<Vec<BillEffect>, ActionError>>,
+    ) -> FormResult {
+        let page = ChangePage {
+            frame,
+            change: self,
+            input,
+            effects: None,
+            problem: String::new(),
+            is_doubted: false,
+        };
+        match outcome.transpose() {
+            Ok(Some(_)) if !page.input.is_preview => {
+                Ok(Notice::success(page.change.done).redirect(&page.change.back))
+            }
+            Ok(effects) => render(&ChangePage { effects, ..page }),
+            Err(error) => {
+                let has_meter = page.change.fields.iter().any(|field| field.name == "total");
+                let is_doubted = has_meter && matches!(error, ActionError::Conflict(_));
+                render_again(error, |problem| ChangePage { problem, is_doubted, ..page })
+            }
+        }
+    }
+}

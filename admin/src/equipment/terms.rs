@@ -1,0 +1,142 @@
+//! Contract terms: from when to when a device is managed.
+//!
+//! Invariant: `equipment.managed`, which lists and alerts use, is the state at present. A device without terms has had
+//! that state in all open periods.
+
+use quire_proto::id::Millis;
+use sqlx::AnyConnection;
+
+use crate::database::{AdminStoreError, int, uint};
+
+/// The state of a device's contract.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ContractState {
+    Unmanaged,
+    Managed,
+    /// Not managed, and not expected at its site.
+    Removed,
+}
+
+impl ContractState {
+    /// From the column `state` or `managed`.
+    pub(crate) fn of(stored: i64) -> Self {
+        match stored {
+            0 => Self::Unmanaged,
+            1 => Self::Managed,
+            _ => Self::Removed,
+        }
+    }
+}
+
+/// Each state with its beginning, in time order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ContractTerms(pub(crate) Vec<(u64, ContractState)>);
+
+impl ContractTerms {
+    /// The state of the pages that were read at a time. As with periods, a boundary belongs to the earlier side.
+    pub(crate) fn at(&self, at_ms: u64) -> ContractState {
+        let term = self.0.iter().rfind(|term| term.0 < at_ms).or(self.0.first());
+        term.map_or(ContractState::Managed, |term| term.1)
+    }
+
+    /// Empty if nothing is recorded about the device.
+    pub(crate) async fn load(db: &mut AnyConnection, site: i64, device: &str) -> Result<Self, sqlx::Error> {
+        let rows = sqlx::query_as(
+            "SELECT coalesce(t.from_ms, 0), coalesce(t.state, e.managed) FROM equipment e
+             LEFT JOIN contract_terms t ON t.site = e.site AND t.device = e.device
+             WHERE e.site = $1 AND e.device = $2 ORDER BY 1",
+        );
+        let rows: Vec<(i64, i64)> = rows.bind(site).bind(device).fetch_all(db).await?;
+        Ok(ContractTerms(
+            rows.into_iter().map(|(from, state)| (uint(from), ContractState::of(state))).collect(),
+        ))
+    }
+}
+
+/// A state from a time on.
+#[derive(Clone, Copy)]
+pub(crate) struct NewTerm<'a> {
+    pub(crate) from_ms: u64,
+    pub(crate) state: ContractState,
+    pub(crate) note: &'a str,
+}
+
+/// Stores a term in place of all that begin then or later.
+pub(crate) async fn put_term(
+    db: &mut AnyConnection,
+    site: i64,
+    device: &str,
+    term: NewTerm<'_>,
+) -> Result<(), AdminStoreError> {
+    for statement in [
+        "INSERT INTO equipment (site, device) VALUES ($1, $2) ON CONFLICT DO NOTHING",
+        "INSERT INTO contract_terms (site, device, from_ms, state)
+         SELECT site, device, 0, managed FROM equipment WHERE site = $1 AND device = $2 ON CONFLICT DO NOTHING",
+    ] {
+        sqlx::query(statement).bind(site).bind(device).execute(&mut *db).await?;
+    }
+    let from_ms = int(term.from_ms)?;
+    for statement in [
+        "DELETE FROM contract_terms WHERE site = $1 AND device = $2 AND from_ms >= $3",
+        "UPDATE machine_sources SET copied_terms = 0, stale_ms = CASE WHEN stale_ms < $3 THEN stale_ms ELSE $3 END
+         WHERE site = $1 AND device = $2",
+    ] {
+        sqlx::query(statement).bind(site).bind(device).bind(from_ms).execute(&mut *db).await?;
+    }
+    let insert = sqlx::query(
+        "INSERT INTO contract_terms (site, device, from_ms, state, note) VALUES ($1, $2, $3, $4, $5)",
+    );
+    insert.bind(site).bind(device).bind(from_ms).bind(term.state as i64).bind(term.note).execute(db).await?;
+    Ok(())
+}
+
+/// The rows of `equipment` whose flag is not the state at time `$1`.
+macro_rules! outdated_sql {
+    () => {
+        "(site, device, managed) IN (SELECT t.site, t.device, CASE WHEN t.state = 1 THEN 0 ELSE 1 END FROM contract_terms t
+             WHERE t.from_ms = (SELECT max(l.from_ms) FROM contract_terms l
+                                WHERE l.site = t.site AND l.device = t.device AND l.from_ms <= $1))"
+    };
+}
+
+/// The sites at which a term has begun that `equipment` does not show yet.
+pub(crate) async fn sites_with_due_terms(
+    db: &mut AnyConnection,
+    now: Millis,
+) -> Result<Vec<i64>, AdminStoreError> {
+    let sites = sqlx::query_scalar(concat!("SELECT DISTINCT site FROM equipment WHERE ", outdated_sql!()));
+    Ok(sites.bind(int(now.0)?).fetch_all(db).await?)
+}
+
+/// Sets the managed flags of a locked site to the state at `now`.
+pub(crate) async fn apply_due_terms(
+    db: &mut AnyConnection,
+    site: i64,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let update = sqlx::query(concat!(
+        "UPDATE equipment SET managed = 1 - managed WHERE site = $2 AND ",
+        outdated_sql!()
+    ));
+    update.bind(int(now.0)?).bind(site).execute(db).await?;
+    Ok(())
+}
+
+/// Like [`put_term`], also for the devices as which other collectors of the same site reported the machine.
+pub(crate) async fn put_site_term(
+    db: &mut AnyConnection,
+    site: i64,
+    device: &str,
+    term: NewTerm<'_>,
+) -> Result<(), AdminStoreError> {
+    let others = sqlx::query_as(
+        "SELECT o.site, o.device FROM machine_sources m JOIN machine_sources o ON o.machine = m.machine AND o.key <> m.key
+         JOIN sites s ON s.key = m.site JOIN sites t ON t.key = o.site AND t.folded = s.folded AND t.customer = s.customer
+         WHERE m.site = $1 AND m.device = $2",
+    );
+    let others: Vec<(i64, String)> = others.bind(site).bind(device).fetch_all(&mut *db).await?;
+    for (site, device) in others {
+        put_term(db, site, &device, term).await?;
+    }
+    put_term(db, site, device, term).await
+}

@@ -1,0 +1,291 @@
+//! Tests of machines across sites and collectors, of dated changes, and of their pages.
+
+use quire_admin::billing::adjustments::{NewAdjustment, adjust};
+use quire_admin::billing::changes::{
+    ChangeDate, MachineChange, MachineChangeKind, change_equipment, change_machine,
+};
+use quire_admin::billing::contracts::{ContractEnd, end_contract};
+use quire_admin::billing::manual_devices::{NewManualDevice, add_manual_device};
+use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use quire_admin::billing::schedule::{ScheduleChange, set_billing_schedule};
+use quire_admin::billing::typed_meters::{NewTypedMeter, type_meter};
+use quire_admin::equipment::{EquipmentEdit, set_equipment};
+use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::sites::{change_site_on, revoke_site};
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::reading::{Counters, Reading};
+
+use super::bills::{BillingFixture, at};
+use crate::site::http::ConsoleClient;
+use crate::site::{AdminFixture, database};
+
+type OtherSite = (SiteStream, u64);
+
+impl BillingFixture {
+    /// The device `d` at `acme` has printed 100 pages by 10 December, and there is a customer `Bolt`.
+    async fn with_machine() -> BillingFixture {
+        let mut world = BillingFixture::new().await;
+        world.store.add_customer("Bolt", at("2023-12-05")).await.unwrap();
+        world.read_all(&[("2023-12-06", 1_000), ("2023-12-10", 1_100)]).await;
+        world
+    }
+
+    async fn enrol(&self, site: &str, customer: &str, day: &str) -> OtherSite {
+        let enrolled = EnrolledSite::of_customer(&self.store, Some(customer), site, &[9; 16], at(day)).await;
+        (enrolled.unwrap().open((1, 5), 0, at(day)).await.unwrap().0, 1)
+    }
+
+    async fn read_all(&mut self, totals: &[(&str, u64)]) {
+        for (day, total) in totals {
+            self.read_total(&format!("{day}T09:00"), "d", *total).await;
+        }
+    }
+
+    async fn read_at(&mut self, site: &mut OtherSite, totals: &[(&str, u64)]) {
+        for totals in [totals, &[]] {
+            std::mem::swap(&mut self.stream, &mut site.0);
+            std::mem::swap(&mut self.next, &mut site.1);
+            self.read_all(totals).await;
+        }
+    }
+
+    /// Each line of a month, fetched one at a time: customer, site, serial number and pages, in brackets if not managed.
+    async fn month(&self, month: &str) -> String {
+        let query = UsageQuery::new(UsagePeriod::Month(month.parse().unwrap()));
+        let report = usage_report(&self.store, &query, at("2025-01-01")).await.unwrap();
+        let (mut lines, mut after) = (Vec::new(), None);
+        while let Some(it) = report.page(after, 1).await.unwrap().pop().filter(|_| lines.len() < 20) {
+            let text = format!(
+                "{} {} {} {}",
+                it.customer.unwrap(),
+                it.site,
+                it.serial.unwrap(),
+                it.used.total.unwrap()
+            );
+            lines.push(if it.managed { text } else { format!("({text})") });
+            after = Some((it.id, it.position));
+        }
+        lines.join(", ")
+    }
+
+    async fn edit(&self, device: &str, managed: bool) {
+        let edit = EquipmentEdit { managed: Some(managed), equipment_id: Some("EQ-1".to_owned()) };
+        set_equipment(&self.store, &[("acme".to_owned(), device.to_owned())], &edit).await.unwrap();
+    }
+}
+
+fn change(kind: MachineChangeKind, day: &str, total: u64) -> MachineChange {
+    MachineChange {
+        site: "acme".to_owned(),
+        device: "d".to_owned(),
+        kind,
+        date: Some(day.to_owned()),
+        total: Some(total),
+        ..MachineChange::default()
+    }
+}
+
+#[tokio::test]
+async fn a_new_collector_keeps_contracts_manual_devices_and_the_pages_in_between() {
+    let mut world = BillingFixture::with_machine().await;
+    world.read_total("2023-12-06", "own", 500).await;
+    world.edit("own", false).await;
+    let manual =
+        NewManualDevice { site: "acme".to_owned(), serial: "M".to_owned(), ..NewManualDevice::default() };
+    add_manual_device(&world.store, &manual, at("2023-12-06")).await.unwrap();
+    world.type_total("2023-12-07", ("M", "2023-12-06"), 10).await.unwrap();
+    assert!(world.end_month("2024-01-05").await);
+    assert!(revoke_site(&world.store, "acme", at("2024-01-10")).await.unwrap());
+    (world.stream, world.next) = world.enrol("acme", "Default", "2024-01-10").await;
+    // It has collected since before December was final.
+    world.read_all(&[("2023-12-20", 1_300), ("2024-01-20", 1_700)]).await;
+    world.read_total("2023-12-20", "own", 550).await;
+    world.type_total("2024-01-21", ("M", "2024-01-20"), 40).await.unwrap();
+    assert!(world.end_month("2024-02-05").await);
+    assert_eq!(world.month("2024-01").await, "Default acme D 600, Default acme M 30, (Default acme OWN 50)");
+    assert_eq!(world.lines("Default", "2024-01").await[2].equipment_id.as_deref(), Some("EQ-1"));
+}
+
+#[tokio::test]
+async fn what_a_second_site_was_billed_is_credited_when_the_first_one_uploads_late() {
+    let mut world = BillingFixture::with_machine().await;
+    let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
+    let both = [("2023-12-20", 1_300), ("2023-12-30", 1_600), ("2024-01-10", 1_650)];
+    world.read_at(&mut annex, &both).await;
+    assert!(world.end_month("2024-01-10T12:00").await);
+    assert_eq!(world.month("2023-12").await, "Default acme D 100, Default annex D 500");
+    world.read_all(&both).await;
+    assert_eq!(world.month("2024-01").await, "Default acme D 50");
+}
+
+#[tokio::test]
+async fn an_upgrade_bills_nothing_for_moves_in_final_periods() {
+    let mut world = BillingFixture::with_machine().await;
+    let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
+    world.read_at(&mut annex, &[("2023-12-20", 1_300), ("2023-12-30", 1_600)]).await;
+    let migrated = "UPDATE sites SET ended_ms = 1704067200000, machines_from_ms = 1704067200000;
+                    INSERT INTO billed (site, device, tally, through_ms) SELECT site, id, tally, metered_at_ms FROM devices";
+    database::execute(world.dir.path(), migrated).await;
+    world.read_at(&mut annex, &[("2024-01-10", 1_650)]).await;
+    assert_eq!(world.month("2024-01").await, "Default annex D 50");
+}
+
+#[tokio::test]
+async fn a_move_and_a_swap_divide_the_pages_at_their_meters() {
+    let mut world = BillingFixture::with_machine().await;
+    world.edit("d", true).await;
+    let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
+    let moved = MachineChange {
+        to_site: Some("paris".to_owned()),
+        ..change(MachineChangeKind::Moved, "2023-12-12", 1_150)
+    };
+    for (preview, lines) in [(true, "Default acme D 100"), (false, "Default acme D 150, Bolt paris D 0")] {
+        let effects =
+            change_machine(&world.store, &MachineChange { preview, ..moved.clone() }, at("2023-12-13"))
+                .await
+                .unwrap();
+        assert!(matches!(&effects[..], [one] if one.after.unwrap().total == 150), "{effects:?}");
+        assert_eq!(world.month("2023-12").await, lines);
+    }
+    world.read_at(&mut paris, &[("2023-12-20", 1_400)]).await;
+    assert_eq!(world.lines("Bolt", "2023-12").await[0].equipment_id.as_deref(), Some("EQ-1"));
+    let swap = MachineChange {
+        site: "paris".to_owned(),
+        new_serial: Some("N".to_owned()),
+        new_total: Some(7),
+        ..change(MachineChangeKind::Replaced, "2023-12-22", 1_420)
+    };
+    change_machine(&world.store, &swap, at("2023-12-23")).await.unwrap();
+    (world.stream, world.next) = paris;
+    world.read_total("2023-12-28", "n", 47).await;
+    assert!(world.end_month("2024-01-05").await);
+    assert_eq!(world.month("2023-12").await, "Default acme D 150, Bolt paris D 270, Bolt paris N 40");
+    assert_eq!(world.month("2024-01").await, "Bolt paris N 0");
+    let refused = change_machine(&world.store, &swap, at("2024-01-06")).await.unwrap_err();
+    assert!(refused.to_string().contains("closed before 1 January 2024"), "{refused}");
+}
+
+#[tokio::test]
+async fn dates_divide_a_period_and_the_end_of_a_contract_archives_its_customer() {
+    let mut world = BillingFixture::with_machine().await;
+    world.read_all(&[("2023-12-15", 1_300), ("2023-12-25", 1_700), ("2024-01-02", 1_705)]).await;
+    let date = |day| ChangeDate { from: Some(day), preview: false, now: at("2024-01-02T12:00") };
+    for (day, managed) in [("2023-12-01", false), ("2023-12-15", true)] {
+        let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
+        change_equipment(&world.store, &[("acme".to_owned(), "d".to_owned())], &edit, date(day))
+            .await
+            .unwrap();
+    }
+    change_site_on(&world.store, "acme", None, Some("Bolt"), date("2023-12-20")).await.unwrap();
+    let december = "(Default acme D 100), Default acme D 200, Bolt acme D 400";
+    assert_eq!(world.month("2023-12").await, december);
+    while world.end_month("2024-01-05").await {}
+    let credit = NewAdjustment {
+        site: "acme".to_owned(),
+        device: "d".to_owned(),
+        mono: Some(-30),
+        reason: "Test".to_owned(),
+        ..NewAdjustment::default()
+    };
+    adjust(&world.store, &credit, at("2024-01-06")).await.unwrap();
+    let zone =
+        ScheduleChange { own_time_zone: Some("Pacific/Auckland".to_owned()), ..ScheduleChange::default() };
+    assert_eq!(
+        set_billing_schedule(&world.store, "Bolt", &zone, at("2024-01-06")).await.unwrap().to,
+        "2024-01-31T11:00:00.000Z"
+    );
+    let end = ContractEnd { last_day: Some("2024-01-10".to_owned()), ..ContractEnd::default() };
+    end_contract(&world.store, "Bolt", &end, at("2024-01-06")).await.unwrap();
+    world.read_all(&[("2024-01-12", 1_900)]).await;
+    while world.end_month("2024-03-05").await {}
+    for (month, lines) in [("2023-12", december), ("2024-01", "Bolt acme D -25"), ("2024-02", "")] {
+        assert_eq!(world.month(month).await, lines);
+    }
+    let bolt = world.store.customers().await.unwrap().remove(0);
+    assert_eq!((bolt.archived, bolt.sites), (true, 0));
+}
+
+#[tokio::test]
+async fn a_restarted_meter_corrects_what_was_read_and_counts_what_was_not() {
+    for (before, total, pages) in
+        [(&[("2023-12-12", 9_100)][..], 9_100, 400), (&[], 5, 400), (&[("2023-12-12", 5)], 5, 400)]
+    {
+        let mut world = BillingFixture::with_machine().await;
+        world.read_all(before).await;
+        let typed = NewTypedMeter {
+            site: "acme".to_owned(),
+            device: "d".to_owned(),
+            date: Some("2023-12-12".to_owned()),
+            total: Some(total),
+            restarted: true,
+            ..NewTypedMeter::default()
+        };
+        type_meter(&world.store, &typed, at("2023-12-13")).await.unwrap();
+        world.read_all(&[("2023-12-20", total + 200), ("2023-12-30", total + 300)]).await;
+        assert_eq!(world.month("2023-12").await, format!("Default acme D {pages}"), "{before:?}");
+        world.store.close().await;
+    }
+}
+
+#[tokio::test]
+async fn a_merge_keeps_the_serial_number_and_credits_no_unmanaged_pages() {
+    let mut world = BillingFixture::with_machine().await;
+    for (day, total) in [("2023-12-07", 1_020), ("2023-12-11", 1_100), ("2024-01-03", 1_400)] {
+        let reading = Reading {
+            counters: Counters { total: Some(total), ..Counters::default() },
+            ..Reading::default()
+        };
+        world.deliver_one(day, ("card", "card"), (day, false), &reading).await;
+    }
+    world.edit("card", false).await;
+    assert!(world.end_month("2024-01-05").await);
+    world.send_news("2024-01-06", "d", &["d", "card"]).await;
+    assert_eq!(world.month("2024-01").await, "Default acme D 300");
+}
+
+#[tokio::test]
+async fn unread_pages_wait_for_a_user_who_sees_both_customers() {
+    let mut world = BillingFixture::with_machine().await;
+    let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
+    world.read_at(&mut paris, &[("2023-12-20", 1_300), ("2023-12-25", 1_340), ("2023-12-30", 1_350)]).await;
+    let admin = AdminFixture::start(world.dir.path()).await;
+    let client = async |customers| {
+        ConsoleClient::new(&admin).with_token(&admin.add_token("clerk", AdminRole::Admin, customers).await)
+    };
+    let (root, bolt) = (client(&[]).await, client(&["Bolt"]).await);
+    let books = r#"{"name": "Books", "sends": "bills", "url": "http://127.0.0.1:9/", "secret": "a secret that is long enough", "customers": ["Default"]}"#;
+    root.expect(201, "POST /api/v1/destinations", books).await;
+    assert!(world.end_month("2024-01-05").await);
+    database::execute(world.dir.path(), "UPDATE deliveries SET state = 'failed', last_error = 'refused'")
+        .await;
+    let statement = "GET /usage/statement?month=2023-12&site=paris&device=d";
+    for (page, text) in [
+        ("GET /usage/checks", "200 pages were printed after its last meter at acme"),
+        ("GET /sites/paris/devices/d/machine", "acme"),
+        ("GET /usage/month-end?month=2023-12", "Not delivered"),
+        ("GET /", "1 bill not delivered"),
+        (statement, "acme"),
+    ] {
+        let (all, own) = (root.send(page, "").await, bolt.send(page, "").await);
+        assert!(all.text.contains(text), "{all:?}");
+        assert!(own.status == 200 && [text, "acme"].iter().all(|text| !own.text.contains(text)), "{own:?}");
+    }
+    let file = bolt.send(&format!("{statement}&format=csv"), "").await.text;
+    assert!(
+        file.contains("meter,2023-12-25T09:00:00.000Z,1340,,,read")
+            && file.contains("billed,2024-01-01T00:00:00.000Z,50,"),
+        "{file}"
+    );
+    let decision = r#"{"site": "paris", "device": "d", "kind": "unread", "payer": "earlier"}"#;
+    bolt.expect(400, "POST /api/v1/billing/checks", decision).await;
+    root.expect(204, "POST /api/v1/billing/checks", decision).await;
+    assert_eq!(world.month("2024-01").await, "Default acme D 200, Bolt paris D 0");
+
+    // Billing meters hold from the open period on, and a machine's own go before its customer's.
+    root.expect(303, "POST /usage/periods/Default", "unclassified_as_mono=true").await;
+    let mono = async |month| world.lines("Default", month).await[0].used.mono;
+    assert_eq!([mono("2023-12").await, mono("2024-01").await], [None, Some(200)]);
+    root.expect(303, "POST /sites/acme/devices/d/change", "kind=meters&unclassified_as_mono=false").await;
+    assert_eq!(mono("2024-01").await, None);
+    admin.stop().await;
+}

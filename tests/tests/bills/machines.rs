@@ -1,0 +1,245 @@
+//! Randomised test of machines: a year of three sites, on both databases.
+//!
+//! Machines move between sites, clusters are replaced, sites change their customer on a day, contracts begin and end, billing
+//! days change, and pages are credited. Each customer's final bills must have exactly the pages that it owes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::tz::TimeZone;
+use prost::Message as _;
+use quire_admin::billing::adjustments::{NewAdjustment, adjust};
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::billing::changes::{ChangeDate, change_equipment};
+use quire_admin::billing::checks::{CheckAcceptance, CheckKind, accept_check};
+use quire_admin::billing::machine::list::machines;
+use quire_admin::billing::machine::placement::GapPayer;
+use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use quire_admin::billing::schedule::{ScheduleChange, set_billing_schedule};
+use quire_admin::equipment::EquipmentEdit;
+use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::sites::{change_site_on, revoke_site};
+use quire_admin::store::{AdminStore, ListScope};
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::reading::{Counters, Facts, Reading};
+use quire_proto::store::{OutboxEntry, ReadingRow};
+use quire_test_support::Postgres;
+
+use crate::ledger::{DAY, HOUR};
+use crate::printer::{EventCounts, SeededRng};
+use crate::world::midnight;
+
+const CUSTOMERS: [&str; 2] = ["Default", "Second"];
+const SITES: [&str; 3] = ["north", "south", "west"];
+const STEPS: u64 = 60;
+const EVENTS: [&str; 6] =
+    ["moved", "cluster replaced", "site sold", "contract changed", "billing day changed", "credited"];
+
+struct MovingMachine {
+    serial: String,
+    site: usize,
+    total: u64,
+    is_managed: bool,
+}
+
+struct MachineRun {
+    store: AdminStore,
+    /// Each site's customer, stream and next outbox number.
+    sites: Vec<(usize, SiteStream, u64)>,
+    machines: Vec<MovingMachine>,
+    chance: SeededRng,
+    /// By customer and serial number.
+    owed: BTreeMap<(String, String), i64>,
+}
+
+async fn enrol(store: &AdminStore, site: usize, customer: usize, now: Millis) -> (usize, SiteStream, u64) {
+    let cluster = format!("{site}{:015}", now.0);
+    let enrolled =
+        EnrolledSite::of_customer(store, Some(CUSTOMERS[customer]), SITES[site], cluster.as_bytes(), now)
+            .await;
+    (customer, enrolled.unwrap().open((1, 1), 0, now).await.unwrap().0, 1)
+}
+
+impl MachineRun {
+    fn owe(&mut self, n: usize, pages: i64) {
+        let machine = &self.machines[n];
+        *self
+            .owed
+            .entry((CUSTOMERS[self.sites[machine.site].0].to_owned(), machine.serial.clone()))
+            .or_default() += pages;
+    }
+
+    /// Each machine prints fewer than `most` pages, and is read.
+    async fn read_all(&mut self, most: u64, now: Millis) {
+        for n in 0..self.machines.len() {
+            let pages = self.chance.within(most / 2..most);
+            self.owe(n, if self.machines[n].is_managed { pages.cast_signed() } else { 0 });
+            let machine = &mut self.machines[n];
+            machine.total += pages;
+            let facts = Facts { serial: Some(machine.serial.clone()), ..Facts::default() };
+            let counters = Counters { total: Some(machine.total), ..Counters::default() };
+            let reading = convert::encode(&Reading { facts: facts.into(), counters, ..Reading::default() });
+            let ((_, stream, seq), device) = (&mut self.sites[machine.site], format!("d{n}"));
+            let row = ReadingRow {
+                id: format!("r{seq}"),
+                face: device.clone(),
+                device,
+                at_ms: now.0,
+                reading,
+                ..ReadingRow::default()
+            };
+            let entry = OutboxEntry { seq: *seq, row: Some(row), ..OutboxEntry::default() };
+            stream.store_batch(*seq, &[entry.encode_to_vec().into()], now).await.unwrap();
+            *seq += 1;
+        }
+    }
+
+    async fn manage(&mut self, n: usize, is_managed: bool, now: Millis) {
+        self.machines[n].is_managed = is_managed;
+        let device = (SITES[self.machines[n].site].to_owned(), format!("d{n}"));
+        let (edit, date) = (
+            EquipmentEdit { managed: Some(is_managed), equipment_id: None },
+            ChangeDate { from: Some("today"), preview: false, now },
+        );
+        change_equipment(&self.store, &[device], &edit, date).await.unwrap();
+    }
+
+    /// Something happens in the morning. Returns the decision about unread pages that it needs after the next readings.
+    async fn change(&mut self, event: &str, now: Millis) -> Option<CheckAcceptance> {
+        let (n, store) = (self.chance.one_of(&[0, 1, 2]), self.store.clone());
+        let (site, device) = (self.machines[n].site, self.machines[n].serial.clone());
+        let customer = self.sites[site].0;
+        match event {
+            "moved" => {
+                self.manage(n, true, now).await;
+                let to = (site + self.chance.one_of(&[1, 2])) % SITES.len();
+                self.machines[n].site = to;
+                let decision = CheckAcceptance {
+                    site: SITES[to].to_owned(),
+                    device,
+                    kind: CheckKind::Unread,
+                    undo: false,
+                    payer: Some(GapPayer::Later),
+                };
+                return (self.sites[to].0 != customer).then_some(decision);
+            }
+            "cluster replaced" => {
+                assert!(revoke_site(&store, SITES[site], now).await.unwrap());
+                self.sites[site] = enrol(&store, site, customer, now).await;
+            }
+            "site sold" => {
+                self.sites[site].0 = 1 - customer;
+                let date = ChangeDate { from: Some("today"), preview: false, now };
+                change_site_on(&store, SITES[site], None, Some(CUSTOMERS[1 - customer]), date).await.unwrap();
+            }
+            "contract changed" => self.manage(n, !self.machines[n].is_managed, now).await,
+            "billing day changed" => {
+                let change = ScheduleChange {
+                    day: Some(self.chance.one_of(&[1, 10, 20, 31])),
+                    ..ScheduleChange::default()
+                };
+                set_billing_schedule(&store, CUSTOMERS[customer], &change, now).await.unwrap();
+            }
+            _ => {
+                let credit = NewAdjustment {
+                    site: SITES[site].to_owned(),
+                    device,
+                    mono: Some(-3_000),
+                    reason: "Test".to_owned(),
+                    ..NewAdjustment::default()
+                };
+                adjust(&store, &credit, now).await.unwrap();
+                self.owe(n, -3_000);
+            }
+        }
+        None
+    }
+
+    async fn machine_ids(&self) -> BTreeSet<String> {
+        machines(&ListScope::new(&self.store, None)).await.unwrap().into_iter().map(|line| line.id).collect()
+    }
+}
+
+async fn run_year(store: AdminStore, seed: u64) {
+    let at =
+        |step: u64, hour: u64| Millis(midnight("2024-01-06", &TimeZone::UTC) + step * 6 * DAY + hour * HOUR);
+    store.add_customer(CUSTOMERS[1], at(0, 0)).await.unwrap();
+    let mut run = MachineRun {
+        store,
+        sites: Vec::new(),
+        machines: Vec::new(),
+        chance: SeededRng::new(seed),
+        owed: BTreeMap::new(),
+    };
+    for site in 0..SITES.len() {
+        run.sites.push(enrol(&run.store, site, site % 2, at(0, 0)).await);
+        run.machines.push(MovingMachine {
+            serial: format!("SN{site}"),
+            site,
+            total: 70_000,
+            is_managed: true,
+        });
+    }
+    run.read_all(1, at(0, 14)).await;
+    let (ids, mut happened) = (run.machine_ids().await, EventCounts::default());
+    for step in 1..STEPS {
+        let mut decision = None;
+        if step % 2 == 0 {
+            // Each kind comes once, and then by chance.
+            let event = EVENTS.get(step as usize / 2 - 1).copied();
+            let event = event.unwrap_or_else(|| run.chance.one_of(&[&EVENTS[..], &["moved"; 3]].concat()));
+            eprintln!("QUIRE_SEED={seed}: {} {event}", at(step, 8).rfc3339());
+            decision = run.change(event, at(step, 8)).await;
+            happened.count(event);
+        }
+        run.read_all(900, at(step, 14)).await;
+        while finalize_month(&run.store, at(step, 15)).await.unwrap() {}
+        if let Some(decision) = decision {
+            accept_check(&run.store, &decision).await.unwrap();
+        }
+    }
+    let end = at(STEPS + 20, 0);
+    while finalize_month(&run.store, end).await.unwrap() {}
+    let mut billed = BTreeMap::<_, i64>::new();
+    for month in (0..15).map(|n| format!("{}-{:02}", 2024 + n / 12, n % 12 + 1)) {
+        let report =
+            usage_report(&run.store, &UsageQuery::new(UsagePeriod::Month(month.parse().unwrap())), end).await;
+        for line in report
+            .unwrap()
+            .page(None, 100)
+            .await
+            .unwrap()
+            .into_iter()
+            .filter(|line| line.is_final && line.managed)
+        {
+            *billed.entry((line.customer.unwrap(), line.serial.unwrap())).or_default() +=
+                line.used.total.unwrap();
+        }
+    }
+    for sums in [&mut billed, &mut run.owed] {
+        sums.retain(|_, pages| *pages != 0);
+    }
+    assert_eq!(billed, run.owed, "QUIRE_SEED={seed}");
+    assert_eq!((run.machine_ids().await, happened.0.len()), (ids, EVENTS.len()), "QUIRE_SEED={seed}");
+    run.store.close().await;
+}
+
+async fn run_seeds(postgres: Option<&Postgres>) {
+    let (first, rounds) = crate::seeds();
+    for seed in first..first + rounds {
+        let dir = tempfile::tempdir().unwrap();
+        let url = postgres.map(|server| server.url(&format!("machines{seed}")).parse().unwrap());
+        Box::pin(run_year(AdminStore::open(dir.path(), url.as_ref()).await.unwrap(), seed)).await;
+    }
+}
+
+#[tokio::test]
+async fn each_customer_is_billed_its_pages_on_sqlite() {
+    run_seeds(None).await;
+}
+
+#[tokio::test]
+async fn each_customer_is_billed_its_pages_on_postgres() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    run_seeds(Some(&server)).await;
+}
