@@ -184,7 +184,8 @@ impl ApiDescription {
     fn add_guard(&self, operation: &mut Value, role: &str) {
         operation["security"] = json!([{ "token": [role] }]);
         let mut parameters = operation["parameters"].as_array().into_iter().flatten();
-        let names_something = parameters.any(|it| it["in"] == "path" || it["name"] == "site");
+        let names_something =
+            parameters.any(|it| it["in"] == "path" || it["name"] == "site" || it["name"] == "customer");
         let has_body = operation["requestBody"].is_object();
         let too_low = format!("The caller lacks the role {role}, or the right to these customers");
         let errors = [

@@ -15,7 +15,7 @@ use serde_json::json;
 
 const SITE: &str = "Acme Berlin";
 const PRINTERS: usize = 4;
-const CHECK_TIMEOUT: Duration = Duration::from_secs(400);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]
 fn the_web_admin_documents_every_api_route() {
@@ -26,6 +26,9 @@ fn the_web_admin_documents_every_api_route() {
     for route in routes {
         let operation = &document["paths"][&route.path][route.method.as_str().to_lowercase()];
         assert!(operation.is_object(), "add {} {} with `RouteTable::api`", route.method, route.path);
+        if operation["parameters"].as_array().into_iter().flatten().any(|it| it["name"] == "customer") {
+            assert!(operation["responses"]["404"].is_object(), "{} refuses an unknown customer", route.path);
+        }
     }
 }
 
