@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Timeout for an agent to start. snmpsim indexes about five recordings a second on a busy machine.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A running `snmpd`: v1 and v2c by community, v3 by user.
 #[derive(Debug)]

@@ -48,8 +48,11 @@ fn scenario(recordings: &Recordings) -> Result<Vec<Difference>> {
     let simulation = recordings.serve(base)?;
     let last = simulation.served.last().context("nothing is served")?.address;
     let (targets, port) = (format!("{base}-{last}"), simulation.port.to_string());
-    let args =
-        ["discover", &targets, "--port", &port, "--rate", "200", "--timeout", "5s", "--format", "json"];
+    // One snmpsim process answers for all devices, so a request waits behind those of all others. Loopback loses nothing, and a
+    // retransmission would only lengthen that queue.
+    let patience = ["--timeout", "60s", "--retries", "0"];
+    let args = [&["discover", &targets, "--port", &port, "--rate", "200", "--format", "json"][..], &patience]
+        .concat();
     let found = run(&Programs::find()?.path("quire"), &args, TIMEOUT)?.json()?;
     let glanced =
         run(&Programs::find()?.path("quire"), &[&args[..], &["--no-read"]].concat(), TIMEOUT)?.json()?;
