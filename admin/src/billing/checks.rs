@@ -341,6 +341,10 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
                 grouped(&pages)
             ),
         ),
+        None if !open.is_observer() => (
+            CheckKind::Reset,
+            format!("Its meter of {day} is below its last one at {other}. Pages in between are not billed."),
+        ),
         None => (
             CheckKind::Duplicate,
             format!(

@@ -3,12 +3,12 @@
 use sqlx::AnyConnection;
 
 use crate::billing::calendar::{lock_billing, site_billing};
-use crate::billing::machine::placement::{GapPayer, pages_between};
+use crate::billing::machine::placement::{GapPayer, pages_between, rises};
 use crate::billing::typed_meters::MeteredDevice;
 use crate::model::{ActionError, tally};
 use crate::store::AdminStore;
 
-/// A placement that needs a look: it begins with unread pages, or it observes a machine of another customer.
+/// A placement that needs a look: it begins with unread pages or a lower meter, or it observes a machine of another customer.
 #[derive(sqlx::FromRow)]
 pub(super) struct OpenPlacement {
     pub(super) site: i64,
@@ -23,14 +23,20 @@ pub(super) struct OpenPlacement {
     source: i64,
     other: i64,
     role: i64,
+    payer: i64,
     meter: Vec<u8>,
     previous: Vec<u8>,
 }
 
 impl OpenPlacement {
-    /// `None` for an observer.
+    pub(super) fn is_observer(&self) -> bool {
+        self.role != 0
+    }
+
+    /// `None` if none wait.
     pub(super) fn unread_pages(&self) -> Option<u64> {
-        (self.role == 0).then(|| pages_between(&tally::decode(&self.previous), &tally::decode(&self.meter)))
+        (self.payer == GapPayer::Undecided as i64)
+            .then(|| pages_between(&tally::decode(&self.previous), &tally::decode(&self.meter)))
     }
 }
 
@@ -42,7 +48,7 @@ pub(super) async fn open_placements(
     let rows = sqlx::query_as(store.scoped(
         "SELECT m.site, m.device, d.vendor, coalesce(d.model, a.model) AS model, coalesce(d.serial, a.serial) AS serial,
                 t.name AS other_site, t.key AS other_site_key, c.name AS other_customer, p.source, p.other, p.from_ms, p.role,
-                p.meter, p.previous
+                p.payer, p.meter, p.previous
          FROM placements p JOIN machine_sources m ON m.key = p.source JOIN sites s ON s.key = m.site
          JOIN machine_sources o ON o.key = p.other JOIN sites t ON t.key = o.site JOIN customers c ON c.key = t.customer
          LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
@@ -50,9 +56,15 @@ pub(super) async fn open_placements(
          LEFT JOIN equipment e ON e.site = m.site AND e.device = m.device
          WHERE p.role = 0 AND p.payer = 0 OR p.role = 2 AND m.role = 2 AND o.role = 0 AND s.customer <> t.customer
              AND m.placed_ms > s.ended_ms AND coalesce(e.managed, 1) = 1
-         ORDER BY p.source, p.role, p.from_ms",
+             OR p.role = 0 AND p.payer = 3 AND p.from_ms > s.ended_ms AND coalesce(e.managed, 1) = 1
+         ORDER BY p.source, p.payer, p.from_ms",
     ));
     let mut rows: Vec<OpenPlacement> = rows.fetch_all(db).await?;
+    rows.retain(|row| {
+        row.is_observer()
+            || row.unread_pages().is_some()
+            || !rises(&tally::decode(&row.previous), &tally::decode(&row.meter))
+    });
     rows.dedup_by_key(|row| row.source);
     Ok(rows)
 }

@@ -9,6 +9,7 @@ use quire_admin::sites::revoke_site;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::convert;
 use quire_proto::id::Millis;
+use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use serde_json::{Value, json};
 
@@ -22,7 +23,10 @@ async fn report(stream: &SiteStream, seq: u64, device: &str, at: Millis) {
         id: format!("r{seq}"),
         device: device.to_owned(),
         at_ms: at.0,
-        reading: convert::encode(&reading(seq)),
+        reading: convert::encode(&Reading {
+            facts: Facts { serial: Some(device.to_uppercase()), ..Facts::default() }.into(),
+            ..reading(seq)
+        }),
         ..ReadingRow::default()
     };
     let entry = OutboxEntry { seq, row: Some(row), ..OutboxEntry::default() };

@@ -33,12 +33,17 @@ macro_rules! has_news_sql {
 }
 pub(super) use has_news_sql;
 
+/// How far back a source that reads again has its last placement examined. Older readings may be thinned out.
+const REVIEW_MS: u64 = 85 * DAY_MS;
+
+/// The sources of family `$1`. `$2` is [`REVIEW_MS`].
 const SOURCES_SQL: &str = concat!(
     "SELECT m.key, m.site, m.device, m.own_machine, m.serial_chars, m.placed_ms, m.stale_ms, m.copied_id, m.copied_terms,
             s.customer, s.folded, s.revoked_at_ms, s.machines_from_ms, s.billed_from_ms, d.vendor, d.model, d.expired_at_ms,
             d.metered_at_ms, CASE WHEN ",
     has_news_sql!(),
-    " THEN m.placed_ms END AS news_ms
+    " THEN coalesce((SELECT max(p.from_ms) FROM placements p WHERE m.role = 1 AND p.source = m.key AND p.role = 0
+                         AND p.from_ms > d.metered_at_ms - $2), m.placed_ms) END AS news_ms
      FROM machine_sources m JOIN sites s ON s.key = m.site LEFT JOIN devices d ON d.site = m.site AND d.id = m.device
      WHERE m.family = $1 ORDER BY m.key"
 );
@@ -91,7 +96,8 @@ pub(super) async fn derive(
     for site in sites {
         lock_site(tx, site).await?;
     }
-    let rows: Vec<SourceRow> = sqlx::query_as(SOURCES_SQL).bind(family).fetch_all(&mut **tx).await?;
+    let rows: Vec<SourceRow> =
+        sqlx::query_as(SOURCES_SQL).bind(family).bind(int(REVIEW_MS)?).fetch_all(&mut **tx).await?;
     let (since_ms, mut sources) = (changed_since(tx, &rows).await?, Vec::new());
     for row in &rows {
         sources.push(load_source(tx, row, since_ms).await?);
@@ -187,7 +193,7 @@ async fn load_source(
         make: row.vendor.as_deref().map(fold_word).unwrap_or_default(),
         model: row.model.as_deref().map(fold_word).unwrap_or_default(),
         has_serial: row.serial_chars > 0,
-        is_expired: row.expired_at_ms > Some(0),
+        expired_ms: row.expired_at_ms.filter(|expired| *expired > 0).map(uint),
         is_revoked: row.revoked_at_ms.is_some(),
         is_billed: billed > 0,
         terms,

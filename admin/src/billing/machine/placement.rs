@@ -90,7 +90,8 @@ pub(super) struct MachineSource {
     pub(super) make: String,
     pub(super) model: String,
     pub(super) has_serial: bool,
-    pub(super) is_expired: bool,
+    /// When it left its site's reports.
+    pub(super) expired_ms: Option<u64>,
     pub(super) is_revoked: bool,
     /// The pages up to its first meter were billed before there were machines.
     pub(super) is_billed: bool,
@@ -118,13 +119,14 @@ impl MachineSource {
         self.customer == other.customer && self.site == other.site
     }
 
-    /// Two current devices of one cluster are two machines, because the cluster knows more about them.
+    /// Devices that one cluster listed at the same time are two machines, because it knows more about them.
     fn may_be(&self, other: &Self) -> bool {
         let fits = |one: &str, other: &str| one.ends_with(other) || other.ends_with(one);
         fits(&self.make, &other.make)
             && fits(&self.model, &other.model)
             && (self.has_serial || self.is_same_site(other))
-            && (self.registration != other.registration || other.is_expired)
+            && (self.registration != other.registration
+                || other.expired_ms.is_some_and(|expired| self.until(expired).is_empty()))
     }
 
     /// Its meters up to a time.
@@ -146,7 +148,7 @@ pub(crate) fn pages_between(earlier: &Tally, later: &Tally) -> u64 {
 }
 
 /// Whether none of total, mono and colour fell.
-fn rises(earlier: &Tally, later: &Tally) -> bool {
+pub(crate) fn rises(earlier: &Tally, later: &Tally) -> bool {
     let slack = if earlier.at_ms.abs_diff(later.at_ms) < MIN_TRAVEL_MS { SKEW_PAGES } else { 0 };
     let mut both = (0..3).filter_map(|counter| stand_of(earlier, counter).zip(stand_of(later, counter)));
     both.all(|(from, to)| from.value <= to.value.saturating_add(slack) && from.unit == to.unit)
@@ -200,8 +202,11 @@ impl<'a> Sighting<'a> {
             || self.is_same_customer() && read.is_some_and(|read| continues(&read.0, self.meter))
     }
 
+    /// Whether the holder's next meter continues the source's, and the source does not go on counting below that.
     fn returns(&self) -> bool {
-        self.after.is_none_or(|after| rises(self.last, after))
+        let Some(after) = self.after else { return true };
+        let next = self.source.meters.get(self.source.until(after.at_ms).len());
+        rises(self.last, after) && next.is_none_or(|next| rises(after, &next.0) || !rises(self.last, &next.0))
     }
 
     fn fits(&self) -> bool {
@@ -236,7 +241,11 @@ impl<'a> Sighting<'a> {
             (false, after) => {
                 !self.is_observer()
                     && silence_ms >= CUSTOMER_CHANGE_MS
-                    && (after.is_none() || self.last.stands != self.meter.stands)
+                    && after.is_none_or(|after| {
+                        after.at_ms - self.last.at_ms >= MIN_TRAVEL_MS
+                            && (self.last.stands != self.meter.stands
+                                || pages_between(self.before, self.meter) > 0)
+                    })
             }
         }
     }

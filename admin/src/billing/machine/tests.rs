@@ -131,3 +131,11 @@ fn two_sites_that_read_at_once_are_billed_once_unless_their_meters_differ() {
         }
     }
 }
+
+#[test]
+fn a_source_that_counts_on_after_the_machines_return_never_had_it() {
+    let mut reads = vec![(0, 1, 50_000), (2, 100, 50_100), (2, 200, 50_400), (0, 300, 52_000)];
+    assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()), ([0, 300, 0], 1_700));
+    reads.push((2, 301, 50_450));
+    assert_eq!(billed(&placed(&reads, false), &ContractTerms::default()), ([2_000, 350, 0], 0));
+}
