@@ -19,6 +19,8 @@ const OPENING_SENT: i64 = 2;
 
 /// An opening that arrives later than this, plus the site's check-in interval, is part of a backlog.
 const MAX_DELAY_MS: i64 = 3_600_000;
+/// How long such an opening is held back. If the rest of the backlog clears the alert meanwhile, nothing is sent.
+const BACKLOG_PAUSE_MS: i64 = 120_000;
 /// A smaller offset of a site's clock is the latency of its check-in.
 const MIN_CLOCK_OFFSET_MS: i64 = 60_000;
 /// From this opening on, an alert is flapping, and is quiet for [`FLAPPING_PAUSE_MS`] after each one that is sent.
@@ -41,26 +43,30 @@ pub(crate) async fn handle_report(
     if raises > seen_raises {
         // A site does not say when an alert opened again.
         let raised_at_ms = if seen_raises == 0 { Some(int(alert.raised_at_ms)?) } else { None };
-        let is_due = alert.open && is_news(tx, site, (&alert.device, raised_at_ms), now_ms).await?;
+        let due_ms = match alert.open {
+            true => opening_due_ms(tx, site, (&alert.device, raised_at_ms), now_ms).await?,
+            false => None,
+        };
         let update = sqlx::query(
             "UPDATE alerts SET seen_raises = $3, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = '',
-                 announced = CASE WHEN announced = 0 THEN $4 ELSE announced END
+                 announced = CASE WHEN announced = 0 THEN $4 ELSE announced END,
+                 quiet_until_ms = coalesce($5, quiet_until_ms)
              WHERE site = $1 AND id = $2",
         );
-        let announced = if is_due { OPENING_DUE } else { NOTHING_OUTSTANDING };
-        update.bind(site).bind(&alert.id).bind(raises).bind(announced).execute(&mut **tx).await?;
+        let announced = if due_ms.is_some() { OPENING_DUE } else { NOTHING_OUTSTANDING };
+        let update = update.bind(site).bind(&alert.id).bind(raises).bind(announced);
+        update.bind(due_ms.filter(|due_ms| *due_ms > now_ms)).execute(&mut **tx).await?;
     }
     Ok(announce(tx, site, &alert.id, now_ms).await?)
 }
 
-/// Whether an opening is worth a message: its device is managed, and it is neither from before the site's enrolment
-/// nor from a backlog.
-async fn is_news(
+/// When an opening is to be sent. `None` if its device is not managed, or if it is from before the site's enrolment.
+async fn opening_due_ms(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     (device, raised_at_ms): (&str, Option<i64>),
     now_ms: i64,
-) -> Result<bool, sqlx::Error> {
+) -> Result<Option<i64>, sqlx::Error> {
     let row = sqlx::query_as(
         "SELECT coalesce(s.enrolled_at_ms, 0), coalesce(s.check_in_ms, 0), coalesce(s.clock_off_ms, 0),
                 coalesce(e.managed, 1)
@@ -69,8 +75,10 @@ async fn is_news(
     let (enrolled_ms, check_in_ms, offset_ms, managed): (i64, i64, i64, i64) =
         row.bind(site).bind(device.replace('\0', "")).fetch_one(&mut **tx).await?;
     let offset_ms = if offset_ms.saturating_abs() < MIN_CLOCK_OFFSET_MS { 0 } else { offset_ms };
-    let oldest_ms = enrolled_ms.max(now_ms.saturating_sub(check_in_ms).saturating_sub(MAX_DELAY_MS));
-    Ok(managed == 1 && raised_at_ms.is_none_or(|at_ms| at_ms.saturating_sub(offset_ms) >= oldest_ms))
+    let is_before = |limit_ms| raised_at_ms.is_some_and(|at_ms| at_ms.saturating_sub(offset_ms) < limit_ms);
+    let is_backlog = is_before(now_ms.saturating_sub(check_in_ms).saturating_sub(MAX_DELAY_MS));
+    let due_ms = if is_backlog { now_ms + BACKLOG_PAUSE_MS } else { now_ms };
+    Ok((managed == 1 && !is_before(enrolled_ms)).then_some(due_ms))
 }
 
 /// Queues what is outstanding of one alert, unless it is quiet. The caller has locked the site's row.

@@ -1,14 +1,15 @@
 //! Alerts as a work list.
 //!
 //! `crate::intake` keeps what sites report. Here, `list` selects alerts with their devices, `wording` describes them, `work`
-//! acknowledges, snoozes and annotates them, `overdue` raises the Web Admin's own alert, and `announce` decides which changes
-//! are sent by mail and webhook.
+//! acknowledges, snoozes and annotates them, `overdue` raises the Web Admin's own alert after `overdue_delay`, and `announce`
+//! decides which changes are sent by mail and webhook.
 //!
 //! Invariant: a user never opens or clears an alert. Its state follows the site, and each new opening is new work.
 
 pub(crate) mod announce;
 pub(crate) mod list;
 pub(crate) mod overdue;
+mod overdue_delay;
 mod wording;
 pub(crate) mod work;
 
@@ -21,6 +22,7 @@ pub use self::announce::announce_due_alerts;
 pub(crate) use self::list::{AlertFilter, AlertView, count_alert_work, filtered_alerts, rules_with_alerts};
 pub use self::list::{AlertLine, AlertsToDo, alerts, alerts_to_do, count_open_alerts};
 pub use self::overdue::{clear_overdue_alerts, raise_overdue_alerts};
+pub(crate) use self::overdue_delay::{OverdueDelay, overdue_delay, set_overdue_delay};
 pub use self::work::AlertNote;
 pub(crate) use self::work::{AlertAction, AlertVerb, act_on_alerts, redact_notes};
 use crate::clock;

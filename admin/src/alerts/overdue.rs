@@ -33,7 +33,7 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
         let since = period::local_time(&last.rfc3339(), &store.zone);
         let mut tx = store.begin().await?;
         lock_site(&mut tx, site.key).await?;
-        // No row is selected if the site has sent a message, or was revoked, since it was listed.
+        // No row is selected within the site's delay, or if it has sent a message or was revoked since it was listed.
         let insert = sqlx::query_scalar(concat!(
             "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
                                  cleared_at_ms, own, seen_raises, announced)
@@ -41,6 +41,7 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
             current_id!(),
             ", $3, '', 'site', $4, '', 1, 1, $5, 0, 1, 1, $6 FROM sites s
              WHERE s.key = $1 AND s.revoked_at_ms IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) = $2
+               AND $2 + s.overdue_after_ms < $5 - coalesce(s.check_in_ms, 0)
              ON CONFLICT (site, id) DO NOTHING RETURNING id"
         ));
         let insert = insert.bind(site.key).bind(int(last.0)?).bind(SITE_OVERDUE);

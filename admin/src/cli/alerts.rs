@@ -9,7 +9,10 @@ use crate::alert_rules::draft::AlertRuleDraft;
 use crate::alert_rules::{
     AlertRuleSites, alert_rules, preview_alert_rule, remove_alert_rule, send_alert_rule,
 };
-use crate::alerts::{AlertAction, AlertFilter, AlertVerb, act_on_alerts, filtered_alerts};
+use crate::alerts::{
+    AlertAction, AlertFilter, AlertVerb, OverdueDelay, act_on_alerts, filtered_alerts, overdue_delay,
+    set_overdue_delay,
+};
 use crate::cli::{List, print};
 use crate::clock;
 use crate::list::ListPage;
@@ -45,6 +48,13 @@ enum AlertCommand {
     Reset(SelectedAlerts),
     /// Add the text of --note to alerts
     Note(SelectedAlerts),
+    /// Print or set how late a site may be before `site overdue` is raised
+    OverdueAfter {
+        /// The site's name
+        site: String,
+        /// From 2m, the default, to 90d; 3d suits a PC that is off at weekends
+        time: Option<OverdueDelay>,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -65,6 +75,14 @@ pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow:
             let alerts = filtered_alerts(&scope, &args.filter, ListPage::ALL, clock::now()).await?;
             let columns = if format == ListingFormat::Csv { ALERT_EXPORT } else { ALERT_LIST };
             return print(format, columns, &alerts);
+        }
+        Some(AlertCommand::OverdueAfter { site, time }) => {
+            let site = store.site(site, clock::now()).await?;
+            if let Some(delay) = time {
+                set_overdue_delay(store, &site, *delay).await?;
+            }
+            print_line(io::stdout(), &overdue_delay(store, &site).await?.to_string());
+            return Ok(());
         }
         Some(AlertCommand::Acknowledge(alerts)) => (AlertVerb::Acknowledge, alerts, ""),
         Some(AlertCommand::Snooze { alerts, duration }) => (AlertVerb::Snooze, alerts, duration.as_str()),

@@ -78,6 +78,7 @@ const ACTION_LABELS: &[(&str, &str)] = &[
     ("site.add", "Added a site"),
     ("site.code", "Made a connection string"),
     ("site.enroll", "Connected a site"),
+    ("site.overdue-after", "Changed when a site is overdue"),
     ("site.rename", "Renamed a site"),
     ("site.move", "Moved a site"),
     ("site.revoke", "Revoked a site"),

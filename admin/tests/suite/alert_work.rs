@@ -193,6 +193,41 @@ async fn only_news_is_queued_and_each_change_once() {
 }
 
 #[tokio::test]
+async fn an_alert_from_a_backlog_is_sent_if_it_is_still_open() {
+    let (dir, admin, cluster) = enrolled().await;
+    add_paused_destination(dir.path()).await;
+    database::execute(dir.path(), "UPDATE sites SET enrolled_at_ms = 1").await;
+    let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+    let aged = |id| AlertNews { raised_at_ms: now().0 - 5 * HOUR_MS, ..alert(id, true) };
+    site.send(&[aged("lasting"), aged("over")]).await;
+    site.send(&[alert("over", false)]).await;
+    announce_due_alerts(&admin.store, Millis(now().0 + HOUR_MS / 20)).await.unwrap();
+    assert_eq!(queued(dir.path()).await, ["open lasting"]);
+    site.send(&[alert("lasting", false)]).await;
+    assert_eq!(queued(dir.path()).await, ["open lasting", "cleared lasting"]);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_site_is_overdue_after_its_own_delay() {
+    let (_dir, admin, _) = enrolled().await;
+    let root = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
+    let (patch, post) = ("PATCH /api/v1/sites/acme-berlin", "POST /sites/acme-berlin/manage");
+    root.expect(400, patch, r#"{"site": "renamed", "overdue_after": "1s"}"#).await;
+    assert_eq!(root.expect(200, patch, r#"{"overdue_after": "3d"}"#).await["overdue_after"], "3d");
+    assert!(root.send("GET /sites/acme-berlin/manage", "").await.text.contains("value=\"3d\""));
+    let refused = root.send(post, "name=renamed&overdue_after=soon").await;
+    assert!(refused.status == 400 && refused.text.contains("value=\"soon\""), "{refused:?}");
+    assert_eq!(root.send(post, "name=acme-berlin&overdue_after=16+hours").await.status, 303);
+    assert_eq!(admin.store.audit_log("site.overdue-after", None, 10).await.unwrap().len(), 2);
+    for (hours, open) in [(15, 0), (17, 1)] {
+        raise_overdue_alerts(&admin.store, Millis(now().0 + hours * HOUR_MS)).await.unwrap();
+        assert_eq!(count_open_alerts(&admin.store).await.unwrap(), open, "after {hours} hours");
+    }
+    admin.stop().await;
+}
+
+#[tokio::test]
 async fn changes_within_one_millisecond_are_all_queued() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;

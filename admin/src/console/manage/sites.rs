@@ -1,4 +1,4 @@
-//! The pages that add a site and manage it: connection string, name, customer and revocation.
+//! The pages that add a site and manage it: connection string, name, customer, overdue delay and revocation.
 
 use askama::Template;
 use axum::extract::{Form, Path, Query, State};
@@ -7,13 +7,14 @@ use quire_proto::enrollment::EnrollmentString;
 use quire_web::Notice;
 use serde::Deserialize;
 
+use crate::alerts::{OverdueDelay, overdue_delay, set_overdue_delay};
 use crate::clock;
 use crate::console::manage::customer_href;
 use crate::console::pages::{FormResult, find_site, refuse_at, render, render_again};
 use crate::console::{AdminCaller, AdminConsoleState, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::link::connect_string;
-use crate::model::SiteLine;
 use crate::model::href::site_href;
+use crate::model::{ActionError, SiteLine};
 use crate::sites::{SiteCode, add_site_to, change_site, renew_site_code, revoke_site};
 
 pub(super) fn routes() -> RouteTable {
@@ -48,6 +49,7 @@ pub(super) fn connection_string(
 struct SiteForm {
     name: String,
     customer: String,
+    overdue_after: Option<String>,
 }
 
 impl SiteForm {
@@ -126,7 +128,11 @@ async fn manage_page(caller: &AdminCaller, name: &str) -> Result<ManageSitePage,
         frame: caller.frame(),
         href: site_href(&site.name),
         customers: customer_options(caller).await?,
-        typed: SiteForm { name: site.name.clone(), customer: site.customer.clone() },
+        typed: SiteForm {
+            name: site.name.clone(),
+            customer: site.customer.clone(),
+            overdue_after: Some(overdue_delay(&caller.store, &site).await?.to_string()),
+        },
         problem: String::new(),
         site,
     })
@@ -141,7 +147,15 @@ async fn show_manage(caller: AdminCaller, Path(name): Path<String>) -> FormResul
 }
 
 async fn change(caller: AdminCaller, Path(name): Path<String>, Form(form): Form<SiteForm>) -> FormResult {
-    match change_site(&caller.store, &name, Some(&form.name), form.customer(), clock::now()).await {
+    let changing = async {
+        let delay: Option<OverdueDelay> = form.overdue_after.as_deref().map(str::parse).transpose()?;
+        let site = change_site(&caller.store, &name, Some(&form.name), form.customer(), clock::now()).await?;
+        if let Some(delay) = delay {
+            set_overdue_delay(&caller.store, &site, delay).await?;
+        }
+        Ok::<_, ActionError>(site)
+    };
+    match changing.await {
         Ok(site) => {
             let saved = format!("Saved. {} belongs to {}.", site.name, site.customer);
             Ok(Notice::success(saved).redirect(&manage_href(&site.name)))

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
+use crate::alerts::{OverdueDelay, overdue_delay, set_overdue_delay};
 use crate::clock;
 use crate::console::error::{AdminApiError, ManageResult};
 use crate::console::list::{CustomerParams, ListRequest};
@@ -102,8 +103,23 @@ struct NewSite {
 struct SiteChange {
     /// A new name.
     site: Option<String>,
+    /// How late it may be before `site overdue` is raised: from `2m` to `90d`.
+    overdue_after: Option<String>,
     /// A new owner, who also gets the site's readings and bills.
     customer: Option<String>,
+}
+
+/// A site with its settings at the Web Admin.
+#[derive(Serialize, ToSchema)]
+struct SiteDetails {
+    #[serde(flatten)]
+    site: SiteLine,
+    /// How late it may be before `site overdue` is raised, such as `16h`.
+    overdue_after: String,
+}
+
+async fn details(caller: &AdminCaller, site: SiteLine) -> ManageResult<Json<SiteDetails>> {
+    Ok(Json(SiteDetails { overdue_after: overdue_delay(&caller.store, &site).await?.to_string(), site }))
 }
 
 /// What a cluster needs to enrol. It is returned only once.
@@ -159,31 +175,28 @@ async fn add_site(
 /// Get one site.
 #[utoipa::path(get, path = "/api/v1/sites/{site}", tag = "sites",
     params(("site" = String, Path, description = "The site's name")),
-    responses((status = 200, description = "Its latest registration", body = SiteLine)))]
-async fn get_site(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<SiteLine>> {
-    Ok(Json(caller.store.site(&name, clock::now()).await?))
+    responses((status = 200, description = "Its latest registration", body = SiteDetails)))]
+async fn get_site(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<SiteDetails>> {
+    details(&caller, caller.store.site(&name, clock::now()).await?).await
 }
 
-/// Rename a site, or move it to another customer.
+/// Rename a site, move it to another customer, or set when it is overdue.
 #[utoipa::path(patch, path = "/api/v1/sites/{site}", tag = "sites", request_body = SiteChange,
     params(("site" = String, Path, description = "The site's name")),
-    responses((status = 200, description = "The site", body = SiteLine),
+    responses((status = 200, description = "The site", body = SiteDetails),
               (status = 409, description = "The name is or was in use", body = ApiErrorBody)))]
 async fn change_site(
     caller: AdminCaller,
     Path(name): Path<String>,
     Json(body): Json<SiteChange>,
-) -> ManageResult<Json<SiteLine>> {
-    Ok(Json(
-        sites::change_site(
-            &caller.store,
-            &name,
-            body.site.as_deref(),
-            body.customer.as_deref(),
-            clock::now(),
-        )
-        .await?,
-    ))
+) -> ManageResult<Json<SiteDetails>> {
+    let delay: Option<OverdueDelay> = body.overdue_after.as_deref().map(str::parse).transpose()?;
+    let (new_name, customer) = (body.site.as_deref(), body.customer.as_deref());
+    let site = sites::change_site(&caller.store, &name, new_name, customer, clock::now()).await?;
+    if let Some(delay) = delay {
+        set_overdue_delay(&caller.store, &site, delay).await?;
+    }
+    details(&caller, site).await
 }
 
 /// Make a new connection string. An enrolled cluster keeps reporting until it is used.
