@@ -1,13 +1,26 @@
-//! The files of the data directory: its lock, the marker that says where its database is, and the names of bundles.
+//! The files of the data directory: its lock, the markers that say where its database is, and the space on its disk.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use sqlx::Connection as _;
 
 use crate::authority;
-use crate::database::DatabaseUrl;
+use crate::database::{self, AdminStoreError, DatabaseUrl, migrations};
+
+pub(crate) const SQLITE_FILE: &str = "admin.db";
+pub(crate) const CA_FILE: &str = "ca.pem";
+pub(crate) const LOCK_FILE: &str = "serve.lock";
+/// The options of the last `serve`, for backups.
+pub(crate) const SETTINGS_FILE: &str = "server-settings.env";
+/// Exists while `restore` has put only a part of the keys and the database in place.
+pub(crate) const UNFINISHED_RESTORE_MARKER: &str = "restore-unfinished";
+
+/// A disk with more free space than this is not low, however large it is.
+const AMPLE_BYTES: u64 = 2 << 30;
 
 /// A command line holds the lock for microseconds; a server for as long as it runs.
 const LOCK_ATTEMPTS: u32 = 10;
@@ -28,7 +41,7 @@ pub(crate) async fn lock(dir: &Path) -> anyhow::Result<File> {
 }
 
 fn lock_file(dir: &Path) -> anyhow::Result<File> {
-    authority::open_private(&dir.join("serve.lock"))
+    authority::open_private(&dir.join(LOCK_FILE))
 }
 
 /// Marker file in the data directory of a Web Admin that uses a database server.
@@ -36,7 +49,13 @@ pub(crate) const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
 
 /// Fails if `--database` is missing although this Web Admin uses a database server. The command would
 /// otherwise use an empty or outdated SQLite file beside the keys, and print codes that no server accepts.
+/// Also fails after an interrupted restore.
 pub(crate) fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !dir.join(UNFINISHED_RESTORE_MARKER).exists(),
+        "the restore into {} did not finish: run `quire-admin restore` again, with an empty directory and database",
+        dir.display()
+    );
     let marker = dir.join(EXTERNAL_DATABASE_MARKER);
     if server.is_none() && marker.exists() {
         let place = dir.display();
@@ -47,6 +66,77 @@ pub(crate) fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) 
         );
     }
     Ok(())
+}
+
+/// Fails if `--database` names an empty database while the SQLite file is in use: every site would be refused.
+pub(crate) async fn check_no_data_is_left_behind(
+    dir: &Path,
+    server: Option<&DatabaseUrl>,
+) -> anyhow::Result<()> {
+    let file = dir.join(SQLITE_FILE);
+    if server.is_none() || !file.exists() || is_used(&file, server).await? {
+        return Ok(());
+    }
+    anyhow::ensure!(
+        !is_used(&file, None).await.with_context(|| format!("read {}", file.display()))?,
+        "the PostgreSQL database is empty, but {} has sites or users. To move them, run `quire-admin backup FILE` without \
+         --database, then `quire-admin restore FILE` with --database and an empty --data-dir. To begin without them, move \
+         {SQLITE_FILE} away",
+        file.display()
+    );
+    Ok(())
+}
+
+/// Whether a database of any release has a site or a user.
+async fn is_used(file: &Path, server: Option<&DatabaseUrl>) -> Result<bool, AdminStoreError> {
+    let (kind, mut connection) = database::connect(file, server).await?;
+    let count = match migrations::schema_version(kind, &mut connection).await? {
+        None => "SELECT CAST(0 AS BIGINT)",
+        Some(1) => "SELECT count(*) FROM sites",
+        Some(_) => "SELECT count(*) + (SELECT count(*) FROM users) FROM sites",
+    };
+    let count: i64 = sqlx::query_scalar(count).fetch_one(&mut connection).await?;
+    connection.close().await?;
+    Ok(count > 0)
+}
+
+/// Gives a file that root has made to the directory's owner, so that the service can open it.
+pub(crate) fn give_to_owner(dir: &Path, name: &str) -> anyhow::Result<()> {
+    let (owner, path) = (dir.metadata()?, dir.join(name));
+    if owner.uid() != 0 && path.symlink_metadata()?.uid() == 0 {
+        std::os::unix::fs::lchown(&path, Some(owner.uid()), Some(owner.gid()))
+            .with_context(|| format!("change the owner of {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// The space on a directory's file system.
+#[derive(Clone, Copy)]
+pub(crate) struct DataDiskSpace {
+    pub(crate) free_bytes: u64,
+    low_bytes: u64,
+}
+
+impl DataDiskSpace {
+    /// `None` if the file system does not say.
+    pub(crate) fn of(dir: &Path) -> Option<Self> {
+        let disk = nix::sys::statvfs::statvfs(dir).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        Some(DataDiskSpace {
+            free_bytes: bytes(disk.blocks_available()),
+            low_bytes: AMPLE_BYTES.min(bytes(disk.blocks()) / 10),
+        })
+    }
+
+    /// Whether the operator is warned.
+    pub(crate) fn is_low(self) -> bool {
+        self.free_bytes < self.low_bytes
+    }
+
+    /// Whether the rest is kept for readings, and no backup may use it.
+    pub(crate) fn is_exhausted(self) -> bool {
+        self.free_bytes < self.low_bytes / 4
+    }
 }
 
 /// True while a server runs on the data directory.

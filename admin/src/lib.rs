@@ -11,6 +11,7 @@
 mod alert_rules;
 pub mod alerts;
 pub mod authority;
+pub mod backup;
 pub mod billing;
 pub mod bundles;
 pub mod cli;

@@ -17,11 +17,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 
-use crate::authority::AdminCa;
+use crate::authority::{AdminCa, write_private};
+use crate::backup::{self, BackupSchedule};
 use crate::billing::bills;
 use crate::bundles::clear_bundle_parts;
 use crate::console;
-use crate::data_dir::{EXTERNAL_DATABASE_MARKER, check_database_location, lock};
+use crate::data_dir::{self, DataDiskSpace, EXTERNAL_DATABASE_MARKER, check_database_location, lock};
 use crate::database::{AdminStoreError, DatabaseUrl, QUICK_QUERY_TIMEOUT};
 use crate::delivery::sender;
 use crate::intake::compact;
@@ -40,6 +41,7 @@ const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
 /// How often to check whether more readings have become old enough to thin out.
 const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A connection has one link or one call of enrolment, and room for the next.
 const STREAMS_PER_CONNECTION: u32 = 2;
 /// How long streams may take to end after a signal.
@@ -64,6 +66,10 @@ pub struct ServerOptions {
     pub web: console::ConsoleOptions,
     /// Where the days and months begin that people are shown the usage of.
     pub time_zone: TimeZone,
+    /// The backups that it makes by itself.
+    pub backups: BackupSchedule,
+    /// These options as lines for `admin.env`, which backups hold.
+    pub settings: String,
 }
 
 /// A running Web Admin.
@@ -87,13 +93,17 @@ impl Server {
         let dir = &options.data_dir;
         let authority = Arc::new(AdminCa::open(dir, clock::now())?);
         let lock = lock(dir).await?;
+        data_dir::check_no_data_is_left_behind(dir, options.database.as_ref()).await?;
         let marker = dir.join(EXTERNAL_DATABASE_MARKER);
         if options.database.is_some() {
             std::fs::write(&marker, "").context("note that the database is elsewhere")?;
-        } else if marker.exists() && dir.join("admin.db").exists() {
+        } else if marker.exists() && dir.join(data_dir::SQLITE_FILE).exists() {
             std::fs::remove_file(&marker).context("note that the database is SQLite again")?;
         }
         check_database_location(dir, options.database.as_ref())?;
+        if !options.backups.skips_upgrade {
+            backup::back_up_before_migration(dir, options.database.as_ref()).await?;
+        }
         let opened = AdminStore::open(dir, options.database.as_ref()).await;
         let mut store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
         store.zone = options.time_zone.clone();
@@ -109,6 +119,7 @@ impl Server {
         let console_listener = bind(options.console).await?;
         let (listen, console) = (listener.local_addr()?, console_listener.local_addr()?);
         connect_string::record_address(dir, options.public_address.as_ref(), listen)?;
+        write_private(&dir.join(data_dir::SETTINGS_FILE), &options.settings)?;
         // Before the first counter counts.
         if console::recorder().is_none() {
             tracing::warn!("another recorder of metrics is installed: /metrics stays empty");
@@ -148,6 +159,9 @@ impl Server {
         tasks.spawn(poll_database(store.clone(), links, stop.clone()));
         tasks.spawn(bills::run_finalizing(store.clone(), stop.clone()));
         tasks.spawn(run_maintenance(store.clone(), stop.clone()));
+        tasks.spawn(watch_disk(dir.clone(), stop.clone()));
+        let (database, backups) = (options.database.clone(), options.backups.clone());
+        tasks.spawn(backup::schedule::run(store.clone(), database, backups, stop.clone()));
         tasks.spawn(alerts::run(store.clone(), stop.clone()));
         tasks.spawn(supplies::run_refresh(store.clone(), stop.clone()));
         tasks.spawn(sender::run(store.clone(), jobs::ServerJobKey::of(&authority), stop.clone()));
@@ -281,4 +295,24 @@ async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'stati
     };
     stop.run_until_cancelled(thinning).await;
     ("history", Ok(()))
+}
+
+/// Logs when the data directory's disk becomes nearly full, and when it has space again.
+async fn watch_disk(dir: PathBuf, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+    let watching = async {
+        let mut was_low = false;
+        loop {
+            if let Some(disk) = DataDiskSpace::of(&dir).filter(|disk| disk.is_low() != was_low) {
+                was_low = disk.is_low();
+                let (dir, free_mb) = (dir.display(), disk.free_bytes >> 20);
+                match was_low {
+                    true => tracing::warn!(%dir, free_mb, "the disk is nearly full: free some space"),
+                    false => tracing::info!(%dir, free_mb, "the disk has space again"),
+                }
+            }
+            tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(watching).await;
+    ("disk", Ok(()))
 }

@@ -175,3 +175,51 @@ tests:
             exp_annotations:
               summary: "A site sent a known reading with other content."
               description: "Two copies of one node may be running. Run `quire doctor` at the site."
+  - interval: 1m
+    input_series:
+      - {series: 'quire_admin_disk_low{job="quire-admin", instance="admin"}', values: 0x5 1x15}
+    alert_rule_test:
+      - {alertname: QuireAdminDiskLow, eval_time: 8m}
+      - alertname: QuireAdminDiskLow
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quire-admin, instance: admin}
+            exp_annotations:
+              summary: "The disk of the Web Admin admin is nearly full."
+              description: "Free space on the file system of its data directory. Sites keep their readings while it is full."
+  - interval: 1m
+    input_series:
+      - {series: 'quire_admin_backup_failed{job="quire-admin", instance="admin"}', values: 0x5 1x100}
+    alert_rule_test:
+      - {alertname: QuireAdminBackupFailed, eval_time: 93m}
+      - alertname: QuireAdminBackupFailed
+        eval_time: 99m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quire-admin, instance: admin}
+            exp_annotations:
+              summary: "The daily backup of admin fails."
+              description: "`journalctl -u quire-admin` says why. It is tried again every hour."
+  - interval: 1m
+    input_series:
+      - {series: 'quire_admin_destinations_failing{job="quire-admin", instance="admin"}', values: 0x5 1x40}
+    alert_rule_test:
+      - {alertname: QuireDeliveriesFailing, eval_time: 33m}
+      - alertname: QuireDeliveriesFailing
+        eval_time: 39m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "Mailboxes and webhooks that accept no messages: 1."
+              description: "The Web Admin's Notifications page has the last error of each."
+  - interval: 1m
+    input_series:
+      - {series: 'quire_admin_deliveries_given_up{job="quire-admin", instance="admin"}', values: 0x5 1x15}
+    alert_rule_test:
+      - {alertname: QuireDeliveriesGivenUp, eval_time: 8m}
+      - alertname: QuireDeliveriesGivenUp
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "Alerts and bills that were not delivered: 1."
+              description: "`quire-admin deliveries --state failed` lists them. Send them again from the delivery log."

@@ -97,3 +97,31 @@ groups:
         annotations:
           summary: "A site sent a known reading with other content."
           description: "Two copies of one node may be running. Run `quire doctor` at the site."
+      - alert: QuireAdminDiskLow
+        expr: quire_admin_disk_low == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of the Web Admin {{ $labels.instance }} is nearly full."
+          description: "Free space on the file system of its data directory. Sites keep their readings while it is full."
+      - alert: QuireAdminBackupFailed
+        expr: quire_admin_backup_failed == 1
+        for: 90m
+        labels: {severity: warning}
+        annotations:
+          summary: "The daily backup of {{ $labels.instance }} fails."
+          description: "`journalctl -u quire-admin` says why. It is tried again every hour."
+      - alert: QuireDeliveriesFailing
+        expr: max(quire_admin_destinations_failing) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mailboxes and webhooks that accept no messages: {{ $value }}."
+          description: "The Web Admin's Notifications page has the last error of each."
+      - alert: QuireDeliveriesGivenUp
+        expr: max(quire_admin_deliveries_given_up) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Alerts and bills that were not delivered: {{ $value }}."
+          description: "`quire-admin deliveries --state failed` lists them. Send them again from the delivery log."

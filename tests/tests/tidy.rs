@@ -30,7 +30,7 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["list"],
     &["store"],
     // The features.
-    &["alerts", "equipment", "supplies"],
+    &["alerts", "backup", "equipment", "supplies"],
     &["privacy"],
     &["jobs"],
     &["alert_rules", "billing", "bundles"],

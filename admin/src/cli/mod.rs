@@ -7,6 +7,7 @@
 
 mod accounts;
 mod alerts;
+mod backup;
 pub(super) mod billing;
 mod delivery;
 pub(super) mod equipment;
@@ -32,6 +33,7 @@ use quire_web::columns::{Column, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
+use crate::backup::back_up_before_migration;
 use crate::bundles::get_bundle;
 use crate::console::{ConsoleOptions, ConsoleTlsFiles};
 use crate::data_dir;
@@ -54,6 +56,9 @@ struct Cli {
     /// A PostgreSQL server in place of SQLite: postgres://USER:PASSWORD@HOST/NAME, or @FILE that holds it
     #[arg(long, global = true, value_name = "URL")]
     database: Option<DatabaseUrl>,
+    /// Migrate the database of an earlier release without backing it up first
+    #[arg(long, global = true)]
+    no_upgrade_backup: bool,
     /// How logs are written to stderr
     #[arg(long, global = true, value_enum, default_value_t)]
     log_format: LogFormat,
@@ -165,6 +170,16 @@ enum Command {
     },
     /// List who did what, newest first
     Audit(accounts::AuditOptions),
+    /// Write the database, the keys and the server's settings to one file, also while the server runs
+    Backup {
+        #[command(flatten)]
+        file: backup::BackupFileArgs,
+        /// Replace a file that is there
+        #[arg(long)]
+        force: bool,
+    },
+    /// Restore a backup of either kind of database into an empty --data-dir, and an empty --database if given
+    Restore(backup::BackupFileArgs),
     #[command(flatten)]
     Manual(quire_web::packaging::ManualCommand),
 }
@@ -192,6 +207,8 @@ struct Serve {
     /// The PEM private key of --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    backups: backup::DailyBackupArgs,
     #[command(flatten)]
     zone: Zone,
 }
@@ -242,7 +259,8 @@ pub fn main() -> ExitCode {
         let missing = "the option --data-dir D (or QUIRE_DATA_DIR) is required";
         Cli::command().error(ErrorKind::MissingRequiredArgument, missing).exit();
     };
-    let place = StoreLocation { dir, server: cli.database.as_ref() };
+    let place =
+        StoreLocation { dir, server: cli.database.as_ref(), skips_upgrade_backup: cli.no_upgrade_backup };
     if place.server.is_some_and(DatabaseUrl::has_password) && is_literal_on_command_line(&matches, "database")
     {
         let advice = "use --database @FILE or the environment";
@@ -255,7 +273,7 @@ pub fn main() -> ExitCode {
         .enable_all()
         .build()
         .context("start the runtime")
-        .and_then(|runtime| runtime.block_on(run(&cli.command, place)));
+        .and_then(|runtime| runtime.block_on(run(&cli.command, place, &matches)));
     exit_code(done)
 }
 
@@ -300,12 +318,13 @@ fn start_log(format: LogFormat) {
 struct StoreLocation<'a> {
     dir: &'a Path,
     server: Option<&'a DatabaseUrl>,
+    skips_upgrade_backup: bool,
 }
 
 impl StoreLocation<'_> {
     /// Only where there is one: a mistyped directory must not become a new Web Admin.
     async fn open(self) -> anyhow::Result<AdminStore> {
-        if self.server.is_none() && !self.dir.join("admin.db").exists() {
+        if self.server.is_none() && !self.dir.join(data_dir::SQLITE_FILE).exists() {
             let dir = self.dir.display();
             bail!("{dir} is not a Web Admin's data directory: `serve` or `site add` makes one");
         }
@@ -314,16 +333,22 @@ impl StoreLocation<'_> {
 
     async fn open_or_create(self) -> anyhow::Result<AdminStore> {
         data_dir::check_database_location(self.dir, self.server)?;
+        data_dir::check_no_data_is_left_behind(self.dir, self.server).await?;
+        if !self.skips_upgrade_backup {
+            back_up_before_migration(self.dir, self.server).await?;
+        }
         let opened = AdminStore::open(self.dir, self.server).await;
         opened.with_context(|| format!("open the database of {}", self.dir.display()))
     }
 }
 
-async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> {
+async fn run(command: &Command, place: StoreLocation<'_>, matches: &ArgMatches) -> anyhow::Result<()> {
     match command {
         // `main` runs these without a data directory.
         Command::Manual(_) => Ok(()),
-        Command::Serve(options) => serve(place, options).await,
+        Command::Serve(options) => serve(place, options, backup::server_settings(matches)).await,
+        Command::Backup { file, force } => backup::run_backup(place, file, *force).await,
+        Command::Restore(file) => backup::run_restore(place, file).await,
         Command::Customer { command } => sites::run_customer(place, command).await,
         Command::Site { command } => sites::run_site(place, command).await,
         Command::User { command } => accounts::run_user(place, command).await,
@@ -374,7 +399,7 @@ async fn run(command: &Command, place: StoreLocation<'_>) -> anyhow::Result<()> 
     }
 }
 
-async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> {
+async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
     let signalled = stop.clone();
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
@@ -398,6 +423,8 @@ async fn serve(place: StoreLocation<'_>, options: &Serve) -> anyhow::Result<()> 
         login: options.login,
         web: ConsoleOptions { url: options.console_url.clone(), tls },
         time_zone: options.zone.time_zone.clone(),
+        backups: options.backups.schedule(place)?,
+        settings,
     };
     server::run(&options, stop).await
 }

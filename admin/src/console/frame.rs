@@ -1,6 +1,9 @@
-//! The frame of every page: the navigation, and who is logged in.
+//! The frame of every page: the navigation, who is logged in, and warnings about the server.
 
+use crate::backup;
+use crate::data_dir::DataDiskSpace;
 use crate::model::href;
+use crate::store::AdminStore;
 
 /// A tab: its path, its label, and whether only admins see it. Pages below no tab's path belong to the first.
 const TABS: &[(&str, &str, bool)] = &[
@@ -37,9 +40,25 @@ pub(crate) struct PageFrame {
     pub(crate) has_all_customers: bool,
     /// Of the request.
     pub(crate) path: String,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl PageFrame {
+    /// What is wrong with the server itself. Those who see only some customers are not told.
+    pub(crate) fn server_warnings(store: &AdminStore) -> Vec<String> {
+        if !store.is_unrestricted() {
+            return Vec::new();
+        }
+        let disk = DataDiskSpace::of(&store.dir).filter(|disk| disk.is_low()).map(|disk| {
+            let free = quire_web::grouped(&(disk.free_bytes >> 20));
+            format!("The Web Admin's disk is nearly full: {free} MB left. Free some space on the server.")
+        });
+        let backup = backup::schedule::has_failed(&store.dir).then(|| {
+            "The daily backup failed, and is tried again every hour. The server's log says why.".to_owned()
+        });
+        disk.into_iter().chain(backup).collect()
+    }
+
     /// Path and label of each tab, and whether the page belongs to it.
     pub(crate) fn tabs(&self) -> Vec<(&'static str, &'static str, bool)> {
         let paths = TABS.iter().map(|tab| (tab.0, tab.0)).chain(OTHER_PAGES);

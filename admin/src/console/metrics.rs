@@ -9,9 +9,11 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use crate::alerts::count_open_alerts;
 use crate::clock;
 use crate::console::{AdminCaller, PageError};
+use crate::data_dir::DataDiskSpace;
+use crate::store::delivery_queue::count_delivery_failures;
 
 /// What `/metrics` says of each metric.
-const METRICS: [(&str, &str); 13] = [
+const METRICS: [(&str, &str); 19] = [
     ("quire_admin_links", "Sites that are connected"),
     ("quire_admin_sites_overdue", "Sites that should have checked in and did not"),
     ("quire_admin_readings_stored_total", "Readings stored"),
@@ -25,6 +27,12 @@ const METRICS: [(&str, &str); 13] = [
     ("quire_admin_refused_total", "Links that were refused"),
     ("quire_admin_alerts_open", "Open alerts of all sites"),
     ("quire_admin_time_seconds", "The Web Admin's clock"),
+    ("quire_admin_destinations_failing", "Destinations whose messages wait after a failed attempt"),
+    ("quire_admin_deliveries_given_up", "Alerts and bills that were given up in the last 24 hours"),
+    ("quire_admin_disk_free_bytes", "Free space on the data directory's disk"),
+    ("quire_admin_disk_low", "1 while that disk is nearly full"),
+    ("quire_admin_backup_failed", "1 if the last daily backup failed"),
+    ("quire_admin_backup_time_seconds", "When the newest daily backup was written"),
 ];
 
 /// One recorder a process, whatever the number of servers in it (tests start several).
@@ -52,7 +60,10 @@ pub(crate) fn recorder() -> Option<&'static PrometheusHandle> {
 pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
     let (store, now) = (&caller.store, clock::now());
     let sites = store.sites(now).await?;
+    let (failing, given_up) = count_delivery_failures(store).await?;
     let gauges = [
+        ("quire_admin_destinations_failing", failing as f64),
+        ("quire_admin_deliveries_given_up", given_up as f64),
         ("quire_admin_conflicts", store.count_conflicts().await? as f64),
         ("quire_admin_alerts_open", count_open_alerts(store).await? as f64),
         ("quire_admin_sites_overdue", sites.iter().filter(|site| site.overdue).count() as f64),
@@ -61,6 +72,10 @@ pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
     let set_gauges = || gauges.iter().for_each(|(name, value)| metrics::gauge!(*name).set(*value));
     let text = if store.is_unrestricted() {
         set_gauges();
+        if let Some(disk) = DataDiskSpace::of(&store.dir) {
+            metrics::gauge!("quire_admin_disk_free_bytes").set(disk.free_bytes as f64);
+            metrics::gauge!("quire_admin_disk_low").set(u8::from(disk.is_low()));
+        }
         recorder().map(PrometheusHandle::render).unwrap_or_default()
     } else {
         let own = PrometheusBuilder::new().build_recorder();

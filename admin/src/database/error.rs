@@ -37,7 +37,7 @@ pub enum AdminStoreError {
 fn migration_hint(error: &MigrateError) -> &'static str {
     match error {
         MigrateError::VersionMissing(_) | MigrateError::VersionMismatch(_) => {
-            ": another release made it. Run that one, or begin with an empty database and enrol the sites anew"
+            ": another release made it. Run that one, or restore a backup that this release made"
         }
         _ => "",
     }
@@ -50,6 +50,6 @@ mod tests {
     #[test]
     fn a_database_of_another_release_is_refused_with_what_helps() {
         let text = AdminStoreError::from(MigrateError::VersionMissing(10)).to_string();
-        assert!(text.ends_with("begin with an empty database and enrol the sites anew"), "{text}");
+        assert!(text.ends_with("restore a backup that this release made"), "{text}");
     }
 }

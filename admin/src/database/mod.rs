@@ -5,6 +5,7 @@
 
 mod conditions;
 mod error;
+pub(crate) mod migrations;
 mod postgres_driver;
 mod url;
 pub(crate) mod values;
@@ -13,17 +14,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use sqlx::any::{AnyConnectOptions, AnyPoolOptions};
-use sqlx::migrate::Migrator;
 use sqlx::sqlite::SqliteConnectOptions;
-use sqlx::{AnyPool, ConnectOptions as _, Connection as _, Executor as _};
+use sqlx::{AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executor as _};
 
 pub(crate) use self::conditions::SqlConditions;
 pub use self::error::AdminStoreError;
 pub use self::url::DatabaseUrl;
 pub(crate) use self::values::{fold_case, int, search_text, strip_nul, uint, union_all, value_rows};
-
-static SQLITE_MIGRATIONS: Migrator = sqlx::migrate!("migrations/sqlite");
-static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
 
 /// Another process (the command line) may hold the write lock for the length of one transaction. An acknowledged outbox
 /// number is on disk (`synchronous`), and what was blanked is not left in free pages.
@@ -60,15 +57,10 @@ pub(crate) async fn open(
     file: &Path,
     server: Option<&DatabaseUrl>,
 ) -> Result<(DatabaseKind, [AnyPool; 3]), AdminStoreError> {
-    postgres_driver::install();
-    let (kind, options) = match server {
-        Some(url) => (DatabaseKind::Postgres, url.options()?),
-        None => (DatabaseKind::Sqlite, file_options(file)?),
-    };
+    let (kind, options) = connect_options(file, server)?;
     // Says at once what is wrong, where a pool tries until its time is over.
-    let mut first = options.connect().await.map_err(|error| connect_error(&options, error))?;
-    first.execute(kind.session_sql()).await?;
-    kind.migrations().run(&mut first).await?;
+    let mut first = connect_with(kind, &options).await?;
+    migrations::migrate(kind, &mut first).await?;
     first.close().await?;
     let writers = if kind == DatabaseKind::Sqlite { 1 } else { MAX_WRITE_CONNECTIONS };
     let write = pool(kind, writers, None).connect_with(options.clone()).await?;
@@ -79,14 +71,42 @@ pub(crate) async fn open(
     Ok((kind, [write, read, streams]))
 }
 
-impl DatabaseKind {
-    fn migrations(self) -> &'static Migrator {
-        match self {
-            DatabaseKind::Sqlite => &SQLITE_MIGRATIONS,
-            DatabaseKind::Postgres => &POSTGRES_MIGRATIONS,
-        }
-    }
+/// One connection to a server, or to the file. It migrates nothing.
+pub(crate) async fn connect(
+    file: &Path,
+    server: Option<&DatabaseUrl>,
+) -> Result<(DatabaseKind, AnyConnection), AdminStoreError> {
+    let (kind, options) = connect_options(file, server)?;
+    Ok((kind, connect_with(kind, &options).await?))
+}
 
+/// A new, empty SQLite database.
+pub(crate) async fn connect_in_memory() -> Result<AnyConnection, sqlx::Error> {
+    postgres_driver::install();
+    AnyConnection::connect("sqlite::memory:").await
+}
+
+fn connect_options(
+    file: &Path,
+    server: Option<&DatabaseUrl>,
+) -> Result<(DatabaseKind, AnyConnectOptions), AdminStoreError> {
+    postgres_driver::install();
+    Ok(match server {
+        Some(url) => (DatabaseKind::Postgres, url.options()?),
+        None => (DatabaseKind::Sqlite, file_options(file)?),
+    })
+}
+
+async fn connect_with(
+    kind: DatabaseKind,
+    options: &AnyConnectOptions,
+) -> Result<AnyConnection, AdminStoreError> {
+    let mut connection = options.connect().await.map_err(|error| connect_error(options, error))?;
+    connection.execute(kind.session_sql()).await?;
+    Ok(connection)
+}
+
+impl DatabaseKind {
     fn session_sql(self) -> &'static str {
         match self {
             DatabaseKind::Sqlite => SQLITE_SESSION,
@@ -110,7 +130,11 @@ impl DatabaseKind {
 }
 
 fn pool(kind: DatabaseKind, most: u32, then: Option<&'static str>) -> AnyPoolOptions {
-    AnyPoolOptions::new().max_connections(most).after_connect(move |connection, _| {
+    // On a full disk SQLite rolls a transaction back by itself. The driver's own rollback then fails, and it refuses to begin
+    // another transaction on that connection. The pool replaces such a connection.
+    let options = AnyPoolOptions::new()
+        .before_acquire(|connection, _| Box::pin(async move { Ok(!connection.is_in_transaction()) }));
+    options.max_connections(most).after_connect(move |connection, _| {
         Box::pin(async move {
             connection.execute(kind.session_sql()).await?;
             if let Some(then) = then {

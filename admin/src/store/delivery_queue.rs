@@ -5,6 +5,7 @@ use sqlx::{Any, Transaction};
 use crate::clock;
 use crate::database::{AdminStoreError, int};
 use crate::model::period::Period;
+use crate::store::AdminStore;
 
 /// The condition that destination `d` is for the customer in the SQL expression `$customer`.
 macro_rules! covers_sql {
@@ -22,6 +23,18 @@ pub(crate) use covers_sql;
 /// The wall clock as the database holds it.
 pub(crate) fn now_ms() -> i64 {
     i64::try_from(clock::now().0).unwrap_or(i64::MAX)
+}
+
+/// How many destinations in scope have messages that wait after a failure, and how many messages were given up within a day.
+pub(crate) async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, i64), AdminStoreError> {
+    const DAY_MS: i64 = 86_400_000;
+    let counts = sqlx::query_as(store.scoped(
+        "SELECT (SELECT count(*) FROM destinations d WHERE EXISTS
+                    (SELECT 1 FROM deliveries m WHERE m.destination = d.id AND m.state = 'pending' AND m.last_error IS NOT NULL)),
+                (SELECT count(*) FROM destinations d JOIN deliveries m ON m.destination = d.id
+                 WHERE m.state = 'failed' AND m.kind <> 'test' AND m.closed_at_ms > $1)",
+    ));
+    Ok(counts.bind(now_ms() - DAY_MS).fetch_one(&store.read).await?)
 }
 
 /// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. `raises` counts its

@@ -31,7 +31,7 @@ pub async fn execute(data_dir: &Path, statements: &'static str) {
 }
 
 /// The URL of the PostgreSQL database of a data directory, which is created where it is missing.
-fn url(data_dir: &Path) -> String {
+pub fn url(data_dir: &Path) -> String {
     static SERVER: OnceLock<Postgres> = OnceLock::new();
     // A test cannot return from here. Without PostgreSQL, `tests/run.sh` leaves this program out and counts its tests as skipped.
     let server = SERVER.get_or_init(|| Postgres::start().unwrap().expect("install PostgreSQL: `make setup`"));

@@ -56,8 +56,12 @@ impl AdminFixture {
     }
 
     pub async fn start_on(dir: &Path, database: Option<DatabaseUrl>) -> AdminFixture {
+        AdminFixture::start_with(&options(dir, database)).await
+    }
+
+    pub async fn start_with(options: &ServerOptions) -> AdminFixture {
         let stop = CancellationToken::new();
-        let server = Server::start(&options(dir, database), stop.clone()).await.unwrap();
+        let server = Server::start(options, stop.clone()).await.unwrap();
         let (listen, console, pin) = (server.listen(), server.console(), server.pin().to_owned());
         let store = server.store().clone();
         AdminFixture { listen, console, pin, store, stop, task: tokio::spawn(server.wait()) }
@@ -95,6 +99,8 @@ pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
         login: false,
         web: Default::default(),
         time_zone,
+        backups: Default::default(),
+        settings: String::new(),
     }
 }
 

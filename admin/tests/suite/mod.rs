@@ -4,6 +4,7 @@ mod accounts;
 mod alert_rules;
 mod alert_work;
 mod alerts;
+mod backup;
 mod batches;
 mod billing;
 mod bills;

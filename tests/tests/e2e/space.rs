@@ -3,10 +3,13 @@
 //! The affected node gives up its work to the others, and resumes by itself once there is disk space again. A
 //! test is skipped where no file system can be mounted.
 
+use std::net::Ipv4Addr;
+
 use anyhow::{Context as _, Result, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::disk::SmallDisk;
+use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, http_get, wait};
 use serde_json::Value;
 
@@ -132,6 +135,48 @@ fn a_lone_node_on_a_full_disk_is_back_once_there_is_room() -> Result<()> {
         Ok(())
     })?;
     cluster.stop("n1")?;
+    drop(disk);
+    cluster.finish()
+}
+
+#[test]
+fn the_web_admin_warns_of_a_full_disk_and_stores_readings_as_soon_as_there_is_space() -> Result<()> {
+    let (base, port) = (Ipv4Addr::new(127, 88, 64, 1), free_udp_port(unique_loopback())?);
+    let _fleet = Fleet::start(&FleetSpec { base, port, printers: 2, others: 0, ..FleetSpec::default() })?;
+    let mut cluster = TestCluster::start(&["n1"])?;
+    let Some(disk) = SmallDisk::mount(&cluster.scratch("admin"), 100)? else {
+        skip(Need::Root, "no file system can be mounted here");
+        return cluster.finish();
+    };
+    cluster.start_admin()?;
+    cluster.enroll("Berlin")?;
+    cluster.await_upstream()?;
+    let console = cluster.admin().context("no Web Admin")?.console;
+    let warnings = || -> Result<[bool; 2]> {
+        let (page, metrics) = (http_get(console, "/")?.1, http_get(console, "/metrics")?.1);
+        Ok([page.contains("disk is nearly full"), metrics.contains("\nquire_admin_disk_low 1")])
+    };
+    disk.fill(2)?;
+    let warned = warnings()?;
+    let refused = cluster.quire_admin(&["backup", &cluster.scratch("admin/file").to_string_lossy()])?;
+
+    cluster.expect_error("disk is full");
+    disk.fill(0)?;
+    cluster.apply(&settings(&["127.88.64.0/30"], port, 1_000))?;
+    wait("a write to fail", TRANSITION_TIMEOUT, || {
+        ensure!(std::fs::read_to_string(cluster.log_of("admin"))?.contains("disk is full"), "none has");
+        Ok(())
+    })?;
+    let elsewhere = cluster.quire_admin(&["backup", &cluster.scratch("file").to_string_lossy()])?;
+    disk.clear()?;
+    wait("the readings", TRANSITION_TIMEOUT, || {
+        ensure!(cluster.admin_list("devices")?.len() == 2, "devices are missing");
+        Ok(())
+    })?;
+    ensure!((warned, warnings()?) == ([true; 2], [false; 2]), "{warned:?}");
+    ensure!(refused.code == 1 && refused.stderr.contains("nearly full"), "{refused:?}");
+    elsewhere.ok()?;
+    cluster.kill_admin()?;
     drop(disk);
     cluster.finish()
 }

@@ -147,6 +147,7 @@ impl AdminCaller {
             is_admin: self.is_admin(),
             has_all_customers: self.store.is_unrestricted(),
             path: self.client.path.clone(),
+            warnings: PageFrame::server_warnings(&self.store),
         }
     }
 

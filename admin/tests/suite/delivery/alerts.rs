@@ -56,12 +56,14 @@ async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
     assert!(
         log[0]["state"] == "pending" && log[0]["next_attempt_at"].as_str() > log[0]["queued_at"].as_str()
     );
+    assert!(world.admin.get("/metrics").await.contains("\nquire_admin_destinations_failing 1"));
     let page = world.root.send("GET /notifications/log?q=toner", "").await.text;
     assert!(page.contains("The receiver answered 503") && page.contains("Send again"), "{page}");
 
     database::execute(world.dir.path(), "UPDATE deliveries SET failing_ms = 1").await;
     world.skip_waiting().await;
     world.log_when("state=failed", |log| log.len() == 1).await;
+    assert!(world.admin.get("/metrics").await.contains("\nquire_admin_deliveries_given_up 1"));
     world.hook.answer_with(204);
     assert_eq!(world.root.expect(200, "POST /api/v1/destinations/Tickets/retry", "").await["queued"], 1);
     let log = world.log_when("state=sent", |log| log.len() == 1).await;

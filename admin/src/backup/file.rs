@@ -1,0 +1,243 @@
+//! The format of a backup file.
+//!
+//! ```text
+//! "quire-admin backup 1\n"   1 byte: 1 with a passphrase, else 0   16 bytes of salt
+//! frames: manifest, rows..., end
+//! ```
+//!
+//! A frame is a 32-bit big-endian length and a protobuf message, compressed with zstd and sealed with ChaCha20-Poly1305. Its
+//! nonce is its number, so a changed, missing or moved frame is detected. The key is Argon2id of the passphrase and the salt.
+//! Without a passphrase the key is zero, and the seal only detects damage.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use argon2::{Algorithm, Argon2, Params, Version};
+use prost::{Message, Oneof};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use tempfile::TempPath;
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use zeroize::Zeroizing;
+
+use crate::data_dir::DataDiskSpace;
+
+const MAGIC: &[u8] = b"quire-admin backup 1\n";
+const SALT_BYTES: usize = 16;
+/// Size limit of a frame, compressed or not. It is far above the largest row, which is one message of a site.
+const MAX_FRAME_BYTES: usize = 256 << 20;
+/// Argon2id's memory in KiB, and its passes. They are part of the format.
+const KEY_COST: (u32, u32) = (64 * 1024, 3);
+/// How the name of a file begins while it is being written.
+pub(super) const PARTIAL_PREFIX: &str = ".partial-backup-";
+
+/// The first frame.
+#[derive(Message)]
+#[prost(skip_debug)]
+pub(super) struct BackupManifest {
+    #[prost(uint64, tag = "1")]
+    pub(super) at_ms: u64,
+    #[prost(string, tag = "2")]
+    pub(super) release: String,
+    #[prost(int64, tag = "3")]
+    pub(super) schema_version: i64,
+    /// Text files of the data directory, by name.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub(super) files: BTreeMap<String, String>,
+    /// The last key that each table generated. The key of a deleted row is not used again.
+    #[prost(btree_map = "string, int64", tag = "5")]
+    pub(super) last_keys: BTreeMap<String, i64>,
+}
+
+/// Whole rows of one table, in the column order of `schema`. The frame without rows is the end of the file.
+#[derive(Message)]
+pub(super) struct BackupRows {
+    #[prost(string, tag = "1")]
+    pub(super) table: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) cells: Vec<BackupCell>,
+}
+
+#[derive(Message)]
+pub(super) struct BackupCell {
+    /// `None` is NULL.
+    #[prost(oneof = "BackupValue", tags = "1, 2, 3")]
+    pub(super) value: Option<BackupValue>,
+}
+
+#[derive(Oneof)]
+pub(super) enum BackupValue {
+    #[prost(sint64, tag = "1")]
+    Integer(i64),
+    #[prost(string, tag = "2")]
+    Text(String),
+    #[prost(bytes = "vec", tag = "3")]
+    Blob(Vec<u8>),
+}
+
+/// The passphrase of a backup.
+#[derive(Clone)]
+pub struct BackupPassphrase(Zeroizing<String>);
+
+impl fmt::Debug for BackupPassphrase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("…")
+    }
+}
+
+impl BackupPassphrase {
+    /// Reads the file that `option` names as `@FILE`. No error repeats the value, which may be the passphrase itself.
+    pub(crate) fn read(option: &str, value: &str) -> anyhow::Result<Self> {
+        let Some(path) = value.strip_prefix('@') else {
+            bail!("{option} takes @FILE, or @- for standard input: other users can see a command line");
+        };
+        let text = quire_web::input_file::read_secret(path.as_ref())
+            .with_context(|| format!("read the file of {option}"))?;
+        ensure!(!text.is_empty(), "the file of {option} is empty: write the passphrase into it");
+        Ok(BackupPassphrase(text))
+    }
+}
+
+struct FrameCipher {
+    key: LessSafeKey,
+    frames: u64,
+}
+
+impl FrameCipher {
+    async fn new(passphrase: Option<BackupPassphrase>, salt: [u8; SALT_BYTES]) -> anyhow::Result<Self> {
+        let derive = move || {
+            let mut key = Zeroizing::new([0; 32]);
+            if let Some(BackupPassphrase(text)) = passphrase {
+                let params = Params::new(KEY_COST.0, KEY_COST.1, 1, None).ok()?;
+                let argon = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+                argon.hash_password_into(text.as_bytes(), &salt, key.as_mut_slice()).ok()?;
+            }
+            UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).ok()
+        };
+        let key = tokio::task::spawn_blocking(derive).await?.context("derive a key from the passphrase")?;
+        Ok(FrameCipher { key: LessSafeKey::new(key), frames: 0 })
+    }
+
+    fn next_nonce(&mut self) -> Nonce {
+        let mut nonce = [0; NONCE_LEN];
+        nonce[..8].copy_from_slice(&self.frames.to_be_bytes());
+        self.frames += 1;
+        Nonce::assume_unique_for_key(nonce)
+    }
+}
+
+/// Writes a backup under a temporary name, readable to its owner alone. Dropped, it leaves nothing.
+pub(super) struct BackupFileWriter {
+    file: File,
+    partial: TempPath,
+    dir: PathBuf,
+    cipher: FrameCipher,
+}
+
+impl BackupFileWriter {
+    pub(super) async fn beside(path: &Path, passphrase: Option<&BackupPassphrase>) -> anyhow::Result<Self> {
+        let dir = std::path::absolute(path)?.parent().context("name a file")?.to_owned();
+        let (file, partial) = tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(&dir)?.into_parts();
+        let (mut file, mut salt) = (File::from_std(file), [0; SALT_BYTES]);
+        getrandom::fill(&mut salt).map_err(|error| anyhow!("draw a random number: {error}"))?;
+        file.write_all(&[MAGIC, &[u8::from(passphrase.is_some())], &salt].concat()).await?;
+        Ok(BackupFileWriter {
+            file,
+            partial,
+            dir,
+            cipher: FrameCipher::new(passphrase.cloned(), salt).await?,
+        })
+    }
+
+    pub(super) async fn write(&mut self, message: &impl Message) -> anyhow::Result<()> {
+        // The database may be on the same disk.
+        ensure!(
+            !DataDiskSpace::of(&self.dir).is_some_and(DataDiskSpace::is_exhausted),
+            "its disk is nearly full: free some space, or use another disk"
+        );
+        let plain = message.encode_to_vec();
+        ensure!(plain.len() <= MAX_FRAME_BYTES / 2, "a row is too large");
+        let mut frame = zstd::bulk::compress(&plain, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+        let nonce = self.cipher.next_nonce();
+        self.cipher
+            .key
+            .seal_in_place_append_tag(nonce, Aad::from(MAGIC), &mut frame)
+            .ok()
+            .context("encrypt")?;
+        self.file.write_u32(u32::try_from(frame.len())?).await?;
+        Ok(self.file.write_all(&frame).await?)
+    }
+
+    /// Ends the file, gives it its name, and returns its size.
+    pub(super) async fn finish(mut self, path: &Path) -> anyhow::Result<u64> {
+        self.write(&BackupRows::default()).await?;
+        self.file.flush().await?;
+        self.file.sync_all().await?;
+        self.partial.persist(path).map_err(|failed| failed.error)?;
+        File::open(&self.dir).await?.sync_all().await?;
+        Ok(self.file.metadata().await?.len())
+    }
+}
+
+pub(super) struct BackupFileReader {
+    file: File,
+    cipher: FrameCipher,
+    is_encrypted: bool,
+}
+
+fn read_error(error: io::Error) -> anyhow::Error {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => anyhow!("it is cut off: copy it again, or use another backup"),
+        _ => error.into(),
+    }
+}
+
+impl BackupFileReader {
+    pub(super) async fn open(
+        path: &Path,
+        passphrase: Option<&BackupPassphrase>,
+    ) -> anyhow::Result<(Self, BackupManifest)> {
+        let (mut file, mut magic, mut salt) = (File::open(path).await?, Vec::new(), [0; SALT_BYTES]);
+        (&mut file).take(MAGIC.len() as u64).read_to_end(&mut magic).await?;
+        ensure!(!magic.starts_with(b"quire backup"), "it is the backup of a site: use `quire restore`");
+        ensure!(magic == MAGIC, "it is not a file of `quire-admin backup`, or a newer release wrote it");
+        let is_encrypted = file.read_u8().await.map_err(read_error)? != 0;
+        file.read_exact(&mut salt).await.map_err(read_error)?;
+        match (is_encrypted, passphrase) {
+            (true, None) => bail!("it is encrypted: give --passphrase @FILE"),
+            // The passphrase also proves who wrote the file.
+            (false, Some(_)) => bail!("it is not encrypted: if you expect that, leave out --passphrase"),
+            _ => {}
+        }
+        let cipher = FrameCipher::new(passphrase.cloned(), salt).await?;
+        let mut reader = BackupFileReader { file, cipher, is_encrypted };
+        let manifest = reader.read().await?;
+        Ok((reader, manifest))
+    }
+
+    /// `None` at the end of a complete file.
+    pub(super) async fn next_rows(&mut self) -> anyhow::Result<Option<BackupRows>> {
+        Ok(Some(self.read::<BackupRows>().await?).filter(|rows| !rows.cells.is_empty()))
+    }
+
+    async fn read<M: Message + Default>(&mut self) -> anyhow::Result<M> {
+        const DAMAGED: &str = "it is damaged: copy it again, or use another backup";
+        let length = self.file.read_u32().await.map_err(read_error)? as usize;
+        ensure!(length <= MAX_FRAME_BYTES, DAMAGED);
+        let mut frame = vec![0; length];
+        self.file.read_exact(&mut frame).await.map_err(read_error)?;
+        let refusal = match self.is_encrypted && self.cipher.frames == 0 {
+            true => "--passphrase is not the one that it was written with",
+            false => DAMAGED,
+        };
+        let nonce = self.cipher.next_nonce();
+        let opened =
+            self.cipher.key.open_in_place(nonce, Aad::from(MAGIC), &mut frame).ok().context(refusal)?;
+        let mut plain = Vec::new();
+        let mut limited = io::Read::take(zstd::Decoder::with_buffer(&*opened)?, MAX_FRAME_BYTES as u64);
+        io::copy(&mut limited, &mut plain).context(DAMAGED)?;
+        M::decode(plain.as_slice()).context(DAMAGED)
+    }
+}

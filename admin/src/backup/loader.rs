@@ -1,0 +1,152 @@
+//! Loading the rows of a backup into an empty database, within the caller's transaction.
+//!
+//! Triggers are off meanwhile, because the backup has the rows that they wrote. Foreign keys are checked at the end, so the order
+//! of the tables does not matter. On PostgreSQL, owning the tables is enough for both.
+
+use std::time::Instant;
+
+use anyhow::{Context as _, bail, ensure};
+use sqlx::{AnyConnection, AssertSqlSafe, Executor as _};
+
+use crate::backup::file::{BackupCell, BackupFileReader, BackupManifest, BackupValue};
+use crate::backup::schema::{self, BackupColumnType, BackupTable};
+use crate::database::migrations::{self, PROGRESS_INTERVAL};
+use crate::database::{DatabaseKind, value_rows};
+
+/// Rows of one `INSERT`. SQLite's time for numbered parameters grows with the square of their count.
+const ROWS_PER_INSERT: usize = 32;
+
+/// For the table `$1`: pairs of a statement that suspends a trigger or a foreign key, and the one that brings it back.
+const SQLITE_SUSPENSIONS: &str = "SELECT 'DROP TRIGGER \"' || name || '\"', sql FROM sqlite_schema
+    WHERE type = 'trigger' AND tbl_name = $1 ORDER BY rowid";
+const POSTGRES_SUSPENSIONS: &str = "SELECT format('ALTER TABLE %I DROP CONSTRAINT %I', $1, conname),
+        format('ALTER TABLE %I ADD CONSTRAINT %I %s', $1, conname, pg_get_constraintdef(oid))
+    FROM pg_constraint WHERE contype = 'f' AND conrelid = to_regclass($1)
+    UNION ALL
+    SELECT format('ALTER TABLE %I DISABLE TRIGGER USER', $1), format('ALTER TABLE %I ENABLE TRIGGER USER', $1)";
+
+/// Creates the tables of the backup's schema version, and fills them. On SQLite, `foreign_keys` must be off.
+pub(super) async fn load(
+    kind: DatabaseKind,
+    connection: &mut AnyConnection,
+    manifest: &BackupManifest,
+    reader: &mut BackupFileReader,
+) -> anyhow::Result<()> {
+    let tables = schema::tables_at(manifest.schema_version).await?;
+    migrations::migrate_to(kind, connection, manifest.schema_version).await?;
+    let resumptions = suspend_rules(kind, connection, &tables).await?;
+    for table in &tables {
+        // Migrations add rows, such as the default customer.
+        connection.execute(AssertSqlSafe(format!("DELETE FROM \"{}\"", table.name))).await?;
+    }
+    let (mut rows, mut logged) = (0, Instant::now());
+    while let Some(frame) = reader.next_rows().await? {
+        let table = tables.iter().find(|table| table.name == frame.table);
+        let table = table.with_context(|| format!("it has the unknown table {:?}", frame.table))?;
+        for cells in frame.cells.chunks(ROWS_PER_INSERT * table.types.len()) {
+            rows += insert(kind, connection, table, cells)
+                .await
+                .with_context(|| format!("table {}", table.name))?;
+        }
+        if logged.elapsed() >= PROGRESS_INTERVAL {
+            tracing::info!(table = table.name, rows, "still restoring");
+            logged = Instant::now();
+        }
+    }
+    for table in &tables {
+        let last_key = manifest.last_keys.get(&table.name).copied();
+        match kind {
+            DatabaseKind::Sqlite => finish_sqlite_table(connection, &table.name, last_key).await?,
+            DatabaseKind::Postgres => finish_postgres_table(connection, &table.name, last_key).await?,
+        }
+    }
+    for statement in resumptions {
+        connection.execute(AssertSqlSafe(statement)).await?;
+    }
+    Ok(())
+}
+
+/// Suspends triggers and foreign keys, and returns the statements that bring them back.
+async fn suspend_rules(
+    kind: DatabaseKind,
+    connection: &mut AnyConnection,
+    tables: &[BackupTable],
+) -> Result<Vec<String>, sqlx::Error> {
+    let sql = if kind == DatabaseKind::Sqlite { SQLITE_SUSPENSIONS } else { POSTGRES_SUSPENSIONS };
+    let mut resumptions = Vec::new();
+    for table in tables {
+        let pairs: Vec<(String, String)> =
+            sqlx::query_as(sql).bind(&table.name).fetch_all(&mut *connection).await?;
+        for (suspend, resume) in pairs {
+            connection.execute(AssertSqlSafe(suspend)).await?;
+            resumptions.push(resume);
+        }
+    }
+    Ok(resumptions)
+}
+
+/// Inserts rows, and returns their number.
+async fn insert(
+    kind: DatabaseKind,
+    connection: &mut AnyConnection,
+    table: &BackupTable,
+    cells: &[BackupCell],
+) -> anyhow::Result<u64> {
+    let BackupTable { name, columns, types } = table;
+    ensure!(cells.len().is_multiple_of(types.len()), "a row has the wrong number of columns");
+    let keys = if kind == DatabaseKind::Postgres { "OVERRIDING SYSTEM VALUE" } else { "" };
+    let values = value_rows(cells.len() / types.len(), 0, types.len());
+    let mut insert =
+        sqlx::query(AssertSqlSafe(format!("INSERT INTO \"{name}\" ({columns}) {keys} VALUES {values}")));
+    for (cell, column) in cells.iter().zip(types.iter().cycle()) {
+        insert = match (column, &cell.value) {
+            (BackupColumnType::Integer, Some(BackupValue::Integer(number))) => insert.bind(*number),
+            (BackupColumnType::Text, Some(BackupValue::Text(text))) => insert.bind(text),
+            (BackupColumnType::Blob, Some(BackupValue::Blob(bytes))) => insert.bind(bytes),
+            (BackupColumnType::Integer, None) => insert.bind(None::<i64>),
+            (BackupColumnType::Text, None) => insert.bind(None::<String>),
+            (BackupColumnType::Blob, None) => insert.bind(None::<Vec<u8>>),
+            _ => bail!("a value has the wrong type"),
+        };
+    }
+    Ok(insert.execute(connection).await?.rows_affected())
+}
+
+/// Sets the table's next key, and checks its foreign keys.
+async fn finish_sqlite_table(
+    connection: &mut AnyConnection,
+    table: &str,
+    last_key: Option<i64>,
+) -> anyhow::Result<()> {
+    if let Some(last_key) = last_key {
+        sqlx::query("DELETE FROM sqlite_sequence WHERE name = $1")
+            .bind(table)
+            .execute(&mut *connection)
+            .await?;
+        let set = sqlx::query("INSERT INTO sqlite_sequence (name, seq) VALUES ($1, $2)");
+        set.bind(table).bind(last_key).execute(&mut *connection).await?;
+    }
+    let orphans = sqlx::query_scalar("SELECT count(*) FROM pragma_foreign_key_check($1)").bind(table);
+    let orphans: i64 = orphans.fetch_one(connection).await?;
+    // The `sqlite3` shell checks no foreign keys, so the original may have had them. They must not make its backups useless.
+    if orphans > 0 {
+        tracing::warn!(table, rows = orphans, "restored rows refer to rows that the database did not have");
+    }
+    Ok(())
+}
+
+/// Sets the table's next key, and gives the planner its statistics.
+async fn finish_postgres_table(
+    connection: &mut AnyConnection,
+    table: &str,
+    last_key: Option<i64>,
+) -> anyhow::Result<()> {
+    if let Some((column, sequence)) = schema::identity_of(connection, table).await? {
+        let set = format!(
+            "SELECT setval(to_regclass($1), greatest(max({column}), $2, 0) + 1, false) FROM \"{table}\""
+        );
+        sqlx::query(AssertSqlSafe(set)).bind(sequence).bind(last_key).execute(&mut *connection).await?;
+    }
+    connection.execute(AssertSqlSafe(format!("ANALYZE \"{table}\""))).await?;
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! Daily backups, and the removal of old ones.
+//!
+//! The files are the only state: a backup is due while the day's file is missing. Their names have the CA's fingerprint, so a
+//! server that was installed anew never removes the backups of the one that it replaces.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::Context as _;
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
+use tokio_util::sync::CancellationToken;
+
+use crate::authority::AdminCa;
+use crate::backup::file::PARTIAL_PREFIX;
+use crate::backup::upgrade::UPGRADE_PREFIX;
+use crate::backup::{BackupPassphrase, back_up};
+use crate::clock;
+use crate::database::{DatabaseUrl, int};
+use crate::store::AdminStore;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
+/// A partial file that has not grown for this long was left by a process that was killed.
+const MAX_PARTIAL_AGE: Duration = Duration::from_secs(3600);
+const MAX_UPGRADE_BACKUP_AGE: Duration = Duration::from_secs(30 * 86_400);
+const DAILY_PREFIX: &str = "daily-";
+/// In the data directory while the last daily backup has failed.
+const FAILURE_MARKER: &str = "backup-failed";
+
+/// Which backups a server makes by itself.
+#[derive(Clone, Debug, Default)]
+pub struct BackupSchedule {
+    /// Where the daily backups go. Without it there are none.
+    pub dir: Option<PathBuf>,
+    /// The hour of the day, in the server's time zone.
+    pub hour: i8,
+    /// How many are kept.
+    pub keep: usize,
+    /// Encrypts them.
+    pub passphrase: Option<BackupPassphrase>,
+    /// Migrates the database without a backup.
+    pub skips_upgrade: bool,
+}
+
+/// Whether the last daily backup of a data directory's server failed.
+pub(crate) fn has_failed(data_dir: &Path) -> bool {
+    data_dir.join(FAILURE_MARKER).exists()
+}
+
+pub(crate) async fn run(
+    store: AdminStore,
+    server: Option<DatabaseUrl>,
+    schedule: BackupSchedule,
+    stop: CancellationToken,
+) -> (&'static str, anyhow::Result<()>) {
+    let backing_up = async {
+        loop {
+            remove_older(&store.dir, UPGRADE_PREFIX, MAX_UPGRADE_BACKUP_AGE);
+            remove_older(&store.dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
+            let done = back_up_if_due(&store, server.as_ref(), &schedule).await;
+            metrics::gauge!("quire_admin_backup_failed").set(u8::from(done.is_err()));
+            let marker = store.dir.join(FAILURE_MARKER);
+            if let Err(error) = done {
+                tracing::error!(
+                    error = format!("{error:#}"),
+                    "the daily backup failed: trying again in an hour"
+                );
+                // Only a full disk prevents this, and that has its own warning.
+                let _ = fs::write(marker, "");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            } else {
+                let _ = fs::remove_file(marker);
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        }
+    };
+    stop.run_until_cancelled(backing_up).await;
+    ("backups", Ok(()))
+}
+
+async fn back_up_if_due(
+    store: &AdminStore,
+    server: Option<&DatabaseUrl>,
+    schedule: &BackupSchedule,
+) -> anyhow::Result<()> {
+    let Some(dir) = &schedule.dir else { return Ok(()) };
+    let now = clock::now();
+    let day = backup_day(Timestamp::from_millisecond(int(now.0)?)?, &store.zone, schedule.hour)?;
+    let suffix =
+        format!("-{:.8}.backup", AdminCa::open(&store.dir, now)?.pin().trim_start_matches("sha256:"));
+    let path_of = |day: Date| dir.join(format!("{DAILY_PREFIX}{day}{suffix}"));
+    let path = path_of(day);
+    if !path.exists() {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.with_context(|| format!("create --backup-dir {}", dir.display()))?;
+        remove_older(dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
+        let bytes = back_up(&store.dir, server, &path, schedule.passphrase.as_ref()).await?;
+        tracing::info!(file = %path.display(), bytes, "wrote the daily backup");
+    }
+    // Files of later days, which a wrong clock wrote, must not displace the real ones.
+    let day_of = |name: String| name.strip_prefix(DAILY_PREFIX)?.strip_suffix(&suffix)?.parse::<Date>().ok();
+    let mut earlier: Vec<Date> = file_names(dir).filter_map(day_of).filter(|other| *other < day).collect();
+    earlier.sort();
+    for old in earlier.into_iter().rev().skip(schedule.keep.saturating_sub(1)) {
+        remove(&path_of(old));
+    }
+    let written = path.metadata()?.modified()?.duration_since(UNIX_EPOCH)?;
+    metrics::gauge!("quire_admin_backup_time_seconds").set(written.as_secs_f64());
+    Ok(())
+}
+
+/// The last day on which `hour` has begun.
+fn backup_day(now: Timestamp, zone: &TimeZone, hour: i8) -> Result<Date, jiff::Error> {
+    let local = zone.to_datetime(now);
+    if local.hour() >= hour { Ok(local.date()) } else { local.date().yesterday() }
+}
+
+fn file_names(dir: &Path) -> impl Iterator<Item = String> {
+    fs::read_dir(dir).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+}
+
+fn remove_older(dir: &Path, prefix: &str, max_age: Duration) {
+    for path in file_names(dir).filter(|name| name.starts_with(prefix)).map(|name| dir.join(name)) {
+        let changed = path.metadata().and_then(|metadata| metadata.modified());
+        if changed.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > max_age)) {
+            remove(&path);
+        }
+    }
+}
+
+fn remove(path: &Path) {
+    match fs::remove_file(path) {
+        Ok(()) => tracing::info!(file = %path.display(), "removed an old backup"),
+        Err(error) => tracing::warn!(file = %path.display(), %error, "cannot remove an old backup"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_due_on_the_day_that_has_no_such_hour() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        let day = |at: &str| backup_day(at.parse().unwrap(), &berlin, 2).unwrap().to_string();
+        assert_eq!(day("2027-03-28T00:59:00Z"), "2027-03-27");
+        assert_eq!(day("2027-03-28T01:00:00Z"), "2027-03-28");
+    }
+}
