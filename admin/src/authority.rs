@@ -25,6 +25,9 @@ use crate::secret;
 /// The name in the server's certificate: clients expect this one, whatever address they dial and send as SNI.
 pub const SERVER_NAME: &str = "quire-admin";
 
+/// How long a site's certificate is valid.
+pub(crate) const CERTIFICATE_DAYS: i64 = 5 * 365;
+
 /// Size limit of a request. One for a P-256 key has about 300 bytes, one for 4096-bit RSA about 1,200.
 const MAX_CSR_BYTES: usize = 4096;
 
@@ -232,7 +235,7 @@ fn leaf(now: Millis, name: &str, usage: ExtendedKeyUsagePurpose) -> CertificateP
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![usage];
     // A leader renews with a SignRequest long before the end.
-    set_validity(&mut params, now, 5 * 365);
+    set_validity(&mut params, now, CERTIFICATE_DAYS);
     params
 }
 

@@ -431,6 +431,8 @@ fn upstream(data: &[u8]) {
             to_site::What::Signed(_)
             | to_site::What::Job(_)
             | to_site::What::Refused(_)
+            | to_site::What::HistoryStored(_)
+            | to_site::What::Removals(_)
             | to_site::What::Resend(_) => {}
         }
         if let Some(want) = window.next_batch() {

@@ -26,7 +26,7 @@ use crate::clock;
 use crate::database::{self, AdminStoreError, int, uint};
 use crate::model::period::{Month, Period};
 use crate::model::{LinkError, tally};
-use crate::store::{AdminStore, delivery_queue, tallies};
+use crate::store::{AdminStore, delivery_queue, recovery, tallies};
 
 /// Time after startup in which sites can deliver their backlog, before a period is finalised without it.
 const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -54,7 +54,7 @@ pub(crate) async fn run_finalizing(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    let started = tokio::time::Instant::now();
+    let mut started = recovery::ServerUptime::start();
     let finalizing = async {
         loop {
             let step = match started.elapsed() >= CATCH_UP_PERIOD {
@@ -81,7 +81,9 @@ pub(crate) async fn run_finalizing(
 /// [`AdminStoreError`] when the store fails.
 pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
     adopt_manual_devices(store).await?;
-    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let mut sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let held = recovery::held_sites(&mut *store.read.acquire().await?).await?;
+    sites.retain(|site| !held.contains(&site.key));
     if sites.iter().all(|site| due_period(store, site, (now, u64::MAX)).is_none()) {
         return Ok(false);
     }

@@ -14,6 +14,7 @@ use crate::jobs::{
     self, DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice,
     SegmentVerb, SettingsUpdate, SiteStatus, add_job, cancel_job, site_status, wait_for_job,
 };
+use crate::link::connect_string::PublicAddress;
 use crate::list::writer::print_line;
 use crate::store::AdminStore;
 
@@ -118,6 +119,11 @@ enum JobCommand {
         /// An id under `decisions` in `report SITE`
         decision: u64,
     },
+    /// Give the site a new address of this Web Admin; it keeps the old one until the new one works
+    Address {
+        /// HOST or HOST:PORT
+        address: PublicAddress,
+    },
     /// Cancel a job that the site has not fetched yet
     Cancel {
         /// As `jobs` lists it
@@ -163,6 +169,7 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
             base_version: *base_version,
         }),
         JobCommand::Script { file } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
+        JobCommand::Address { address } => JobKind::Address(address.to_string()),
         JobCommand::Bundle => JobKind::Bundle,
         JobCommand::ServiceMode { mode } => JobKind::ServiceMode(matches!(mode, Switch::On)),
         JobCommand::Segment { decision, segment, in_zone, confirm_large } => {

@@ -24,6 +24,7 @@ mod live;
 mod manage;
 mod metrics;
 mod pages;
+mod recovery;
 mod server;
 mod settings;
 mod site;

@@ -22,7 +22,7 @@ use crate::console::error::{AdminApiError, is_api};
 use crate::console::https::{ConsoleOptions, HttpsListener, ReloadingCertificate};
 use crate::console::{
     PageError, alerts, api, billing, delivery, equipment, exports, fleet, jobs, jobs_api, live, manage,
-    metrics, settings, site, supplies,
+    metrics, recovery, settings, site, supplies,
 };
 use crate::list::writer;
 use crate::store::AdminStore;
@@ -91,6 +91,7 @@ fn route_table() -> RouteTable {
         .merge(delivery::routes())
         .merge(exports::routes())
         .merge(site::routes())
+        .merge(recovery::routes())
         .merge(billing::routes())
         .merge(equipment::routes())
         .merge(supplies::routes())

@@ -6,7 +6,8 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use serde_json::{Value, json};
 
-use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
+use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, uint};
 use crate::delivery::destinations::{DestinationKind, DestinationLine};
 use crate::export::layouts::export_style;
@@ -91,7 +92,7 @@ pub(super) struct BillFile {
 
 /// A message in the forms of both kinds of destination.
 pub(super) struct OutgoingMessage {
-    /// The same whenever the message is repeated.
+    /// The same whenever the message is repeated. A bill with other figures has another one.
     pub(super) id: String,
     /// `alert`, `digest`, `bill` or `test`.
     pub(super) event: &'static str,
@@ -203,6 +204,35 @@ fn message_id(destination: &DestinationLine, rows: &[QueuedRow]) -> String {
     data_encoding::HEXLOWER.encode(&secret::sha256(named.as_bytes())[..16])
 }
 
+/// After a restore, a period becomes final a second time. Its id covers what each device used, so a receiver drops
+/// the same bill as a repetition, and never one with other figures.
+async fn bill_id(
+    destination: &DestinationLine,
+    row: &QueuedRow,
+    report: &UsageReport,
+) -> anyhow::Result<String> {
+    let hash = |value: Value| {
+        secret::sha256(value.to_string().as_bytes())
+            .first_chunk()
+            .map_or(0, |first| u128::from_be_bytes(*first))
+    };
+    // A sum, because the order of the lines depends on names and keys. So does the event: it has the customer's key.
+    let mut sum = 0_u128;
+    let add = |line: UsageLine| {
+        sum = sum.wrapping_add(hash(json!([line.id, line.used, line.start.counters, line.end.counters])));
+        anyhow::Ok(())
+    };
+    report.each(add).await?;
+    let figures = if sum == 0 { row.event.clone() } else { sum.to_string() };
+    Ok(format!("{:032x}", hash(json!([destination.id, row.at_ms, figures]))))
+}
+
+/// Whether a bill may have been sent before the latest restore, which lost the record of that.
+async fn may_repeat_bill(store: &AdminStore, row: &QueuedRow) -> Result<bool, sqlx::Error> {
+    let restored = sqlx::query("SELECT one FROM recovery WHERE noticed_at_ms > $1").bind(row.at_ms);
+    Ok(restored.fetch_optional(&store.read).await?.is_some())
+}
+
 /// The deliveries that make a destination's next message; none if nothing is due.
 pub(super) async fn next_message_rows(
     store: &AdminStore,
@@ -235,7 +265,7 @@ pub(super) async fn write_message(
     let mut message = match rows {
         [row] if row.kind == "bill" => bill_message(store, destination, row, &console, now_ms).await?,
         [row] if row.kind == "test" => OutgoingMessage {
-            id: String::new(),
+            id: id.clone(),
             event: "test",
             subject: "Test message".to_owned(),
             text: format!(
@@ -247,7 +277,6 @@ pub(super) async fn write_message(
         },
         _ => alerts_message(destination, rows, &console, &store.zone),
     };
-    message.id = id;
     message.subject.insert_str(0, "[Quire] ");
     let _ = write!(message.text, "\n-- \nSent to “{}” by {console}/notifications\n", destination.name);
     Ok(message)
@@ -277,7 +306,7 @@ async fn bill_message(
     let export = export_usage(store, &report, style).await?;
     let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
     let days = period_words(from_ms, row.at_ms, &store.zone);
-    let text = format!(
+    let mut text = format!(
         "The usage of {customer} from {days} is final: {}.\n{}\n{console}/exports?month={}&customer={}&managed=yes\n",
         quire_web::counted(&export.lines, "managed device"),
         if fits {
@@ -288,14 +317,18 @@ async fn bill_message(
         month.short(),
         percent_encode(&customer),
     );
-    let headers = vec![
+    let mut headers = vec![
         ("quire-customer", percent_encode(&customer)),
         ("quire-period-from", format_time(from_ms)),
         ("quire-period-to", format_time(row.at_ms)),
     ];
+    if may_repeat_bill(store, row).await? {
+        text.push_str("\nThe Web Admin was restored from a backup. If you already have a bill for this period, this one replaces it.\n");
+        headers.push(("quire-after-restore", "true".to_owned()));
+    }
     let name = file_name(Some(&customer), &month.short(), format);
     Ok(OutgoingMessage {
-        id: String::new(),
+        id: bill_id(destination, row, &report).await?,
         event: "bill",
         subject: format!("Final usage of {customer}, {days}"),
         text,
@@ -326,5 +359,5 @@ fn alerts_message(
     by_site.sort_by_key(|row| (row.customer.clone(), row.site.clone(), row.key));
     let text = by_site.iter().map(|row| row.paragraph(console, zone)).collect::<Vec<_>>().join("\n");
     let event = if is_digest { "digest" } else { "alert" };
-    OutgoingMessage { id: String::new(), event, subject, text, json, file: None }
+    OutgoingMessage { id: message_id(destination, rows), event, subject, text, json, file: None }
 }

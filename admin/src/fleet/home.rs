@@ -18,7 +18,7 @@ use crate::supplies::{DueSupplies, supplies_due};
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct SitesToCheck {
     pub(crate) count: u64,
-    /// Overdue ones first, then those that lack a node, then by silent devices.
+    /// Those whose readings do not arrive first, then those that lack a node, then by silent devices.
     pub(crate) first: Vec<SiteLine>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct DevicesToCheck {
 /// What needs attention. Devices that are not managed are left out.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct HomeSummary {
-    /// Overdue, lacking a node, with silent printers, a wrong clock or an expired connection string.
+    /// Overdue, with a fault or a notice, lacking a node, with silent printers, a wrong clock or an expired connection string.
     pub(crate) sites: SitesToCheck,
     /// Offline, or not read for three days.
     pub(crate) silent: DevicesToCheck,
@@ -67,8 +67,9 @@ pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary,
         async { Ok::<_, ActionError>(alerts_to_do(store, now).await?) },
         async { Ok::<_, ActionError>(meters_missing(store, now).await?) },
     )?;
-    all_sites
-        .sort_by_key(|site| Reverse((site.overdue, site.nodes_down(), site.silent, site.problems.len())));
+    all_sites.sort_by_key(|site| {
+        Reverse((site.overdue || site.fault.is_some(), site.nodes_down(), site.silent, site.problems.len()))
+    });
     let silent = DevicesToCheck { count: all_sites.iter().map(|site| site.silent).sum(), first: silent };
     let troubled = all_sites.iter().filter(|site| !site.problems.is_empty());
     let sites = SitesToCheck {

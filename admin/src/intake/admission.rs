@@ -4,18 +4,21 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello, Welcome};
 use sqlx::{Any, Transaction};
 
-use crate::database::{int, uint};
-use crate::intake::alerts;
+use crate::database::{int, strip_nul, uint};
+use crate::intake::{alerts, copies, resume};
 use crate::jobs::put_job_support;
 use crate::model::error::malformed;
 use crate::model::{LinkError, LinkRefusal};
 use crate::privacy;
 use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, load_fence};
-use crate::store::sites::AuthorizedSite;
+use crate::store::sites::{AuthorizedSite, put_node};
 
 /// A cluster has at most a few hundred nodes. Potential leaders that are not included ask later, on the link.
 pub(crate) const MAX_CERT_REQUESTS: usize = 512;
+
+/// A site is stuck if its check-ins say for this long that readings wait, and none arrives.
+const STUCK_AFTER_MS: u64 = 15 * 60_000;
 
 /// Marks the known nodes that are no longer among the cluster's members as removed.
 async fn mark_removed_nodes(
@@ -55,14 +58,24 @@ pub(crate) async fn admit(
     epoch: u64,
     now: Millis,
 ) -> Result<(AdmittedLink, Welcome), LinkError> {
+    copies::detect(store, site.key, hello, now).await?;
+    let (url, next_url) = hello.resume.as_ref().map_or(("", ""), |resume| (&resume.url, &resume.next_url));
     let mut tx = store.begin().await?;
-    sqlx::query("UPDATE sites SET version = $1, last_message_ms = $2, check_in_ms = $3 WHERE key = $4")
-        .bind(hello.release())
-        .bind(int(now.0)?)
-        .bind(int(hello.check_in_ms)?)
-        .bind(site.key)
-        .execute(&mut *tx)
-        .await?;
+    // Either side may still refuse the stream, so the time of the last contact moves only with a stored message.
+    sqlx::query(
+        "UPDATE sites SET version = $1, check_in_ms = $3, link_url = nullif($5, ''),
+             link_next_url = nullif(nullif($6, ''), $5),
+             last_message_ms = coalesce(last_message_ms, $2)
+         WHERE key = $4",
+    )
+    .bind(hello.release())
+    .bind(int(now.0)?)
+    .bind(int(hello.check_in_ms)?)
+    .bind(site.key)
+    .bind(strip_nul(url))
+    .bind(strip_nul(next_url))
+    .execute(&mut *tx)
+    .await?;
     let fence = load_fence(&mut tx, site.key).await?;
     let removed: Option<Option<i64>> =
         sqlx::query_scalar("SELECT removed_at_ms FROM nodes WHERE site = $1 AND node = $2")
@@ -74,10 +87,14 @@ pub(crate) async fn admit(
         return Err(LinkRefusal::Removed.into());
     }
     let (highest, by) = (uint(fence.epoch), uint(fence.epoch_node));
-    if epoch < highest || (epoch == highest && by != hello.node) || epoch == 0 {
+    let is_outbid = epoch < highest || (epoch == highest && by != hello.node) || epoch == 0;
+    if is_outbid && !copies::take_over(&mut tx, (site.key, &fence), (hello.node, epoch), now).await? {
         return Err(LinkRefusal::Epoch { highest }.into());
     }
     privacy::record_mask(&mut tx, site.key, hello.mask, now).await?;
+    let replay = resume::request_replay(store, &mut tx, (site.key, &fence), hello, now).await?;
+    let may_skip =
+        hello.resume.is_none() && (fence.may_skip == 1 || resume::allow_skip(&mut tx, site.key).await?);
     // After a recovery the cluster numbers from there; what it sends again is known by its reading's id.
     let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
     sqlx::query("UPDATE clusters SET epoch = $1, epoch_node = $2, through = $3 WHERE cluster_id = $4")
@@ -104,16 +121,19 @@ pub(crate) async fn admit(
     .await?;
     let report_sha256 = put_job_support(&mut tx, site.key, hello.jobs.as_ref()).await?.into();
     let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
+    put_node(&mut tx, site.key, hello.node, &hello.node_name).await?;
+    copies::record_instance(&mut tx, site.key, hello).await?;
     tx.commit().await?;
-    store.put_nodes(site.key, &[(hello.node, hello.node_name.clone())]).await?;
     store.notify_changed();
     let welcome = Welcome {
-        through: through.unwrap_or(0),
+        through: through.filter(|_| !may_skip).unwrap_or(0),
         site: site.name.clone(),
         open_alerts,
         accepts_reports: true,
         accepts_deltas: true,
         report_sha256,
+        replay,
+        ..Welcome::default()
     };
     Ok((AdmittedLink { site: site.key, connection, epoch }, welcome))
 }
@@ -125,9 +145,11 @@ pub(crate) async fn check_in(
     check_in: &CheckIn,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let (mut tx, _) = store.begin_fenced(holder, now).await?;
+    let (mut tx, fence) = store.begin_fenced(holder, now).await?;
     sqlx::query(
-        "UPDATE sites SET members = $1, alive = $2, devices = $3, units = $4, pending = $5, clock_off_ms = $6
+        "UPDATE sites SET members = $1, alive = $2, devices = $3, units = $4, pending = $5, clock_off_ms = $6,
+             stuck = CASE WHEN $5 > 0 AND waiting_since_ms < $8 THEN 1 ELSE 0 END,
+             waiting_since_ms = CASE WHEN $5 > 0 THEN coalesce(waiting_since_ms, last_message_ms) END
          WHERE key = $7",
     )
     .bind(i64::from(check_in.members))
@@ -137,8 +159,9 @@ pub(crate) async fn check_in(
     .bind(int(check_in.pending)?)
     .bind(int(check_in.at_ms)?.saturating_sub(int(now.0)?))
     .bind(holder.site)
-    .execute(&mut *tx)
+.bind(int(now.0.saturating_sub(STUCK_AFTER_MS))?)    .execute(&mut *tx)
     .await?;
+    resume::note_pending(&mut tx, (holder.site, &fence), check_in.pending).await?;
     mark_removed_nodes(&mut tx, holder.site, &check_in.nodes, now).await?;
     tx.commit().await?;
     store.notify_changed();

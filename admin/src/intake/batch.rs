@@ -4,16 +4,18 @@
 //! that was rolled back gives numbers below the mark to new readings.
 
 use quire_proto::id::Millis;
+use sqlx::{Any, Transaction};
 
 use crate::database::{int, uint};
 use crate::intake::bulk::{self, GroupOutcome, IntakeTarget};
 use crate::intake::entry::{BatchEntry, Payload, decode_batch};
 use crate::intake::reading::{Inserted, put_reading};
-use crate::intake::{alerts, identity};
+use crate::intake::{alerts, identity, resume};
 use crate::model::error::malformed;
 use crate::model::{LinkError, LinkRefusal};
 use crate::store::AdminStore;
-use crate::store::links::AdmittedLink;
+use crate::store::links::{AdmittedLink, LinkFence};
+use crate::store::recovery::{RestoreSign, notice_restore};
 
 /// 5,000 entries of about 1 KiB are 5 MiB, within the link's message limit.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 5000;
@@ -31,6 +33,18 @@ pub(crate) struct BatchReceipt {
     pub(crate) conflicts: u64,
 }
 
+/// Where a site took a batch from.
+#[derive(Clone, Copy)]
+pub(super) enum BatchSource {
+    Outbox {
+        first_seq: u64,
+    },
+    /// A page of a replay. The last one completes the numbers through this one.
+    History {
+        completes: Option<u64>,
+    },
+}
+
 /// Stores the new entries of a batch and advances the high-water mark, in one transaction.
 pub(crate) async fn store_batch(
     store: &AdminStore,
@@ -42,11 +56,21 @@ pub(crate) async fn store_batch(
     if entries.len() > MAX_BATCH_ENTRIES {
         return Err(malformed(format!("a batch of {} entries", entries.len())));
     }
-    let entries = decode_batch(first_seq, entries)?;
+    store_decoded(store, holder, BatchSource::Outbox { first_seq }, &decode_batch(first_seq, entries)?, now)
+        .await
+}
+
+pub(super) async fn store_decoded(
+    store: &AdminStore,
+    holder: AdmittedLink,
+    source: BatchSource,
+    entries: &[BatchEntry],
+    now: Millis,
+) -> Result<BatchReceipt, LinkError> {
     let mut in_groups = true;
     // Twice at most: only a group can make an attempt fail.
     loop {
-        if let Some(receipt) = store_entries(store, holder, (first_seq, &entries), now, in_groups).await? {
+        if let Some(receipt) = store_entries(store, holder, (source, entries), now, in_groups).await? {
             return Ok(receipt);
         }
         in_groups = false;
@@ -57,7 +81,7 @@ pub(crate) async fn store_batch(
 async fn store_entries(
     store: &AdminStore,
     holder: AdmittedLink,
-    (first_seq, entries): (u64, &[BatchEntry]),
+    (source, entries): (BatchSource, &[BatchEntry]),
     now: Millis,
     in_groups: bool,
 ) -> Result<Option<BatchReceipt>, LinkError> {
@@ -65,10 +89,14 @@ async fn store_entries(
     store.lock_for_reading_insert(&mut tx).await?;
     let mark = uint(fence.through.unwrap_or(0));
     let mut taken = BatchReceipt { through: mark, ..BatchReceipt::default() };
+    let first_seq = if let BatchSource::Outbox { first_seq } = source { first_seq } else { 0 };
     // A cluster that this server never heard of starts where its outbox starts.
     let expected = fence.through.map_or(first_seq, |through| uint(through).saturating_add(1));
     if first_seq > expected {
-        return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
+        if fence.may_skip == 0 {
+            return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
+        }
+        notice_restore(store, &mut tx, RestoreSign::LostEntries(holder.site), now).await?;
     }
     let target = IntakeTarget { site: holder.site, cluster_id: &fence.cluster_id, now, zone: &store.zone };
     // The entries before `group_end` belong to a group that was tried, and `is_stored` says how that went.
@@ -102,18 +130,10 @@ async fn store_entries(
         }
         taken.through = entry.through;
     }
-    if !entries.is_empty() {
-        sqlx::query(
-            "UPDATE clusters SET through = $1
-             WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2)",
-        )
-        .bind(int(taken.through.max(mark))?)
-        .bind(holder.site)
-        .execute(&mut *tx)
-        .await?;
-    }
+    advance(&mut tx, (holder.site, &fence), source, entries.last()).await?;
     sqlx::query(
-        "UPDATE sites SET device_count = device_count + $1, reading_count = reading_count + $2 WHERE key = $3",
+        "UPDATE sites SET device_count = device_count + $1, reading_count = reading_count + $2,
+             waiting_since_ms = NULL, stuck = 0 WHERE key = $3",
     )
     .bind(devices)
     .bind(int(taken.stored)?)
@@ -123,4 +143,31 @@ async fn store_entries(
     tx.commit().await?;
     store.notify_changed();
     Ok(Some(taken))
+}
+
+/// Records how far the site's entries have arrived, after a batch that ends with `last`.
+async fn advance(
+    tx: &mut Transaction<'_, Any>,
+    (site, fence): (i64, &LinkFence),
+    source: BatchSource,
+    last: Option<&BatchEntry>,
+) -> Result<(), LinkError> {
+    let through = match (source, last) {
+        (BatchSource::Outbox { .. }, Some(last)) => {
+            resume::note_progress(tx, site, last.through).await?;
+            last.through
+        }
+        (BatchSource::History { completes: Some(through) }, _) => through,
+        (BatchSource::History { .. }, Some(BatchEntry { what: Payload::Reading(last), .. })) => {
+            let cursor = sqlx::query("UPDATE clusters SET replay_from_ms = $1 WHERE cluster_id = $2");
+            cursor.bind(int(last.row.at_ms)?).bind(&fence.cluster_id).execute(&mut **tx).await?;
+            return Ok(());
+        }
+        _ => return Ok(()),
+    };
+    let marks = sqlx::query(
+        "UPDATE clusters SET through = $1, last_through = $2, replay_from_ms = NULL, may_skip = 0 WHERE cluster_id = $3",
+    );
+    let marks = marks.bind(int(through)?.max(fence.through.unwrap_or(0))).bind(int(through)?);
+    Ok(marks.bind(&fence.cluster_id).execute(&mut **tx).await.map(drop)?)
 }

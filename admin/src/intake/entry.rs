@@ -58,6 +58,16 @@ pub(super) fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<V
     Ok(all)
 }
 
+/// The entries of a replay: readings only, whose numbers have any order.
+pub(super) fn decode_history(entries: &[bytes::Bytes]) -> Result<Vec<BatchEntry>, LinkError> {
+    let decode = |bytes: &bytes::Bytes| {
+        let wire = OutboxEntry::decode(bytes.clone()).ok().filter(|wire| wire.row.is_some());
+        let wire = wire.ok_or_else(|| malformed("an entry of a replay is no reading"))?;
+        Ok(BatchEntry { seq: wire.seq, through: wire.seq, what: parse_entry(wire)?, encoded: bytes.clone() })
+    };
+    entries.iter().map(decode).collect()
+}
+
 fn parse_entry(wire: OutboxEntry) -> Result<Payload, LinkError> {
     let seq = wire.seq;
     let row = match (wire.row, wire.news, wire.alert) {

@@ -3,6 +3,7 @@
 //! `admission` admits a stream and takes its check-ins. `entry` decodes a batch, `delta` loads the bases of a delta batch, and
 //! `batch` stores it. `reading` stores one reading and `bulk` a group, with their `tallies`, `month_ends` and the `device` row.
 //! `identity` moves readings between devices, `alerts` stores alerts, and `history` thins out old readings.
+//! `resume` gets readings again after a restore, and `copies` handles a node that runs twice.
 //!
 //! Invariant: an acknowledged outbox number is on disk, and the high-water mark moves in the same transaction
 //! as the readings that it covers. A transaction that writes for a site first updates the site's row, which
@@ -12,6 +13,7 @@ pub(crate) mod admission;
 mod alerts;
 pub(crate) mod batch;
 mod bulk;
+mod copies;
 mod delta;
 mod device;
 mod entry;
@@ -19,6 +21,7 @@ mod history;
 mod identity;
 mod month_ends;
 mod reading;
+mod resume;
 pub(crate) mod tallies;
 
 pub(crate) use self::admission::{admit, check_in};
@@ -26,3 +29,4 @@ pub(crate) use self::alerts::reconcile_alerts;
 pub(crate) use self::batch::store_batch;
 pub(crate) use self::delta::delta_bases;
 pub use self::history::compact;
+pub(crate) use self::resume::store_history;

@@ -2,6 +2,7 @@
 
 use quire_coordinator::privacy::has_token;
 use quire_coordinator::settings::{self, BadSettings};
+use quire_coordinator::upstream::resume::ADDRESS_JOB;
 use quire_proto::upstream::{
     DeviceJob, IdentityJob, MergeDevices, SegmentJob, SplitDevice, identity_job, job,
 };
@@ -39,6 +40,8 @@ pub enum JobKind {
     Device(DeviceEdit),
     /// Decide which readings belong to which device.
     Identity(IdentityAction),
+    /// Move to this address of the Web Admin, `https://HOST:PORT`, once it works.
+    Address(String),
 }
 
 /// The arguments of a settings job.
@@ -159,13 +162,16 @@ impl JobKind {
             JobKind::Segment(_) => "segment",
             JobKind::Device(_) => "device",
             JobKind::Identity(_) => "identity",
+            JobKind::Address(_) => ADDRESS_JOB,
         }
     }
 
     /// The `argument` column.
     pub(super) fn argument(&self) -> String {
         match self {
-            JobKind::Sweep(text) | JobKind::Read(text) | JobKind::Script(text) => text.clone(),
+            JobKind::Sweep(text) | JobKind::Read(text) | JobKind::Script(text) | JobKind::Address(text) => {
+                text.clone()
+            }
             JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
             JobKind::Bundle => String::new(),
             JobKind::ServiceMode(on) => if *on { "on" } else { "off" }.to_owned(),
@@ -207,6 +213,7 @@ impl JobKind {
             ("sweep", _) => Some(JobKind::Sweep(argument)),
             ("read", _) => Some(JobKind::Read(argument)),
             ("script", _) => Some(JobKind::Script(argument)),
+            (ADDRESS_JOB, _) => Some(JobKind::Address(argument)),
             ("bundle", _) => Some(JobKind::Bundle),
             ("service-mode", _) => Some(JobKind::ServiceMode(argument == "on")),
             ("settings", None) => {
@@ -227,6 +234,7 @@ impl JobKind {
             JobKind::Read(device) => job::What::ReadDevice(device),
             JobKind::Settings(update) => job::What::SettingsToml(update.text),
             JobKind::Script(source) => job::What::ScriptSource(source),
+            JobKind::Address(url) => job::What::Address(url),
             JobKind::Bundle => job::What::Bundle(true),
             JobKind::ServiceMode(on) => job::What::ServiceMode(on),
             JobKind::Segment(SegmentChoice { segment, zone, decision, confirm_large }) => {

@@ -55,7 +55,7 @@ pub struct JobLine {
     pub id: String,
     /// The site's name.
     pub site: String,
-    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device` or `identity`.
+    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity` or `address`.
     pub kind: String,
     /// Left out of settings, which can be long and secret, and of scripts.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -129,6 +129,7 @@ impl JobLine {
             ("settings", _) if self.merge => "Merge settings".to_owned(),
             ("settings", _) => "Apply settings".to_owned(),
             ("script", _) => "Upload a profile".to_owned(),
+            ("address", _) => format!("Move to {argument}"),
             ("bundle", _) => "Get a support bundle".to_owned(),
             ("service-mode", _) => format!("Turn ServiceMode {argument}"),
             ("segment", ("accept", network)) => format!("Accept network {network}"),

@@ -286,6 +286,27 @@ pub(crate) async fn put_job_support(
     Ok(hash.unwrap_or_default())
 }
 
+fn is_not_collecting(report: &SiteReport) -> bool {
+    let mut collectors = report.nodes.iter().filter(|node| node.alive && node.role != "witness").peekable();
+    collectors.peek().is_some() && collectors.all(|node| !node.trouble.is_empty())
+}
+
+/// Versions of settings only rise, so a lower one shows that the site went back to a snapshot or a backup.
+async fn note_settings_version(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    version: u64,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let lost = sqlx::query(
+        "UPDATE sites SET settings_lost_at_ms = $3
+         WHERE key = $1 AND $2 < (SELECT settings_version FROM site_reports WHERE site = $1)",
+    );
+    lost.bind(site).bind(int(version)?).bind(int(now.0)?).execute(&mut **tx).await?;
+    let latest = sqlx::query("UPDATE site_reports SET settings_version = $2 WHERE site = $1");
+    Ok(latest.bind(site).bind(int(version)?).execute(&mut **tx).await.map(drop)?)
+}
+
 /// Stores what a site says has changed.
 pub(crate) async fn put_status(
     store: &AdminStore,
@@ -302,8 +323,12 @@ pub(crate) async fn put_status(
         put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
     }
     if let Some((sent, report)) = report.zip(status.report.clone().map(SiteReport::with_releases)) {
+        if let Some(settings) = &report.settings {
+            note_settings_version(&mut tx, holder.site, settings.version, now).await?;
+        }
         sqlx::query(
-            "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5
+            "UPDATE site_reports SET report_sha256 = $1, report = $2, reported_at_ms = $3, node_versions = $5,
+                 not_collecting = $6
              WHERE site = $4",
         )
         .bind(secret::sha256(&sent))
@@ -311,7 +336,7 @@ pub(crate) async fn put_status(
         .bind(int(now.0)?)
         .bind(holder.site)
         .bind(node_versions(&report))
-        .execute(&mut *tx)
+.bind(i64::from(is_not_collecting(&report)))        .execute(&mut *tx)
         .await?;
     }
     tx.commit().await?;

@@ -45,6 +45,10 @@ impl fmt::Display for PublicAddress {
 }
 
 impl PublicAddress {
+    pub(crate) fn host_and_port(&self) -> (&str, &str) {
+        self.0.rsplit_once(':').unwrap_or_default()
+    }
+
     /// The listen address, or the host's name if that is the wildcard address.
     fn of_listener(listen: SocketAddr) -> PublicAddress {
         if !listen.ip().is_unspecified() {
@@ -65,10 +69,15 @@ pub(crate) fn record_address(
     authority::write_private(&dir.join(ADDRESS_FILE), &format!("{address}\n"))
 }
 
-/// The connection string for a one-time code. Before the first `serve` it assumes the default listen address.
-pub(crate) fn for_code(dir: &Path, code: &str) -> anyhow::Result<EnrollmentString> {
+/// The address in connection strings. Before the first `serve` it assumes the default listen address.
+pub(crate) fn recorded_address(dir: &Path) -> PublicAddress {
     let recorded = fs::read_to_string(dir.join(ADDRESS_FILE)).ok().and_then(|text| text.parse().ok());
-    let address = recorded.unwrap_or_else(|| PublicAddress::of_listener(([0, 0, 0, 0], DEFAULT_PORT).into()));
+    recorded.unwrap_or_else(|| PublicAddress::of_listener(([0, 0, 0, 0], DEFAULT_PORT).into()))
+}
+
+/// The connection string for a one-time code.
+pub(crate) fn for_code(dir: &Path, code: &str) -> anyhow::Result<EnrollmentString> {
+    let address = recorded_address(dir);
     let hash = secret::sha256(AdminCa::open(dir, clock::now())?.certificate());
     let pin = hash[..].try_into().context("hash the CA certificate")?;
     Ok(EnrollmentString { upstream: address.to_string(), code: secret::ungrouped(code), pin })

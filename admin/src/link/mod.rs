@@ -2,6 +2,7 @@
 //!
 //! This file runs the streams. `listener` accepts connections, `enroll` issues a site's first certificates, and
 //! `connect_string` writes what a site needs for that. `crate::intake` stores the messages.
+//! `restore_signs`, `resume` and `notes` serve the recovery from a restore, and `failures` records failed attempts.
 //!
 //! The client certificate identifies the caller; the store authorises it, again for every message. A refusal
 //! is a message with the reason, after which the stream ends. Malformed bytes end the stream, too. Nothing
@@ -10,11 +11,16 @@
 //! Invariant: a stream with a lower epoch than the highest accepted one is refused. The server checks this in
 //! addition to the leader's own claim deadline, because a suspended machine's clock stands still. A recovered
 //! cluster continues its epochs and outbox numbers 2^40 higher, so the same check tells it from the cluster
-//! that it replaces. Readings that it sends again are recognised by their ids.
+//! that it replaces. Readings that it sends again are recognised by their ids. The one exception is a site's
+//! only node after its copy is gone (`crate::intake`).
 
 pub mod connect_string;
 pub(crate) mod enroll;
+mod failures;
 pub(crate) mod listener;
+mod notes;
+mod restore_signs;
+mod resume;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +32,7 @@ use quire_proto::upstream::{
     Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, Resend, SignRequest,
     Signed, ToSite, from_site, link_server, to_site,
 };
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, OnceCell, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -34,12 +40,13 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::authority::{self, AdminCa, SiteIdentity};
 use crate::bundles::receive_bundle_part;
 use crate::clock;
-use crate::database::AdminStoreError;
+use crate::database::{AdminStoreError, QUICK_QUERY_TIMEOUT};
 use crate::intake::admission::MAX_CERT_REQUESTS;
 use crate::intake::batch::BatchReceipt;
 use crate::intake::{self, admit, delta_bases, reconcile_alerts, store_batch};
 use crate::jobs::{ServerJobKey, close_job, put_status, reopen_jobs, take_jobs};
 use crate::link::enroll::node_names;
+use crate::link::failures::FailedAttempt;
 use crate::model::{LinkError, LinkRefusal};
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
@@ -72,6 +79,10 @@ pub(crate) struct LinkRegistry {
     batches: Semaphore,
     /// The same for loading the bases of delta batches, which uses a connection of the streams' pool.
     base_loads: Semaphore,
+    /// Set once the data directory was checked for signs of a restore.
+    checked: OnceCell<()>,
+    /// The list of removals that sites should keep.
+    removals: watch::Sender<Bytes>,
 }
 
 #[derive(Debug)]
@@ -94,11 +105,21 @@ impl LinkRegistry {
             live: Mutex::default(),
             batches,
             base_loads: Semaphore::new(1),
+            checked: OnceCell::new(),
+            removals: watch::Sender::default(),
         }
+    }
+
+    /// Precedes the first stream, so that every site that catches up does so after the restore is recorded.
+    async fn check_for_restore(&self) -> Result<(), AdminStoreError> {
+        self.checked.get_or_try_init(|| restore_signs::check(&self.store)).await.copied()
     }
 
     /// Lets streams look for jobs, revocation and newer streams, which other processes may have written to the database.
     pub(crate) async fn wake(&self) -> Result<(), AdminStoreError> {
+        self.check_for_restore().await?;
+        let removals = notes::removals(&self.store, &self.authority).await?;
+        self.removals.send_if_modified(|before| std::mem::replace(before, removals.clone()) != removals);
         let quiet = self.store.idle_links().await?;
         for (site, live) in self.live().iter() {
             if !quiet.contains(&(*site, live.connection)) {
@@ -167,17 +188,28 @@ impl link_server::Link for LinkService {
             .and_then(|certificates| certificates.first())
             .and_then(authority::identity)
             .ok_or_else(|| Status::unauthenticated("the link needs a site's certificate: enrol first"))?;
-        let site = match self.0.store.authorized_site(&identity.site).await {
-            Ok(Some(site)) => site,
-            Ok(None) => return Err(Status::permission_denied(LinkRefusal::Revoked.to_string())),
-            Err(error) => {
-                tracing::error!(%error, "look up a site");
-                return Err(Status::unavailable("the database failed"));
-            }
+        let failed = |error: AdminStoreError| {
+            tracing::error!(%error, "look up a site");
+            Status::unavailable("the database failed")
+        };
+        self.0.check_for_restore().await.map_err(failed)?;
+        let Some(site) = self.0.store.authorized_site(&identity.site).await.map_err(failed)? else {
+            return Err(resume::refuse_site(&self.0, &identity.site, request.into_inner())
+                .await
+                .unwrap_or_else(failed));
         };
         let (answers, stream) = mpsc::channel(MAX_QUEUED_REPLIES);
-        let session =
-            LinkSession { links: Arc::clone(&self.0), site, identity, input: request.into_inner(), answers };
+        let session = LinkSession {
+            links: Arc::clone(&self.0),
+            site,
+            identity,
+            input: request.into_inner(),
+            answers,
+            removals: self.0.removals.subscribe(),
+            kept_removals: None,
+            replay_through: None,
+            may_be_behind: false,
+        };
         tokio::spawn(session.run());
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -218,18 +250,41 @@ struct LinkSession {
     identity: SiteIdentity,
     input: Streaming<FromSite>,
     answers: mpsc::Sender<Result<ToSite, Status>>,
+    removals: watch::Receiver<Bytes>,
+    /// The site's list of removals, once it is known.
+    kept_removals: Option<Bytes>,
+    /// On a stream that carries a replay and nothing else: the last number that was lost.
+    replay_through: Option<u64>,
+    /// The site cannot say that the database is behind it, and has sent only its hello.
+    may_be_behind: bool,
 }
 
 impl LinkSession {
     async fn run(mut self) {
-        let end = match self.admit().await {
+        let (end, was_admitted) = match self.admit().await {
             Ok((holder, end, wake)) => {
                 let ended = self.serve(holder, &end, &wake).await;
                 self.links.unregister(holder).await;
-                ended
+                (ended, true)
             }
-            Err(end) => end,
+            Err(end) => (end, false),
         };
+        let attempt = match &end {
+            StreamEnd::Stopping | StreamEnd::Refused(LinkRefusal::Replaced { .. } | LinkRefusal::Revoked) => {
+                None
+            }
+            StreamEnd::Refused(refusal) => {
+                Some(FailedAttempt::Refused { word: refusal.word(), was_admitted })
+            }
+            StreamEnd::Failed(_) => Some(FailedAttempt::Refused { word: "database", was_admitted }),
+            StreamEnd::Gone(_) => self.may_be_behind.then_some(FailedAttempt::Empty),
+        };
+        if let Some(attempt) = attempt {
+            let record = failures::record(&self.links.store, self.site.key, attempt, clock::now());
+            if !matches!(tokio::time::timeout(QUICK_QUERY_TIMEOUT, record).await, Ok(Ok(()))) {
+                tracing::debug!(site = self.site.name, "a failed attempt was not recorded");
+            }
+        }
         self.close(end).await;
     }
 
@@ -254,7 +309,14 @@ impl LinkSession {
         self.check_hello(&hello).map_err(StreamEnd::Refused)?;
         let (end, wake) = (CancellationToken::new(), Arc::new(Notify::new()));
         let admitted = admit(&self.links.store, &self.site, &hello, first.epoch, clock::now());
-        let (holder, welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
+        let (holder, mut welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
+        self.may_be_behind = hello.resume.is_none() && welcome.through > 0;
+        if let Some(resume) = &hello.resume
+            && let Err(end) = with_timeout(self.compare_notes(resume, &mut welcome)).await
+        {
+            self.links.unregister(holder).await;
+            return Err(end);
+        }
         let this = LiveLink { connection: holder.connection, end: end.clone(), wake: Arc::clone(&wake) };
         if !self.links.register(holder.site, this) {
             self.links.unregister(holder).await;
@@ -280,6 +342,9 @@ impl LinkSession {
         if [&hello.node_name, &hello.mode, &hello.version].iter().any(|word| word.len() > MAX_NAME_BYTES) {
             return Err(LinkRefusal::Malformed("a name in the Hello is too long".to_owned()));
         }
+        if hello.resume.as_ref().is_some_and(|it| it.url.len().max(it.next_url.len()) > 2 * MAX_NAME_BYTES) {
+            return Err(LinkRefusal::Malformed("an address in the Hello is too long".to_owned()));
+        }
         Ok(())
     }
 
@@ -296,6 +361,7 @@ impl LinkSession {
             loop {
                 let step = tokio::select! {
                     () = wake.notified() => with_timeout(self.handle_wake_up(holder)).await,
+                    Ok(()) = self.removals.changed() => with_timeout(self.send_removals()).await,
                     message = self.input.message() => match message {
                         Ok(Some(message)) => with_timeout(self.handle(holder, message)).await,
                         Ok(None) => Err(StreamEnd::Gone("the site closed the stream".to_owned())),
@@ -320,7 +386,10 @@ impl LinkSession {
             return Err(StreamEnd::Refused(LinkRefusal::Epoch { highest: holder.epoch }));
         }
         let what = message.what.ok_or_else(|| malformed("a message without content"))?;
+        self.may_be_behind = false;
         match what {
+            from_site::What::History(page) => self.receive_history(holder, &page).await,
+            from_site::What::Removals(list) => self.receive_removals(list).await,
             from_site::What::Hello(_) => Err(malformed("a second Hello")),
             from_site::What::Batch(batch) => self.receive_batch(holder, &batch).await,
             from_site::What::DeltaBatch(batch) => self.receive_delta_batch(holder, &batch).await,
@@ -407,7 +476,7 @@ impl LinkSession {
                 }
             }
         }
-        self.links.store.put_nodes(holder.site, &node_names(&signed)).await?;
+        self.links.store.put_certified_nodes(holder.site, &node_names(&signed), clock::now()).await?;
         self.answer(to_site::What::Signed(Signed { certificates })).await
     }
 
@@ -425,6 +494,9 @@ impl LinkSession {
     }
 
     async fn send_jobs(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {
+        if self.replay_through.is_some() {
+            return Ok(());
+        }
         for job in take_jobs(&self.links.store, holder.site, &self.links.job_key, clock::now()).await? {
             tracing::info!(site = self.site.name, job = job.id, "job sent");
             self.answer(to_site::What::Job(job)).await?;

@@ -5,6 +5,41 @@ use std::collections::BTreeMap;
 use quire_web::{counted, grouped};
 use serde::Serialize;
 
+/// Why a site's readings do not arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum SiteFault {
+    /// It was away until its certificate ended.
+    CertificateExpired,
+    /// Refused, because a copy of it or a recovered cluster has reported since.
+    Superseded,
+    /// Refused, because it runs a release that this Web Admin does not understand.
+    NewerRelease,
+    /// Refused, because the certificate is that of another cluster, another node or a removed one.
+    WrongCertificate,
+    /// Refused, because a message is invalid.
+    BadData,
+    /// The Web Admin's database fails to store its messages.
+    NotStored,
+    /// It connects and has readings, and sends none.
+    Stuck,
+    /// None of its nodes can read printers.
+    NotCollecting,
+    /// It searches no network.
+    NoNetworks,
+}
+
+impl SiteFault {
+    fn label(self) -> &'static str {
+        match self {
+            Self::CertificateExpired => "certificate expired",
+            Self::Superseded | Self::NewerRelease | Self::WrongCertificate | Self::BadData => "refused",
+            Self::NotStored | Self::Stuck | Self::NotCollecting => "stuck",
+            Self::NoNetworks => "no networks",
+        }
+    }
+}
+
 /// A site.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct SiteLine {
@@ -78,6 +113,26 @@ pub struct SiteLine {
     /// What needs attention, in words. Empty if nothing does.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
+    /// Why its readings do not arrive, where more is known than that it is overdue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fault: Option<SiteFault>,
+    /// The Web Admin was restored, and the site has not sent all its readings again yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub catching_up: bool,
+    /// When two copies of one of its nodes were last seen, until that is dismissed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub copies_seen_at: Option<String>,
+    /// When it reported older settings than before, until that is dismissed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub settings_lost_at: Option<String>,
+    /// Where it reaches the Web Admin. Sites report it from release 0.3.0 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub web_admin_address: Option<String>,
+    /// The address to which it moves once that works.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_web_admin_address: Option<String>,
     /// Of the registration.
     #[serde(skip)]
     pub(crate) key: i64,
@@ -92,6 +147,17 @@ impl SiteLine {
         self.state == "enrolled" && !self.overdue
     }
 
+    /// Whether its readings arrive.
+    pub(crate) fn is_reporting(&self) -> bool {
+        self.is_alive() && self.fault.is_none() && !self.catching_up
+    }
+
+    /// Its fault, unless that is only what an overdue site said of itself.
+    pub(crate) fn current_fault(&self) -> Option<SiteFault> {
+        use SiteFault::{NoNetworks, NotCollecting, Stuck};
+        self.fault.filter(|fault| !(self.overdue && matches!(fault, Stuck | NotCollecting | NoNetworks)))
+    }
+
     /// How many of its nodes were offline at the last check-in; 0 if that is out of date.
     pub(crate) fn nodes_down(&self) -> u64 {
         let down = self.members.zip(self.alive).map_or(0, |(members, alive)| members.saturating_sub(alive));
@@ -101,6 +167,9 @@ impl SiteLine {
     /// Its connection in the words of pages, and the CSS class for them. A site with a problem is never green.
     pub(crate) fn connection(&self) -> (&'static str, &'static str) {
         let tone = if self.problems.is_empty() { "good" } else { "warn" };
+        if let Some(fault) = self.current_fault() {
+            return (fault.label(), "bad");
+        }
         match self.state {
             "revoked" => ("revoked", "off"),
             "waiting" if self.problems.is_empty() => ("not yet connected", "warn"),
@@ -123,6 +192,10 @@ impl SiteLine {
         let problems = [
             (self.state == "waiting" && is_code_expired).then(|| "connection string expired".to_owned()),
             self.overdue.then(|| "overdue".to_owned()),
+            self.current_fault().map(|fault| fault.label().to_owned()),
+            self.catching_up.then(|| "catching up after a restore".to_owned()),
+            self.copies_seen_at.as_ref().map(|_| "two copies seen".to_owned()),
+            self.settings_lost_at.as_ref().map(|_| "lost settings".to_owned()),
             (down > 0).then(|| format!("{} offline", of(down, members, "node"))),
             (self.silent > 0).then(|| format!("{} silent", of(self.silent, self.devices, "printer"))),
             self.clock.as_ref().map(|off| format!("clock {off}")),

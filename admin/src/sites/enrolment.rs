@@ -128,6 +128,16 @@ pub(crate) async fn register(
     registration: &SiteRegistration<'_>,
     now: Millis,
 ) -> Result<(String, String), RegisterError> {
+    register_as(store, registration, None, now).await
+}
+
+/// Like [`register`]. With `lost_id` it repeats an enrolment that a restore has lost, whose certificates name that id.
+pub(super) async fn register_as(
+    store: &AdminStore,
+    registration: &SiteRegistration<'_>,
+    lost_id: Option<&str>,
+    now: Millis,
+) -> Result<(String, String), RegisterError> {
     let mut tx = store.begin().await?;
     // With a new code come new certificates, which whoever spoke before does not have: its epoch counts no longer. So
     // a node that claimed the highest of all numbers is got rid of; and so is a mark that the site does not believe,
@@ -172,6 +182,16 @@ pub(crate) async fn register(
     if bound.rows_affected() == 0 {
         return Err(RegisterError::Used);
     }
+    if let Some(id) = lost_id {
+        sqlx::query("UPDATE sites SET id = $1 WHERE key = $2")
+            .bind(id)
+            .bind(site.key)
+            .execute(&mut *tx)
+            .await?;
+        site.id = id.to_owned();
+    }
+    let known = sqlx::query("DELETE FROM unknown_sites WHERE cluster_id = $1");
+    known.bind(registration.cluster_id).execute(&mut *tx).await?;
     for (node, name) in registration.nodes {
         put_node(&mut tx, site.key, *node, name).await?;
     }

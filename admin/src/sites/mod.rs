@@ -1,9 +1,13 @@
 //! Management of sites: adding, new one-time codes, renaming, moving to another customer, and revoking.
+//! `recovery` and `unknown` have what an admin does after a restore, and `address` announces a new address.
 //!
 //! A row of `sites` is one registration. A site that was enrolled again has several, which share its name or its
 //! cluster. Renaming and moving take them all along, so that readings and bills stay with the site.
 
+pub(crate) mod address;
 pub(crate) mod enrolment;
+pub(crate) mod recovery;
+pub(crate) mod unknown;
 
 use quire_proto::id::Millis;
 use sqlx::{Any, AssertSqlSafe, Transaction};
@@ -15,6 +19,7 @@ use crate::secret;
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::{CustomerLine, checked_name};
+use crate::store::removals::Removal;
 use crate::store::scope::CustomerScope;
 
 pub(crate) use self::enrolment::register;
@@ -122,6 +127,9 @@ async fn end_registration(
 ) -> Result<(), AdminStoreError> {
     let revoke = sqlx::query("UPDATE sites SET revoked_at_ms = $1 WHERE key = $2 AND revoked_at_ms IS NULL");
     revoke.bind(int(now.0)?).bind(key).execute(&mut **tx).await?;
+    let id: String =
+        sqlx::query_scalar("SELECT id FROM sites WHERE key = $1").bind(key).fetch_one(&mut **tx).await?;
+    Removal::Site(&id).record(tx, now).await?;
     // What was never handed over is not kept: settings can carry passwords.
     sqlx::query(
             "UPDATE jobs SET state = 'failed', argument = '', encrypted = NULL, detail = 'the site was revoked', closed_at_ms = $1
@@ -268,4 +276,17 @@ pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<
     tx.commit().await?;
     store.notify_changed();
     Ok(true)
+}
+
+/// Dismisses the notices of two copies and of lost settings.
+pub(crate) async fn dismiss_notices(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
+    let key = store.site(name, now).await?.key;
+    let mut tx = store.begin().await?;
+    let dismiss =
+        sqlx::query("UPDATE sites SET copies_at_ms = NULL, settings_lost_at_ms = NULL WHERE key = $1");
+    dismiss.bind(key).execute(&mut *tx).await?;
+    store.audit_site_in(&mut tx, key, "site.dismiss", "").await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
 }

@@ -28,11 +28,15 @@ pub(crate) struct LinkFence {
     pub(crate) epoch: i64,
     pub(crate) epoch_node: i64,
     pub(crate) through: Option<i64>,
+    pub(crate) last_through: Option<i64>,
+    pub(crate) replay_from_ms: Option<i64>,
+    pub(crate) may_skip: i64,
 }
 
 pub(crate) async fn load_fence(tx: &mut Transaction<'_, Any>, site: i64) -> Result<LinkFence, LinkError> {
     let fence: Option<LinkFence> = sqlx::query_as(
-        "SELECT c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through
+        "SELECT c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through,
+                c.last_through, c.replay_from_ms, c.may_skip
          FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
          WHERE s.key = $1",
     )
@@ -89,7 +93,7 @@ impl AdminStore {
     ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
         let mut tx = self.begin().await?;
         for sql in [
-            "UPDATE sites SET last_message_ms = $1 WHERE key = $2",
+            "UPDATE sites SET last_message_ms = $1, refusal = NULL, refused_since_ms = NULL, empty_streams = 0 WHERE key = $2",
             "UPDATE links SET last_message_ms = $1 WHERE site = $2",
         ] {
             sqlx::query(sql).bind(int(now.0)?).bind(holder.site).execute(&mut *tx).await?;

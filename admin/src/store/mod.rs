@@ -3,6 +3,7 @@
 //! `scope` restricts a handle to some customers, `audit` records who did what, and `transactions` has the locks. `customers` and
 //! `accounts` keep what admins manage. `sites`, `devices`, `readings` and `tallies` read what `crate::intake` wrote. `links` fences
 //! the writes of a stream, and `delivery_queue` queues messages. `list_scope` applies the filters of every list.
+//! `recovery` records a restore of the database, and `removals` what must not come back with one.
 //! `refold` and `search_backfill` upgrade old rows.
 
 pub mod accounts;
@@ -15,7 +16,9 @@ pub(crate) mod faces;
 pub(crate) mod links;
 mod list_scope;
 pub mod readings;
+pub(crate) mod recovery;
 mod refold;
+pub(crate) mod removals;
 pub(crate) mod scope;
 mod search_backfill;
 pub(crate) mod sites;

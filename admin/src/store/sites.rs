@@ -3,10 +3,14 @@
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
+use crate::authority::CERTIFICATE_DAYS;
 use crate::database::{AdminStoreError, fold_case, int, uint};
 use crate::model::device::silent_before;
+use crate::model::period::DAY_MS;
+use crate::model::site::SiteFault;
 use crate::model::{ActionError, SiteLine, format_time};
 use crate::store::AdminStore;
+use crate::store::recovery::AWAITED_SQL;
 
 /// Locks the rows of all registrations of a site's cluster.
 pub(crate) async fn lock_cluster(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
@@ -56,6 +60,36 @@ struct SiteRow {
     silent: Option<i64>,
     reports: Option<i64>,
     node_versions: Option<String>,
+    refusal: Option<String>,
+    stuck: i64,
+    not_collecting: Option<i64>,
+    no_networks: i64,
+    awaited: i64,
+    certified_at_ms: Option<i64>,
+    copies_at_ms: Option<i64>,
+    settings_lost_at_ms: Option<i64>,
+    link_url: Option<String>,
+    link_next_url: Option<String>,
+}
+
+impl SiteRow {
+    fn fault(&self, now: Millis) -> Option<SiteFault> {
+        let certified_ms =
+            self.certified_at_ms.or(self.enrolled_at_ms).filter(|_| self.revoked_at_ms.is_none())?;
+        let is_expired = uint(certified_ms) / DAY_MS + uint(CERTIFICATE_DAYS) <= now.0 / DAY_MS;
+        Some(match self.refusal.as_deref() {
+            _ if is_expired && self.link.is_none() => SiteFault::CertificateExpired,
+            Some("epoch") => SiteFault::Superseded,
+            Some("version") => SiteFault::NewerRelease,
+            Some("database") => SiteFault::NotStored,
+            Some("gap" | "malformed") => SiteFault::BadData,
+            Some(_) => SiteFault::WrongCertificate,
+            None if self.stuck == 1 => SiteFault::Stuck,
+            None if self.not_collecting == Some(1) => SiteFault::NotCollecting,
+            None if self.no_networks == 1 => SiteFault::NoNetworks,
+            None => return None,
+        })
+    }
 }
 
 fn site_line(row: SiteRow, now: Millis) -> SiteLine {
@@ -69,6 +103,12 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
     let due_ms =
         uint(last_ms.unwrap_or(0)).saturating_add(check_in_ms.unwrap_or(0)).saturating_add(OVERDUE_GRACE_MS);
     let mut line = SiteLine {
+        fault: row.fault(now),
+        catching_up: row.awaited == 1,
+        copies_seen_at: row.copies_at_ms.map(format_time),
+        settings_lost_at: row.settings_lost_at_ms.map(format_time),
+        web_admin_address: row.link_url,
+        next_web_admin_address: row.link_next_url,
         silent: uint(row.silent.filter(|_| state != "revoked").unwrap_or(0)),
         node_versions: row
             .node_versions
@@ -143,6 +183,10 @@ pub(crate) const CURRENT_SITES_SQL: &str = "s.key NOT IN (
     SELECT old.key FROM sites old JOIN sites later ON later.folded = old.folded
     WHERE old.revoked_at_ms IS NOT NULL AND later.enrolled_at_ms > old.enrolled_at_ms)";
 
+/// Whether site `s` searches no network, and reads no printer on a USB port either.
+const NO_NETWORKS_SQL: &str = "s.units = 0 AND (s.devices = 0 OR NOT EXISTS (SELECT 1 FROM devices d
+    WHERE d.site = s.key AND d.expired_at_ms = 0 AND coalesce(d.status, '') NOT IN ('unknown', 'offline')))";
+
 impl AdminStore {
     /// Every site, revoked ones last.
     ///
@@ -166,7 +210,10 @@ impl AdminStore {
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
                     s.clock_off_ms, c.epoch, c.through, l.site AS link,
                     CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,
-                    o.name AS customer, q.silent, r.site AS reports, r.node_versions
+                    o.name AS customer, q.silent, r.site AS reports, r.node_versions,
+                    s.refusal, s.stuck, r.not_collecting, s.certified_at_ms, s.copies_at_ms, s.settings_lost_at_ms,
+                    s.link_url, s.link_next_url, CAST(CASE WHEN {AWAITED_SQL} THEN 1 ELSE 0 END AS BIGINT) AS awaited,
+                    CAST(CASE WHEN {NO_NETWORKS_SQL} THEN 1 ELSE 0 END AS BIGINT) AS no_networks
              FROM sites s JOIN customers o ON o.key = s.customer
              LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
              LEFT JOIN live_links l ON l.site = s.key
@@ -249,9 +296,19 @@ impl AdminStore {
         Ok(row.map(|(key, name, cluster_id)| AuthorizedSite { key, name, cluster_id }))
     }
 
-    /// Remembers what nodes are called.
-    pub(crate) async fn put_nodes(&self, site: i64, nodes: &[(u64, String)]) -> Result<(), AdminStoreError> {
+    /// Remembers the names of nodes that got certificates, and when they did.
+    pub(crate) async fn put_certified_nodes(
+        &self,
+        site: i64,
+        nodes: &[(u64, String)],
+        now: Millis,
+    ) -> Result<(), AdminStoreError> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
         let mut tx = self.begin().await?;
+        let certified = sqlx::query("UPDATE sites SET certified_at_ms = $1 WHERE key = $2");
+        certified.bind(int(now.0)?).bind(site).execute(&mut *tx).await?;
         for (node, name) in nodes {
             put_node(&mut tx, site, *node, name).await?;
         }

@@ -271,6 +271,7 @@ impl MockSiteCluster {
             check_in_ms: 0,
             mask: 0,
             jobs: None,
+            resume: None,
         })
     }
 

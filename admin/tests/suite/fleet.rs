@@ -234,7 +234,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
         SiteReport { nodes: vec![node("0.10.0"), node("0.1.0"), node("0.10.0")], ..SiteReport::default() };
     let status = StatusUpdate { report: Some(report), jobs: Some(JobSupport::default()) };
     fleet.berlin.link.send(EPOCH, from_site::What::Status(status)).await;
-    let check_in = CheckIn { at_ms: now().0, members: 3, alive: 2, ..CheckIn::default() };
+    let check_in = CheckIn { at_ms: now().0, members: 3, alive: 2, units: 1, ..CheckIn::default() };
     fleet.berlin.link.send(EPOCH, from_site::What::CheckIn(check_in)).await;
     // Its acknowledgement says that both are stored.
     fleet.berlin.send(vec![news("m605", "", Vec::new())]).await;

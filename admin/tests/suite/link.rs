@@ -1,5 +1,7 @@
 //! Tests of enrolment and the link, over real TLS and gRPC on 127.0.0.1.
 
+mod resume;
+
 use prost::Message as _;
 use prost::bytes::Bytes;
 use quire_admin::sites::revoke_site;

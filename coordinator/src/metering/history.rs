@@ -19,6 +19,7 @@ use bytes::Bytes;
 use prost::Message;
 use quire_proto::store::{DeviceRow, Meta, ReadingRow, Standing};
 
+use crate::raft::upgrade::VERSION_10;
 use crate::store::projection;
 use crate::store::projection::ReadingRowView;
 use crate::store::rows::{self, reading_key};
@@ -163,6 +164,8 @@ pub(crate) fn reassign_readings(
         let days = days_before(tables, from, rows::day(oldest.at_ms))?;
         readings.extend(days);
     }
+    // A replay takes a reading without a number for one that was hidden.
+    let keeps_number = rows::meta(tables)?.cluster_version >= VERSION_10;
     for row in readings {
         if row.face != face {
             continue;
@@ -174,7 +177,8 @@ pub(crate) fn reassign_readings(
         tables.put_bytes(Table::DeviceReadings, &device_reading_key(to, row.at_ms, &row.id), mark);
         let key = reading_key(row.at_ms, &row.id);
         // What it stood for may have stayed behind.
-        let (device, replaces, outbox_seq) = (to.to_owned(), Bytes::new(), 0);
+        let (device, replaces) = (to.to_owned(), Bytes::new());
+        let outbox_seq = if keeps_number { row.outbox_seq } else { 0 };
         tables.put(Table::Readings, &key, &ReadingRow { device, replaces, outbox_seq, ..row });
     }
     Ok(())

@@ -27,7 +27,8 @@ pub const MIN_CLUSTER_VERSION: u32 = 8;
 /// identity rules for print controllers, discovery without SNMP, and sweeps in two passes.
 pub const VERSION_9: u32 = 9;
 
-/// Release 0.3.0. Adds the identity rule for machines of different models that show the same serial number or MAC address.
+/// Release 0.3.0. Adds the identity rule for machines of different models that show the same serial number or MAC address,
+/// and `upstream::resume`.
 pub const VERSION_10: u32 = 10;
 
 /// The latest version that all members know, if that is later than the cluster's.

@@ -20,7 +20,8 @@
 //!
 //! If the Web Admin knows a later claim than this log, the cluster was rolled back. The next renewal then
 //! raises the claim in force above that one, unless a recovery lies between the two. A cluster that is
-//! refused again within a day has a clone that does the same, and gives way.
+//! refused again within a day has a clone that does the same, and gives way. The Web Admin admits it
+//! again once the clone is gone.
 //!
 //! Settings with new credentials, another port or lifted exclusions start a sweep of all units at once: the
 //! operator is waiting for the result, and the next scheduled sweep may be days away.
@@ -52,7 +53,7 @@ use crate::store::address_index;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
-use crate::upstream::outbox;
+use crate::upstream::{outbox, resume};
 use crate::{alert, profile};
 use events::IdAllocator;
 
@@ -112,6 +113,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         Some(Kind::Ack(ack)) => self::ack(tables, led_at_ms, ack)?,
         Some(Kind::Enroll(enroll)) => self::enroll(tables, index, at_ms, enroll)?,
         Some(Kind::SetUpstreamProxy(set)) => crate::upstream::proxy::apply(tables, index, at_ms, set)?,
+        Some(Kind::UpdateUpstream(update)) => resume::apply(tables, index, at_ms, update)?,
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
         Some(Kind::Ask(ask)) => self::ask(tables, index, led_at_ms, ask)?,
@@ -437,6 +439,7 @@ fn ack(tables: &mut Overlay<'_>, at_ms: u64, ack: &Ack) -> Result<Answer, TableE
 
 fn enroll(tables: &mut Overlay<'_>, index: u64, at_ms: u64, enroll: &Enroll) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
+    resume::handle_enroll(tables, &meta, enroll)?;
     meta.upstream = Some(Enroll { identities: Vec::new(), ..enroll.clone() });
     alert::announce_all_open(tables, &mut meta)?;
     events::start_resync(tables, &mut meta)?;

@@ -1,7 +1,8 @@
 //! Delivery of readings, device updates and alerts to the Web Admin.
 //!
 //! `outbox` is the replicated queue of unacknowledged entries. `window` is the flow control of one stream on
-//! the leader. The connection itself belongs to the node.
+//! the leader. `replay` reads confirmed readings from the history again, and `resume` keeps what a Web Admin
+//! needs after a restore or a move. The connection itself belongs to the node.
 //!
 //! Invariant: nothing billable is dropped. Once the cluster is enrolled, the last reading of a device's day
 //! and the readings around a counter reset or jump leave the outbox only when acknowledged.
@@ -10,4 +11,6 @@
 
 pub mod outbox;
 pub mod proxy;
+pub mod replay;
+pub mod resume;
 pub mod window;

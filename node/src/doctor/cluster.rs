@@ -371,13 +371,21 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
             let fix = match link.detail.as_str() {
                 // What it had confirmed, it lacks: it goes on only with a site that is new to it.
                 detail if detail.contains("but confirmed them") => {
-                    "the Web Admin was restored from an older copy: there `quire-admin site revoke NAME` and `quire-admin site \
-                     add NAME`, then here `quire enroll` with the new code"
+                    "the Web Admin was restored from an older copy: upgrade it, and this site resumes. Or there `quire-admin site \
+                     revoke NAME` and `quire-admin site add NAME`, then here `quire enroll` with the new code"
+                }
+                detail if detail.starts_with("unknown:") => {
+                    "nothing needs to be done here: an admin of the Web Admin accepts the site on its page Recovery. Readings \
+                     are kept meanwhile"
+                }
+                detail if detail.starts_with("expired:") => {
+                    "check this machine's date. If it is right: at the Web Admin `quire-admin site code NAME`, then here `quire \
+                     enroll` with the new connection string. Readings are kept meanwhile"
                 }
                 detail if ["epoch:", "replaced:"].iter().any(|word| detail.starts_with(word)) => {
-                    "this cluster was recovered or restored on another machine since, and the Web Admin takes that one: stop the \
-                     nodes of one of the two. If these are to stay: stop them, too, `quire recover` on one, start it, and let the \
-                     others join it anew"
+                    "this cluster was copied, recovered or restored on another machine, and the Web Admin takes that one: stop \
+                     one of the two. A single node resumes by itself once its copy is off. Otherwise, if these nodes are to stay: \
+                     stop them, too, `quire recover` on one, start it, and let the others join it anew"
                 }
                 // Who leads is a member here, and the name of the site is still taken there.
                 detail if detail.starts_with("removed:") => {

@@ -36,8 +36,10 @@ impl OutboundMask {
                     result.detail = masker.text(&result.detail);
                 }
             }
-            // Masked where they are made: `outbox_batch`, `mask_report` and the bundle's writer.
-            Up::Batch(_) | Up::DeltaBatch(_) | Up::Status(_) | Up::Bundle(_) => {}
+            // Masked where they are made: `outbox_batch`, `replay`, `mask_report` and the bundle's writer.
+            Up::Batch(_) | Up::DeltaBatch(_) | Up::History(_) | Up::Status(_) | Up::Bundle(_) => {}
+            // The Web Admin's own bytes.
+            Up::Removals(_) => {}
             Up::Hello(_) | Up::CheckIn(_) | Up::Sign(_) | Up::Goodbye(_) | Up::OpenAlerts(_) => {}
         }
         Ok(())

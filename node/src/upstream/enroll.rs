@@ -125,7 +125,7 @@ async fn connect(
 }
 
 /// The link is TLS, whatever somebody writes before the host.
-fn check_url(url: &str) -> anyhow::Result<()> {
+pub(super) fn check_url(url: &str) -> anyhow::Result<()> {
     let uri: Option<Uri> = url.parse().ok();
     if uri.is_some_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some()) {
         return Ok(());

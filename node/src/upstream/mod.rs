@@ -2,7 +2,7 @@
 //!
 //! This file connects and reconnects. `session` runs one stream, `enroll` registers the site, `bundle`
 //! uploads support bundles, `alerts` reconciles the open alerts, `jobs` runs the Web Admin's jobs, and
-//! `report` describes the site.
+//! `report` describes the site. `resume` serves a Web Admin that was restored, and `address` follows one that moves.
 //!
 //! The leader commits what the Web Admin acknowledges, so the next leader continues where this one stopped.
 //! The link's private key never leaves its node.
@@ -14,12 +14,14 @@
 //! Invariant: text from the Web Admin passes through `sanitize`, because each claim renewal replicates the
 //! link's state to all nodes.
 
+mod address;
 mod alerts;
 mod bundle;
 mod delta;
 mod enroll;
 mod jobs;
 mod report;
+mod resume;
 mod session;
 
 use std::io;
@@ -40,11 +42,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::device::script::ProfileRegistry;
 use crate::net::proxy::HttpProxy;
 use crate::net::route::{self, SERVER_NAME};
-use crate::tls::{Connector, TlsIdentity, TrustStore};
+use crate::tls::{self, Connector, TlsIdentity, TrustStore};
 
 pub(crate) use enroll::enroll;
 pub(crate) use report::FindingsCache;
@@ -149,13 +152,30 @@ async fn run_link_once(
         // The next renewal of the claim brings it to the tables, by which the Web Admin is told of all devices.
         link.send_modify(|link| link.ahead = ahead);
     };
-    let session = UpstreamSession::new(tools.clone(), epoch, mode, enroll.clone());
-    match run_session(&tools.cluster, session, &enroll, identity, connected).await {
+    let next = address::pending(&tools.cluster);
+    let attempt = |url: String| {
+        let session = UpstreamSession::new(tools.clone(), epoch, mode, Enroll { url, ..enroll.clone() });
+        run_session(&tools.cluster, session, next.as_deref(), Arc::clone(&identity), connected)
+    };
+    let mut ended = attempt(next.clone().unwrap_or_else(|| enroll.url.clone())).await;
+    if next.as_ref().is_some_and(|next| !address::is_in_use(&tools.cluster, next)) {
+        ended = match (ended, attempt(enroll.url.clone()).await) {
+            // The old address is gone, so only the answer at the new one says what to do.
+            (Ok(refused @ UpstreamSessionEnd::Refused(..)), Err(_)) => Ok(refused),
+            (Err(new), Err(old)) => Err(anyhow::anyhow!("{old:#}; at its new address: {new:#}")),
+            (_, at_old) => at_old,
+        };
+    }
+    match ended.or_else(|error| refusal_if_expired(&tools.cluster).ok_or(error)) {
         Ok(UpstreamSessionEnd::CheckedIn { next }) => {
             backoff.reset();
             return next;
         }
         Ok(UpstreamSessionEnd::Changed) => return Duration::ZERO,
+        Ok(UpstreamSessionEnd::Replayed) => {
+            tell("connecting", String::new());
+            backoff.reset();
+        }
         Ok(UpstreamSessionEnd::Refused(why, epoch)) => {
             let why = sanitize(&why);
             tracing::warn!(%why, "the Web Admin refuses the link");
@@ -176,6 +196,18 @@ async fn run_link_once(
     Duration::from_millis(backoff.next_ms(rand::random()))
 }
 
+/// The cause of a failed attempt if this node's certificate has expired. TLS 1.3 shows only a broken connection then.
+fn refusal_if_expired(cluster: &Cluster) -> Option<UpstreamSessionEnd> {
+    let me = rows::member(&cluster.view(), cluster.me().id).ok()??;
+    let until = tls::parse_cert(&me.upstream_certificate_der)?.0.until;
+    let why = format!(
+        "expired: this site's certificate ended at {}. If this machine's date is right, connect it again with a new \
+         connection string",
+        until.rfc3339()
+    );
+    (until < clock::now()).then_some(UpstreamSessionEnd::Refused(why, 0))
+}
+
 /// The enrolment, if there is one, and this node's identity under it.
 fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<TlsIdentity>)>> {
     let tables = cluster.view();
@@ -194,10 +226,11 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<TlsIdent
 async fn run_session(
     cluster: &Cluster,
     session: UpstreamSession,
-    enroll: &Enroll,
+    next_url: Option<&str>,
     identity: Arc<TlsIdentity>,
     connected: impl FnMut(String, u64),
 ) -> anyhow::Result<UpstreamSessionEnd> {
+    let enroll = session.enroll.clone();
     let connector = Connector::new(Some(identity), TrustStore::new(&[&enroll.ca_certificate_der])?);
     let version = proxy_version(cluster);
     let linked = async {
@@ -213,6 +246,7 @@ async fn run_session(
     tokio::select! {
         ended = linked => ended,
         () = proxy_changed => Ok(UpstreamSessionEnd::Changed),
+        () = address::wait_for_change(cluster, &connector, &enroll.url, next_url) => Ok(UpstreamSessionEnd::Changed),
     }
 }
 

@@ -26,6 +26,7 @@ use quire_coordinator::upstream::window::{BatchRange, MAX_BATCH_BYTES, MAX_BATCH
 use quire_proto::WIRE_VERSION;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
+use quire_proto::store::update_upstream::What as Update;
 use quire_proto::store::{Ack, Enroll, OutboxEntry, PutUpstreamIdentities, UpstreamIdentity};
 use quire_proto::upstream::from_site::What as Up;
 use quire_proto::upstream::link_client::LinkClient;
@@ -43,7 +44,7 @@ use super::bundle::BundleUploader;
 use super::delta::DeltaSender;
 use super::jobs::{self, JobProgress, JobRunner};
 use super::report::{REPORT_POLL_INTERVAL, SiteReporter};
-use super::{UpstreamContext, alerts};
+use super::{UpstreamContext, address, alerts, resume};
 use crate::cluster::Cluster;
 use crate::net::traffic;
 use crate::privacy::{self, OutboundMask};
@@ -77,7 +78,7 @@ const LINGER: Duration = Duration::from_secs(2);
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for one commit on behalf of the link.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a session ended.
 pub(super) enum UpstreamSessionEnd {
@@ -90,6 +91,8 @@ pub(super) enum UpstreamSessionEnd {
     Changed,
     /// The server does not want this cluster, node or epoch; with the epoch that it prefers to ours, else 0.
     Refused(String, u64),
+    /// The Web Admin has its lost readings again. The next stream continues with the outbox.
+    Replayed,
     /// The connection broke.
     Lost,
 }
@@ -115,7 +118,8 @@ pub(super) struct UpstreamSession {
     tools: UpstreamContext,
     epoch: Epoch,
     mode: UpstreamMode,
-    enroll: Enroll,
+    /// With the address of this stream.
+    pub(super) enroll: Enroll,
 }
 
 /// A stream after the Web Admin's welcome.
@@ -174,6 +178,7 @@ impl UpstreamSession {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             outbox_base: rows::meta(&self.cluster.view())?.outbox_base,
             mask: mask.bits,
+            resume: Some(resume::state(&self.cluster, &self.enroll)?),
             check_in_ms: match self.mode {
                 UpstreamMode::Normal => settings(&self.cluster).upstream.check_in_ms,
                 UpstreamMode::Service => 0,
@@ -199,6 +204,19 @@ impl UpstreamSession {
             Ok(_) => anyhow::bail!("the Web Admin ended the link before its welcome"),
             Err(status) => return classify_rejection(&status),
         };
+        address::handle_welcome(&self.cluster, &self.enroll.url).await?;
+        if let Some(request) = &welcome.replay {
+            return resume::replay(&self.cluster, request, (self.epoch, mask.bits), &up, &mut down).await;
+        }
+        if !welcome.ticket.is_empty() {
+            resume::keep(&self.cluster, Update::Ticket(welcome.ticket.clone())).await;
+        }
+        if !welcome.removals_sha256.is_empty() {
+            let kept = Up::Removals(quire_coordinator::upstream::resume::row(&self.cluster.view())?.removals);
+            up.send(FromSite { epoch: self.epoch.0, what: Some(kept) })
+                .await
+                .context("send to the Web Admin")?;
+        }
         let meta = rows::meta(&self.cluster.view())?;
         let owed = meta.outbox_next.saturating_sub(1);
         let mut window = SendWindow::new(meta.outbox_acked + 1);
@@ -406,8 +424,9 @@ impl ActiveSession {
             }
             Some(Down::Job(job)) => return self.handle_job(job).await,
             Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::Refused(refused.reason, 0))),
+            Some(Down::Removals(list)) => resume::keep(&self.session.cluster, Update::Removals(list)).await,
             // A second welcome, or a message of a newer version.
-            Some(Down::Welcome(_)) | None => {}
+            Some(Down::Welcome(_) | Down::HistoryStored(_)) | None => {}
         }
         Ok(None)
     }

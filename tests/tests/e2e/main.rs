@@ -46,6 +46,7 @@ mod recordings;
 mod recovery;
 mod recut;
 mod releases;
+mod resume;
 mod rotation;
 mod scripts;
 mod settings;

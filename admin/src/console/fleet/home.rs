@@ -12,6 +12,7 @@ use crate::fleet::home::{self, HomeSummary};
 use crate::list::SUMMARY_ROWS;
 use crate::model::SiteLine;
 use crate::model::href::{device_href, site_href};
+use crate::sites::recovery::{self, RecoveryState};
 
 const SITES_HREF: &str = "/sites?show=problems";
 const SILENT_HREF: &str = "/devices?silent=true&managed=true";
@@ -37,6 +38,8 @@ struct HomePage {
     now: Millis,
     home: HomeSummary,
     conflicts: u64,
+    /// Empty for all but admins.
+    recovery: RecoveryState,
 }
 
 impl HomePage {
@@ -57,7 +60,7 @@ impl HomePage {
     }
 
     fn is_calm(&self) -> bool {
-        self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
+        !self.recovery.is_open() && self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
     }
 
     /// Those with problems, and then others while there is room.
@@ -67,7 +70,7 @@ impl HomePage {
 
     fn summary(&self) -> String {
         let sites = &self.home.all_sites;
-        let (all, reporting) = (sites.len() as u64, sites.iter().filter(|site| site.is_alive()).count());
+        let (all, reporting) = (sites.len() as u64, sites.iter().filter(|site| site.is_reporting()).count());
         let devices = quire_web::counted(&sites.iter().map(|site| site.devices).sum(), "device");
         format!("{devices}, {reporting} of {} reporting", quire_web::counted(&all, "site"))
     }
@@ -76,5 +79,9 @@ impl HomePage {
 pub(super) async fn show(caller: AdminCaller) -> PageResult {
     let now = clock::now();
     let (home, conflicts) = (home::home(&caller.store, now).await?, caller.store.count_conflicts().await?);
-    Ok(Html(HomePage { frame: caller.frame(), now, home, conflicts }.render()?))
+    let recovery = match caller.frame().is_admin {
+        true => recovery::state(&caller.store, &home.all_sites, now).await?,
+        false => RecoveryState::default(),
+    };
+    Ok(Html(HomePage { frame: caller.frame(), now, home, conflicts, recovery }.render()?))
 }

@@ -146,7 +146,7 @@ pub(super) async fn show(
         versions,
         all: sites.len() as u64,
         troubled: sites.iter().filter(|site| !site.line.problems.is_empty()).count() as u64,
-        alive: sites.iter().filter(|site| site.line.is_alive()).count(),
+        alive: sites.iter().filter(|site| site.line.is_reporting()).count(),
         enrolled: sites.iter().filter(|site| site.line.state == "enrolled").count(),
         devices: sites.iter().map(|site| site.devices).sum(),
         readings: sites.iter().map(|site| site.readings).sum(),

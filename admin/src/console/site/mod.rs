@@ -2,10 +2,12 @@
 //!
 //! `overview` is the site's own page and its networks, `devices` the device list, `device` one device, `identity`
 //! duplicates, merges and splits, and `profiles` uploaded profiles. `actions` turns a button into a job.
+//! `advice` says why readings do not arrive.
 //!
 //! A button leads back to its page with `?job=ID`. The page shows that job's state, which live refresh keeps current.
 
 mod actions;
+mod advice;
 mod device;
 mod devices;
 mod identity;
@@ -55,6 +57,7 @@ pub(super) fn routes() -> RouteTable {
         .post("/sites/{site}/profiles", Operator, profiles::upload)
         .body_limit(profiles::MAX_UPLOAD_BYTES)
         .post("/sites/{site}/jobs", Operator, actions::submit)
+        .merge(advice::routes())
 }
 
 /// Address and label of each tab of a site, and whether it is the one at `here`.

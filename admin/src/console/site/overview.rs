@@ -12,6 +12,7 @@ use crate::bundles::bundles;
 use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::DeviceOnPage;
+use crate::console::site::advice::SiteAdvice;
 use crate::console::site::{SiteHeader, SiteResult, render};
 use crate::console::{AdminCaller, PageFrame};
 use crate::jobs::{JobFilter, recent_jobs};
@@ -135,6 +136,7 @@ struct SiteOverviewPage {
     head: SiteHeader,
     networks: Vec<NetworkOnPage>,
     network_count: usize,
+    advice: Option<SiteAdvice>,
     devices: Vec<DeviceOnPage>,
     jobs: Vec<JobView>,
     /// The id and the time of the latest support bundle.
@@ -169,7 +171,19 @@ pub(super) async fn show(
     let jobs = job_view::views(&caller, latest_jobs).await?;
     let bundle =
         bundles(&caller.store, Some(name)).await?.pop().map(|bundle| (bundle.id, bundle.received_at));
-    render(&SiteOverviewPage { frame: caller.frame(), head, networks, network_count, devices, jobs, bundle })
+    let nodes: Vec<&str> =
+        head.report().iter().flat_map(|report| &report.nodes).map(|node| node.name.as_str()).collect();
+    let advice = SiteAdvice::of(&caller, &head.site, &nodes);
+    render(&SiteOverviewPage {
+        frame: caller.frame(),
+        head,
+        advice,
+        networks,
+        network_count,
+        devices,
+        jobs,
+        bundle,
+    })
 }
 
 #[derive(Template)]

@@ -15,6 +15,7 @@ use crate::store::accounts::{
     AccountRights, AdminRole, BearerSecret, GrantedCustomers, Principal, take_grant,
 };
 use crate::store::audit::AuditEvent;
+use crate::store::removals::Removal;
 
 const PREFIX: &str = "qa";
 const MAX_NAME_CHARS: usize = 100;
@@ -190,6 +191,7 @@ impl AdminStore {
         let token = self.api_token(id, now).await?;
         let mut tx = self.begin().await?;
         sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(&token.id).execute(&mut *tx).await?;
+        Removal::Token(&token.id).record(&mut tx, now).await?;
         let (target, concerns) = (&token.label(), &token.granted.scope());
         self.audit_in(&mut tx, AuditEvent { action: "token.revoke", target, detail: "", concerns }).await?;
         Ok(tx.commit().await?)

@@ -13,6 +13,7 @@ use crate::store::AdminStore;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers, take_grant};
 use crate::store::audit::AuditEvent;
+use crate::store::removals::Removal;
 use crate::store::scope::CustomerScope;
 
 /// The limit of RFC 5321.
@@ -234,6 +235,7 @@ impl AdminStore {
         if !force && admins > 0 && count_admins(&mut tx).await? == 0 {
             return Err(last_admin(&user));
         }
+        Removal::User(&user).record(&mut tx, crate::clock::now()).await?;
         self.audit_user_in(&mut tx, &user, "user.remove", "").await?;
         Ok(tx.commit().await?)
     }

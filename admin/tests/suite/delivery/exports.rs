@@ -131,3 +131,28 @@ async fn a_period_is_delivered_once_when_it_becomes_final() {
     assert_eq!(String::from_utf8_lossy(requests[1].verified()), "'=No.;Pages;location;model;first day\n");
     world.admin.stop().await;
 }
+
+/// Each world stands for one restore of the same backup.
+#[tokio::test]
+async fn a_bill_keeps_its_id_only_with_the_same_figures() {
+    let mut ids = Vec::new();
+    for total in [1250, 1250, 1300] {
+        let mut world = DeliveryWorld::new().await;
+        world.read(total).await;
+        world.set_relay().await;
+        world
+            .add(r#"{"name": "Clerk", "mail": ["c@example.com"], "all_customers": true, "sends": "bills"}"#)
+            .await;
+        let restored =
+            "UPDATE destinations SET id = 'same'; UPDATE recovery SET noticed_at_ms = 9000000000000";
+        database::execute(world.dir.path(), restored).await;
+        for _ in 0..2 {
+            finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
+        }
+        let mail = world.relay.mails.wait_for(1).await[0].text();
+        assert!(mail.contains("was restored"), "{mail}");
+        ids.push(mail.lines().find(|line| line.starts_with("Message-ID:")).unwrap().to_owned());
+        world.admin.stop().await;
+    }
+    assert!(ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
+}

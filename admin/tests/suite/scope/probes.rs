@@ -96,6 +96,17 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Operator, "POST /api/v1/alert-rules/preview")
         .body(r#"{"sites": ["{site}"], "rule": {"name": "New", "kind": "node-down"}}"#),
     probe(Operator, "POST /api/v1/alert-rules/remove").body(r#"{"sites": ["{site}"], "name": "New"}"#),
+    // Recovery.
+    probe(Admin, "GET /recovery"),
+    probe(Admin, "POST /recovery").body("action=finish"),
+    probe(Admin, "GET /api/v1/recovery"),
+    probe(Admin, "POST /api/v1/recovery").body(r#"{"action": "release"}"#),
+    probe(Admin, "GET /sites-address"),
+    probe(Admin, "GET /sites-address?format=csv"),
+    probe(Admin, "POST /sites-address").body("address=127.0.0.1:1"),
+    probe(Admin, "POST /api/v1/address").body(r#"{"address": "127.0.0.1:1"}"#),
+    probe(Operator, "POST /sites/{site}/dismiss"),
+    probe(Operator, "DELETE /api/v1/sites/{site}/notices"),
     // Supplies.
     probe(Viewer, "GET /supplies"),
     probe(Viewer, "GET /supplies?format=csv"),

@@ -20,16 +20,20 @@ use quire_coordinator::raft::upgrade::VERSION_9;
 use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_coordinator::upstream::resume::{self, ADDRESS_JOB};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{Ask, DecideIdentity, DecideSegment, JobRow, SetDevice, SetUpstreamMode, Typed};
+use quire_proto::store::{
+    Ask, DecideIdentity, DecideSegment, JobRow, SetDevice, SetUpstreamMode, Typed, UpdateUpstream,
+    update_upstream,
+};
 use quire_proto::text::sanitize;
 use quire_proto::upstream::job::What as JobWhat;
 use quire_proto::upstream::{DeviceJob, Job, JobResult, JobSupport, SegmentJob, SettingsJob, settings_job};
 
 use super::report::{HiddenAddresses, keep_comments, restore_withheld};
-use super::{UpstreamContext, session};
+use super::{UpstreamContext, enroll, session};
 use crate::cluster::{Cluster, ProposeError, PutSettingsError, SettingsChange, SettingsError};
 use crate::device::script;
 use read::PendingReads;
@@ -47,10 +51,11 @@ const VERSION_9_KINDS: [&str; 3] = ["segment", "device", "identity"];
 
 /// The jobs that this cluster takes now.
 pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
-    let is_upgraded = rows::meta(&cluster.view())?.cluster_version >= VERSION_9;
+    let meta = rows::meta(&cluster.view())?;
+    let is_upgraded = meta.cluster_version >= VERSION_9;
     let kinds = JOB_KINDS.into_iter().filter(|kind| is_upgraded || !VERSION_9_KINDS.contains(kind));
     Ok(JobSupport {
-        kinds: kinds.map(str::to_owned).collect(),
+        kinds: kinds.chain(resume::is_supported(&meta).then_some(ADDRESS_JOB)).map(str::to_owned).collect(),
         denied: denied_kinds(cluster)?,
         settings_options: is_upgraded,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
@@ -82,6 +87,7 @@ fn kind_of(what: &JobWhat) -> &'static str {
         JobWhat::Segment(_) => "segment",
         JobWhat::Device(_) => "device",
         JobWhat::Identity(_) => "identity",
+        JobWhat::Address(_) => ADDRESS_JOB,
     }
 }
 
@@ -230,8 +236,9 @@ impl JobRunner {
             None => {}
         }
         let support = support(&self.cluster)?;
-        if support.denied.iter().any(|denied| denied == kind) {
-            let why = format!("the site denies `{kind}` jobs in [remote] deny of its settings");
+        let denied_as = if kind == ADDRESS_JOB { "settings" } else { kind };
+        if support.denied.iter().any(|denied| denied == denied_as) {
+            let why = format!("the site denies `{denied_as}` jobs in [remote] deny of its settings");
             return Err(self.refuse_and_audit(id, &by, why).await);
         }
         let needs_options = matches!(&what, JobWhat::Settings(it) if it.merge || it.base_version.is_some());
@@ -272,6 +279,11 @@ impl JobRunner {
                     .commit(id, Kind::PutScript(accepted.map_err(refusal)?.0))
                     .await
                     .map(Accepted::Done);
+            }
+            JobWhat::Address(url) => {
+                enroll::check_url(checked_name(&url)?).map_err(refusal)?;
+                let update = UpdateUpstream { by, what: Some(update_upstream::What::NextUrl(url)) };
+                return self.commit(id, Kind::UpdateUpstream(update)).await.map(Accepted::Done);
             }
             JobWhat::Device(job) => self.device_command(by, job)?,
             JobWhat::Identity(job) => Kind::DecideIdentity(DecideIdentity {

@@ -1,0 +1,41 @@
+//! The announcement of a new address of the Web Admin to all sites.
+
+use quire_proto::id::Millis;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::jobs::{JobKind, add_job};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+
+/// What became of the announcement to one site.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct AddressJobLine {
+    /// The site's name.
+    pub(crate) site: String,
+    /// The id of its job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<String>,
+    /// Why it got none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+}
+
+/// Adds an `address` job for every enrolled site that knows the kind.
+pub(crate) async fn announce(
+    store: &AdminStore,
+    url: String,
+    now: Millis,
+) -> Result<Vec<AddressJobLine>, ActionError> {
+    store.require_all_customers("change the Web Admin's address")?;
+    let (kind, mut lines) = (JobKind::Address(url), Vec::new());
+    for site in store.sites(now).await?.into_iter().filter(|site| site.state == "enrolled") {
+        let (job, error) = match add_job(store, site.key, &kind, now).await {
+            Ok(id) => (Some(id), None),
+            Err(ActionError::Conflict(why)) => (None, Some(why)),
+            Err(error) => return Err(error),
+        };
+        lines.push(AddressJobLine { site: site.name, job, error });
+    }
+    Ok(lines)
+}

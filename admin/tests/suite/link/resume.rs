@@ -1,0 +1,139 @@
+//! Tests of a link after a restore, and of the causes that make a site red.
+
+use prost::Message as _;
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::model::SiteLine;
+use quire_admin::model::site::SiteFault;
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::id::Millis;
+use quire_proto::store::OutboxEntry;
+use quire_proto::upstream::{Hello, HistoryPage, Replay, ResumeState, from_site, to_site};
+
+use crate::site::http::ConsoleClient;
+use crate::site::receivers::eventually;
+use crate::site::{
+    AdminFixture, MockSiteCluster, MockSiteLink, database, enrolled, entries, entry, now, received,
+};
+
+const EPOCH: u64 = 5;
+
+async fn site(admin: &AdminFixture) -> SiteLine {
+    admin.store.sites(now()).await.unwrap().remove(0)
+}
+
+async fn client(admin: &AdminFixture, customers: &[&str]) -> ConsoleClient {
+    ConsoleClient::new(admin).with_token(&admin.add_token("test", AdminRole::Admin, customers).await)
+}
+
+/// A reading in the open period.
+fn recent(seq: u64) -> Vec<u8> {
+    let mut entry = OutboxEntry::decode(&entry(seq)[..]).unwrap();
+    entry.row.as_mut().unwrap().at_ms = now().0;
+    entry.encode_to_vec()
+}
+
+async fn can_finalize(admin: &AdminFixture) -> bool {
+    finalize_month(&admin.store, Millis(now().0 + 40 * 86_400_000)).await.unwrap()
+}
+
+/// A stream of a site that has confirmations through 8, and entry 9 in its outbox.
+async fn resume(admin: &AdminFixture, cluster: &MockSiteCluster) -> (MockSiteLink, Option<Replay>) {
+    let mut link = cluster.link(admin.listen, 1).await;
+    let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
+    let resume = Some(ResumeState { acked: 8, last: 9, ..ResumeState::default() });
+    link.send(EPOCH, from_site::What::Hello(Hello { resume, ..hello })).await;
+    let Some(to_site::What::Welcome(welcome)) = link.next().await else { panic!("no welcome") };
+    (link, welcome.replay)
+}
+
+async fn is_page_stored(link: &mut MockSiteLink, entries: Vec<Vec<u8>>, last: bool) -> bool {
+    let entries = entries.into_iter().map(Into::into).collect();
+    link.send(EPOCH, from_site::What::History(HistoryPage { entries, last })).await;
+    link.next().await == Some(to_site::What::HistoryStored(true))
+}
+
+#[tokio::test]
+async fn an_interrupted_replay_continues_and_billing_waits_for_the_outbox() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
+    received(link.batch(EPOCH, 1, entries(1, 3)).await);
+    assert!(!is_page_stored(&mut link, entries(4, 5), true).await, "nobody asked for it");
+
+    let (mut link, replay) = resume(&admin, &cluster).await;
+    assert_eq!(replay, Some(Replay { after: 3, from_ms: 0 }));
+    assert!(is_page_stored(&mut link, entries(4, 5), false).await);
+    let (mut link, replay) = resume(&admin, &cluster).await;
+    assert_eq!(replay, Some(Replay { after: 3, from_ms: 1_700_000_005_000 }));
+    assert!(is_page_stored(&mut link, vec![entry(5), recent(8)], true).await);
+
+    let (mut link, replay) = resume(&admin, &cluster).await;
+    assert!(replay.is_none() && site(&admin).await.catching_up && !can_finalize(&admin).await);
+    received(link.batch(EPOCH, 9, vec![recent(9)]).await);
+    assert_eq!(site(&admin).await.readings, 7);
+    assert!(can_finalize(&admin).await);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
+    let (dir, admin, cluster) = enrolled().await;
+    received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, vec![recent(1)]).await);
+    admin.stop().await;
+    let marker = dir.path().join("restored");
+    std::fs::write(&marker, "1700000000000").unwrap();
+    let admin = AdminFixture::start(dir.path()).await;
+    eventually("the marker to go", async || (!marker.exists()).then_some(())).await;
+    let (root, limited) = (client(&admin, &[]).await, client(&admin, &["Default"]).await);
+    let state = root.expect(200, "GET /api/v1/recovery", "").await;
+    assert!(
+        state["backup_at"].as_str().unwrap().starts_with("2023-11-14")
+            && state["catching_up"][0] == "acme-berlin"
+    );
+    assert!(limited.expect(200, "GET /api/v1/recovery", "").await["noticed_at"].is_null());
+    limited.expect(403, "POST /recovery", "action=release").await;
+    assert!(!can_finalize(&admin).await);
+    root.expect(303, "POST /recovery", "action=release").await;
+    assert!(can_finalize(&admin).await);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
+    let (_dir, admin, cluster) = enrolled().await;
+    received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, entries(1, 3)).await);
+    // Such a site leaves when it is told a mark below its own, and takes 0 for a new Web Admin.
+    let mut link = eventually("a welcome without a mark", async || {
+        let (link, through) = cluster.welcomed(admin.listen, 1, EPOCH).await;
+        (through == 0).then_some(link)
+    })
+    .await;
+    assert_eq!(received(link.batch(EPOCH, 20, entries(20, 21)).await), 21);
+    assert!(site(&admin).await.catching_up);
+    link.check_in(EPOCH).await;
+    received(link.batch(EPOCH, 22, entries(22, 28)).await);
+    assert!(!site(&admin).await.catching_up);
+    assert!(matches!(link.batch(EPOCH, 40, entries(40, 41)).await, Some(to_site::What::Refused(_))));
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_refused_or_stuck_site_is_red_and_its_attempts_are_no_contact() {
+    let (dir, admin, cluster) = enrolled().await;
+    database::execute(dir.path(), "UPDATE sites SET last_message_ms = 1000").await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
+    assert!(matches!(link.batch(EPOCH, 1, vec![vec![0xff]]).await, Some(to_site::What::Refused(_))));
+    let refused = site(&admin).await;
+    assert_eq!((refused.fault, refused.overdue), (Some(SiteFault::BadData), true));
+    let home = admin.get("/").await;
+    assert!(home.contains("0 of 1 site reporting") && home.contains("bad\">refused"), "{home}");
+
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
+    database::execute(dir.path(), "UPDATE sites SET waiting_since_ms = 1000").await;
+    link.check_in(EPOCH).await;
+    eventually("a stuck site", async || site(&admin).await.fault.filter(|fault| *fault == SiteFault::Stuck))
+        .await;
+    assert!(admin.get("/sites/acme-berlin").await.contains(&format!("port {}", admin.listen.port())));
+    received(link.batch(EPOCH, 1, entries(1, 1)).await);
+    assert_eq!(site(&admin).await.fault, None);
+    admin.stop().await;
+}

@@ -1,0 +1,124 @@
+//! The site's part in continuing with a Web Admin that was restored: what the hello says, the replay of the
+//! history, and the encrypted notes that the cluster keeps for it.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::TableError;
+use quire_coordinator::upstream::replay::HistoryReplay;
+use quire_coordinator::upstream::resume;
+use quire_coordinator::upstream::window::RECEIPT_TIMEOUT_MS;
+use quire_proto::id::Epoch;
+use quire_proto::store::command::Kind;
+use quire_proto::store::update_upstream::What as Update;
+use quire_proto::store::{Enroll, UpdateUpstream, UpstreamIdentity};
+use quire_proto::upstream::from_site::What as Up;
+use quire_proto::upstream::to_site::What as Down;
+use quire_proto::upstream::{FromSite, Replay, ResumeState, ToSite};
+use ring::digest::{SHA256, digest};
+use tokio::sync::mpsc;
+use tonic::Streaming;
+
+use super::session::{COMMIT_TIMEOUT, UpstreamSessionEnd};
+use crate::cluster::{Cluster, ProposeError};
+use crate::privacy;
+
+/// Tells this process from one that runs on a copy of its data directory.
+static INSTANCE: LazyLock<u64> = LazyLock::new(rand::random);
+
+/// The actor in the audit log.
+const ACTOR: &str = "web admin";
+
+/// For the hello of a stream to the address of `enroll`.
+pub(super) fn state(cluster: &Cluster, enroll: &Enroll) -> Result<ResumeState, TableError> {
+    let tables = cluster.view();
+    let (meta, kept) = (rows::meta(&tables)?, resume::row(&tables)?);
+    Ok(ResumeState {
+        acked: meta.outbox_acked,
+        last: meta.outbox_next.saturating_sub(1),
+        enrolled_after: kept.enrolled_after,
+        instance: *INSTANCE,
+        site: enroll.site.clone(),
+        ticket: kept.ticket,
+        removals_sha256: resume::is_supported(&meta)
+            .then(|| digest(&SHA256, &kept.removals).as_ref().to_vec().into()),
+        url: enroll.url.clone(),
+        next_url: kept.next_url,
+    })
+}
+
+pub(super) async fn commit(cluster: &Cluster, what: Update) -> Result<(), ProposeError> {
+    let command = Kind::UpdateUpstream(UpdateUpstream { by: ACTOR.to_owned(), what: Some(what) });
+    cluster.propose_as_leader(command, COMMIT_TIMEOUT).await.map(drop)
+}
+
+/// Keeps a ticket or a list of removals. One that is not committed comes again on the next stream.
+pub(super) async fn keep(cluster: &Cluster, note: Update) {
+    let is_supported = rows::meta(&cluster.view()).is_ok_and(|meta| resume::is_supported(&meta));
+    if is_supported
+        && note.encoded_len() <= resume::MAX_KEPT_BYTES
+        && let Err(error) = commit(cluster, note).await
+    {
+        tracing::debug!(%error, "a note of the Web Admin was not committed");
+    }
+}
+
+/// Sends the readings that the Web Admin has lost, on a stream whose hello named this privacy `mask`.
+pub(super) async fn replay(
+    cluster: &Cluster,
+    request: &Replay,
+    (epoch, mask): (Epoch, u32),
+    up: &mpsc::Sender<FromSite>,
+    down: &mut Streaming<ToSite>,
+) -> anyhow::Result<UpstreamSessionEnd> {
+    tracing::warn!(after = request.after, "the Web Admin has lost readings: sending them again");
+    let mut replay = HistoryReplay::new(request);
+    loop {
+        tokio::task::yield_now().await;
+        let page = {
+            let tables = cluster.view();
+            let (meta, mut page) = (rows::meta(&tables)?, replay.next_page(&tables)?);
+            if meta.mask != mask {
+                return Ok(UpstreamSessionEnd::Changed);
+            }
+            for entry in &mut page.entries {
+                *entry = privacy::mask_entry(&tables, &meta, entry.clone())?;
+            }
+            page
+        };
+        let is_last = page.last;
+        if is_last {
+            // Before the page, after which the Web Admin does not ask again.
+            resync(cluster).await?;
+        } else if page.entries.is_empty() {
+            continue;
+        }
+        up.send(FromSite { epoch: epoch.0, what: Some(Up::History(page)) })
+            .await
+            .context("send to the Web Admin")?;
+        let answer = tokio::time::timeout(Duration::from_millis(RECEIPT_TIMEOUT_MS), down.message()).await;
+        match answer.ok().and_then(|answer| answer.ok()??.what) {
+            Some(Down::HistoryStored(_)) if is_last => return Ok(UpstreamSessionEnd::Replayed),
+            Some(Down::HistoryStored(_)) => {}
+            Some(Down::Refused(refused)) => return Ok(UpstreamSessionEnd::Refused(refused.reason, 0)),
+            _ => anyhow::bail!("the link ended while readings were sent again"),
+        }
+    }
+}
+
+/// Queues all devices and open alerts: the history has no merges, typed names or alerts.
+async fn resync(cluster: &Cluster) -> anyhow::Result<()> {
+    let meta = rows::meta(&cluster.view())?;
+    if resume::is_supported(&meta) {
+        return Ok(commit(cluster, Update::Resync(true)).await?);
+    }
+    // Repeating the enrolment has the same effect, and members of earlier releases know that command.
+    let identities = rows::members(&cluster.view())?
+        .into_iter()
+        .map(|member| UpstreamIdentity { node: member.id, certificate_der: member.upstream_certificate_der })
+        .collect();
+    let enroll = Enroll { identities, by: ACTOR.to_owned(), ..meta.upstream.context("not enrolled")? };
+    Ok(cluster.propose_as_leader(Kind::Enroll(enroll), COMMIT_TIMEOUT).await.map(drop)?)
+}
