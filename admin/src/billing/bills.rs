@@ -24,7 +24,7 @@ use crate::clock;
 use crate::database::{self, AdminStoreError, int, uint};
 use crate::model::tally;
 use crate::store::sites::lock_site;
-use crate::store::{AdminStore, delivery_queue};
+use crate::store::{AdminStore, delivery_queue, recovery};
 
 /// Time after startup in which sites can deliver their backlog, before a period is finalised without it.
 const CATCH_UP_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -54,7 +54,7 @@ pub(crate) async fn run_finalizing(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    let started = tokio::time::Instant::now();
+    let mut started = recovery::ServerUptime::start();
     let finalizing = async {
         loop {
             let step = match started.elapsed() >= CATCH_UP_PERIOD {
@@ -87,7 +87,9 @@ async fn update_machines(store: &AdminStore, now: Millis) -> Result<(), AdminSto
 pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
     update_machines(store, now).await?;
     archive_ended(store, now).await?;
-    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let mut sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
+    let held = recovery::held_sites(&mut *store.read.acquire().await?).await?;
+    sites.retain(|site| !held.contains(&site.key));
     if sites.iter().all(|site| due_period(site, (now, u64::MAX)).is_none()) {
         return Ok(false);
     }
@@ -128,7 +130,8 @@ async fn store_bills(
     // Another server may have been quicker, or the schedule may have changed.
     let sites = site_billing(store, &mut tx, Some(customer)).await?;
     let mut due: Vec<SitePeriod> = sites.iter().filter_map(|site| due_period(site, times)).collect();
-    due.retain(|of| of.customer_key == customer);
+    let held = recovery::held_sites(&mut tx).await?;
+    due.retain(|of| of.customer_key == customer && !held.contains(&of.site.key));
     let Some(first) = due.iter().map(|of| of.period).min_by_key(|period| (period.to, period.from)) else {
         return Ok(false);
     };

@@ -1,9 +1,13 @@
 //! Management of sites: adding, new one-time codes, renaming, moving to another customer, and revoking.
+//! `recovery` and `unknown` have what an admin does after a restore, and `address` announces a new address.
 //!
 //! A row of `sites` is one registration. A site that was enrolled again has several, which share its name or its
 //! cluster. Renaming and moving take them all along, so that readings and bills stay with the site.
 
+pub(crate) mod address;
 pub(crate) mod enrolment;
+pub(crate) mod recovery;
+pub(crate) mod unknown;
 
 use quire_proto::id::Millis;
 use sqlx::{Any, AssertSqlSafe, Transaction};
@@ -275,4 +279,17 @@ pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<
     tx.commit().await?;
     store.notify_changed();
     Ok(true)
+}
+
+/// Dismisses the notices of two copies and of lost settings.
+pub(crate) async fn dismiss_notices(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
+    let key = store.site(name, now).await?.key;
+    let mut tx = store.begin().await?;
+    let dismiss =
+        sqlx::query("UPDATE sites SET copies_at_ms = NULL, settings_lost_at_ms = NULL WHERE key = $1");
+    dismiss.bind(key).execute(&mut *tx).await?;
+    store.audit_site_in(&mut tx, key, "site.dismiss", "").await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
 }
