@@ -324,6 +324,11 @@ def main():
     notify(admin)
     manage(admin)
     bill(admin)
+    assert not admin.call("POST /recovery", 200, {"action": "finish"})["billing_held"]
+    admin.call("POST /recovery", 409, {"action": "accept", "id": "unknown"})
+    address = admin.call("GET /sites/{site}")["web_admin_address"]
+    assert admin.call("POST /address", 202, {"address": address})[0]["job"]
+    admin.call("DELETE /sites/{site}/notices", 204)
     admin.read_everything()
     this_month = {"from": time.strftime("%Y-%m-01", time.gmtime())}
     assert admin.call("GET /usage", query=this_month) and admin.call("GET /usage/sums", query=this_month)
