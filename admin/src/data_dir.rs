@@ -18,6 +18,8 @@ pub(crate) const LOCK_FILE: &str = "serve.lock";
 pub(crate) const SETTINGS_FILE: &str = "server-settings.env";
 /// Exists while `restore` has put only a part of the keys and the database in place.
 pub(crate) const UNFINISHED_RESTORE_MARKER: &str = "restore-unfinished";
+/// Tells the next server that it runs on a backup. It holds the backup's time, in Unix milliseconds.
+pub(crate) const RESTORED_MARKER: &str = "restored";
 
 /// A disk with more free space than this is not low, however large it is.
 const AMPLE_BYTES: u64 = 2 << 30;

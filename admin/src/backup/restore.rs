@@ -17,13 +17,12 @@ use crate::backup::loader;
 use crate::backup::snapshot::SAVED_FILES;
 use crate::clock;
 use crate::data_dir::{
-    self, CA_FILE, EXTERNAL_DATABASE_MARKER, SETTINGS_FILE, SQLITE_FILE, UNFINISHED_RESTORE_MARKER,
+    self, CA_FILE, EXTERNAL_DATABASE_MARKER, RESTORED_MARKER, SETTINGS_FILE, SQLITE_FILE,
+    UNFINISHED_RESTORE_MARKER,
 };
 use crate::database::{self, DatabaseKind, DatabaseUrl, migrations};
 use crate::store::AdminStore;
 
-/// Tells the next server that it runs on a backup. It holds the backup's time, in Unix milliseconds.
-const RESTORED_MARKER: &str = "restored";
 /// A copy of the old server's settings that the next server does not overwrite.
 pub(crate) const RESTORED_SETTINGS_FILE: &str = "restored-settings.env";
 /// Where the SQLite file is while it is loaded.

@@ -5,18 +5,17 @@ use std::time::UNIX_EPOCH;
 
 use crate::authority::write_private;
 use crate::clock;
+use crate::data_dir::RESTORED_MARKER;
 use crate::database::{AdminStoreError, DatabaseKind};
 use crate::store::AdminStore;
 use crate::store::recovery::{RestoreSign, notice_restore};
 
-/// Left by `quire-admin restore`, with the backup's time in Unix milliseconds.
-const RESTORED_FILE: &str = "restored";
 /// Has the creation time of `admin.db`, which no copy of that file keeps.
 const CREATED_FILE: &str = "database-created";
 
 /// Records a restore if the directory shows one, and then removes the signs.
 pub(super) async fn check(store: &AdminStore) -> Result<(), AdminStoreError> {
-    let (restored_file, created_file) = (store.dir.join(RESTORED_FILE), store.dir.join(CREATED_FILE));
+    let (restored_file, created_file) = (store.dir.join(RESTORED_MARKER), store.dir.join(CREATED_FILE));
     let restored = fs::read_to_string(&restored_file).ok();
     let recorded = fs::read_to_string(&created_file).ok();
     let created = creation_time(store).filter(|created| Some(created) != recorded.as_ref());
