@@ -114,8 +114,8 @@ pub(super) async fn replace_if_enrolled(
     }
     end_registration(tx, key, now).await?;
     let successor = sqlx::query_as(
-        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
-         SELECT $1, name, folded, $2, code_sha256, code_expires_ms, customer FROM sites WHERE key = $3
+        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer, overdue_after_ms)
+         SELECT $1, name, folded, $2, code_sha256, code_expires_ms, customer, overdue_after_ms FROM sites WHERE key = $3
          RETURNING key, id",
     );
     let successor = successor.bind(random_word(SITE_ID_CHARS)?).bind(int(now.0)?).bind(key);

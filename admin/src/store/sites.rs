@@ -28,7 +28,7 @@ pub(crate) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Resul
     lock.bind(site).execute(&mut **tx).await.map(drop)
 }
 
-/// How long after its due time a site counts as overdue. It allows for a leader fail-over, a reconnect of
+/// How long after its due time a site counts as overdue by default. It allows for a leader fail-over, a reconnect of
 /// the site's network, or a restart of this server.
 pub(crate) const OVERDUE_GRACE_MS: u64 = 120_000;
 /// A larger offset is reported as a wrong clock. It allows for a check-in that waits behind a batch.
@@ -47,6 +47,7 @@ struct SiteRow {
     revoked_at_ms: Option<i64>,
     last_message_ms: Option<i64>,
     check_in_ms: Option<i64>,
+    overdue_after_ms: i64,
     version: Option<String>,
     members: Option<i64>,
     alive: Option<i64>,
@@ -101,8 +102,9 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
     };
     let connected = row.link.is_some();
     let (last_ms, check_in_ms) = (row.last_message_ms.or(row.enrolled_at_ms), row.check_in_ms.map(uint));
-    let due_ms =
-        uint(last_ms.unwrap_or(0)).saturating_add(check_in_ms.unwrap_or(0)).saturating_add(OVERDUE_GRACE_MS);
+    let due_ms = uint(last_ms.unwrap_or(0))
+        .saturating_add(check_in_ms.unwrap_or(0))
+        .saturating_add(uint(row.overdue_after_ms));
     let mut line = SiteLine {
         fault: row.fault(now),
         catching_up: row.awaited == 1,
@@ -209,7 +211,7 @@ impl AdminStore {
         let sql = format!(
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.code_expires_ms, s.cluster_name, s.enrolled_at_ms,
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
-                    s.clock_off_ms, c.epoch, c.through, l.site AS link,
+                    s.clock_off_ms, s.overdue_after_ms, c.epoch, c.through, l.site AS link,
                     CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,
                     o.name AS customer, q.silent, r.site AS reports, r.node_versions,
                     s.refusal, s.stuck, r.not_collecting, s.certified_at_ms, s.copies_at_ms, s.settings_lost_at_ms,
@@ -236,9 +238,10 @@ impl AdminStore {
             "SELECT s.key, CASE WHEN s.revoked_at_ms IS NULL THEN 'overdue' ELSE 'revoked' END
              FROM sites s LEFT JOIN live_links l ON l.site = s.key
              WHERE s.revoked_at_ms IS NOT NULL
-                OR (l.site IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) < $1 - coalesce(s.check_in_ms, 0))",
+                OR (l.site IS NULL
+                    AND coalesce(s.last_message_ms, s.enrolled_at_ms) < $1 - s.overdue_after_ms - coalesce(s.check_in_ms, 0))",
         ));
-        Ok(sites.bind(int(now.0.saturating_sub(OVERDUE_GRACE_MS))?).fetch_all(&self.read).await?)
+        Ok(sites.bind(int(now.0)?).fetch_all(&self.read).await?)
     }
 
     /// The name of each site in scope that has devices, and of its customer.
