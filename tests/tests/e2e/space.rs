@@ -176,7 +176,7 @@ fn the_web_admin_warns_of_a_full_disk_and_stores_readings_as_soon_as_there_is_sp
     ensure!((warned, warnings()?) == ([true; 2], [false; 2]), "{warned:?}");
     ensure!(refused.code == 1 && refused.stderr.contains("nearly full"), "{refused:?}");
     elsewhere.ok()?;
-    cluster.kill_admin()?;
+    cluster.stop_all()?;
     drop(disk);
     cluster.finish()
 }
