@@ -198,7 +198,12 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
         busy.push(other.welcomed(admin.listen, 1, 5).await.0);
     }
     let mut other = database::connect(dir.path()).await;
-    other.execute("BEGIN; LOCK TABLE readings").await.unwrap();
+    // The supplies task visits each new site, and would wait for the lock with the last writer.
+    let visited = "SELECT count(*) FROM supply_progress";
+    let idle =
+        async { while sqlx::query_scalar::<_, i64>(visited).fetch_one(&mut other).await.unwrap() < 11 {} };
+    tokio::time::timeout(Duration::from_secs(60), idle).await.expect("all sites are visited within 60 s");
+    other.execute("BEGIN; LOCK TABLE readings IN EXCLUSIVE MODE").await.unwrap();
     for link in &mut busy {
         let entries = entries(1, 2).into_iter().map(Into::into).collect();
         link.send(5, from_site::What::Batch(Batch { first_seq: 1, entries })).await;

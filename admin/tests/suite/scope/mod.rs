@@ -167,7 +167,9 @@ async fn events_are_scoped(world: &ScopeWorld) {
         world.links[1].check_in(EPOCH).await;
         assert!(all.chunk().await.unwrap().is_some());
     }
-    database::execute(world.dir.path(), "DELETE FROM api_tokens WHERE name = 'watcher'").await;
+    // A deletion would also empty the token's scope, which the stream may report before it ends.
+    let expire = "UPDATE api_tokens SET expires_at_ms = 1, name = 'former' WHERE name = 'watcher'";
+    database::execute(world.dir.path(), expire).await;
     let heard = quiet.text().await.unwrap();
     assert!(!heard.contains("change"), "{heard}");
 
