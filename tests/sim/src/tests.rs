@@ -114,5 +114,7 @@ fn clusters_survive_everything_that_breaks() {
 
 #[test]
 fn what_was_found_once_stays_mended() {
-    run_and_check(REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes)));
+    let seeds = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
+    // The test above runs the others.
+    run_and_check(seeds.filter(|(seed, minutes)| *seed > SEEDS || *minutes != MINUTES));
 }
