@@ -262,7 +262,7 @@ async fn a_site_that_did_not_come_when_it_should_is_overdue() {
         ("service", 0, 3, true, "overdue"),
     ] {
         let last_ms = i64::try_from(clock::now().0).unwrap() - minutes * 60_000;
-        let heard = "UPDATE sites SET enrolled_at_ms = 1, alive = 3, last_message_ms = $1, check_in_ms = $2";
+        let heard = "UPDATE sites SET enrolled_at_ms = $1, alive = 3, last_message_ms = $1, check_in_ms = $2";
         store.execute(sqlx::query(heard).bind(last_ms).bind(check_in_ms)).await.unwrap();
         let (_, _, body) = ask(&router, "/api/v1/sites", &here).await;
         let sites: serde_json::Value = serde_json::from_str(&body).unwrap();

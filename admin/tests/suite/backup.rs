@@ -151,8 +151,11 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
         "a removed customer's key is not used again"
     );
 
+    let mark = sqlx::query_scalar::<_, i64>("SELECT through FROM clusters");
+    let through = mark.fetch_one(&mut new.connect().await).await.unwrap().cast_unsigned();
     let admin = AdminFixture::start(&new.dir).await;
-    let (mut link, through) = cluster.welcomed(admin.listen, 1, 6).await;
+    let (mut link, told) = cluster.welcomed(admin.listen, 1, 6).await;
+    assert_eq!(told, 0, "a site that cannot replay continues where its outbox begins");
     assert!(through >= 100);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), through, "all tables are of one moment");
     assert_eq!(received(link.batch(6, through + 1, entries(through + 1, sent + 5)).await), sent + 5);
