@@ -31,7 +31,9 @@ use crate::store::AdminStore;
 
 #[derive(Args, Debug)]
 pub(super) struct BillingOptions {
-    /// By whose midnight days begin [default: the stored one]
+    /// By whose midnight days begin. A zone that `serve` has stored replaces the default
+    /// [default: UTC]
+    #[arg(verbatim_doc_comment)]
     #[arg(long, global = true, value_name = "ZONE", value_parser = period::parse_time_zone)]
     time_zone: Option<jiff::tz::TimeZone>,
     #[command(subcommand)]

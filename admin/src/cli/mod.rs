@@ -217,8 +217,9 @@ struct Serve {
 
 #[derive(Args, Debug)]
 struct Zone {
-    /// By whose midnight days and months begin: Europe/Berlin; `serve` stores it [default: the stored one, at first UTC]
-    #[arg(long, value_name = "ZONE", value_parser = period::parse_time_zone)]
+    /// By whose midnight days and months begin: Europe/Berlin. `serve` stores it, which replaces the default
+    /// [default: UTC]
+    #[arg(verbatim_doc_comment, long, value_name = "ZONE", value_parser = period::parse_time_zone)]
     time_zone: Option<TimeZone>,
 }
 
@@ -474,6 +475,19 @@ mod tests {
     #[test]
     fn the_command_line_is_sound() {
         quire_web::with_environment(Cli::command()).debug_assert();
+    }
+
+    #[test]
+    fn the_help_names_values_and_defaults() {
+        for (name, text) in [
+            ("alerts", "[possible values: yes, no, all"),
+            ("supplies", "[default: yes]"),
+            ("usage", "[default: UTC]"),
+            ("billing", "[default: UTC]"),
+        ] {
+            let help = Cli::command().find_subcommand_mut(name).unwrap().render_long_help().to_string();
+            assert!(help.contains(text), "{help}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::supplies::{
 };
 
 #[derive(Args, Debug)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, mut_arg("managed", |arg| arg.default_value("yes")))]
 pub(super) struct SuppliesArgs {
     #[command(flatten)]
     list: List,
@@ -39,6 +39,7 @@ enum SuppliesCommand {
     /// Undo the orders of supplies of a device
     UndoOrder(NamedSupplies),
     /// List replaced cartridges with the pages that they gave, the latest first
+    #[command(mut_arg("managed", |arg| arg.default_value("yes")))]
     Cartridges {
         #[command(flatten)]
         list: List,

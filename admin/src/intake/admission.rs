@@ -159,7 +159,8 @@ pub(crate) async fn check_in(
     .bind(int(check_in.pending)?)
     .bind(int(check_in.at_ms)?.saturating_sub(int(now.0)?))
     .bind(holder.site)
-.bind(int(now.0.saturating_sub(STUCK_AFTER_MS))?)    .execute(&mut *tx)
+    .bind(int(now.0.saturating_sub(STUCK_AFTER_MS))?)
+    .execute(&mut *tx)
     .await?;
     resume::note_pending(&mut tx, (holder.site, &fence), check_in.pending).await?;
     mark_removed_nodes(&mut tx, holder.site, &check_in.nodes, now).await?;

@@ -336,7 +336,8 @@ pub(crate) async fn put_status(
         .bind(int(now.0)?)
         .bind(holder.site)
         .bind(node_versions(&report))
-.bind(i64::from(is_not_collecting(&report)))        .execute(&mut *tx)
+        .bind(i64::from(is_not_collecting(&report)))
+        .execute(&mut *tx)
         .await?;
     }
     tx.commit().await?;

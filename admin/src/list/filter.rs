@@ -76,6 +76,9 @@ pub struct ListFilter {
     pub customer: Option<String>,
     /// Only managed devices (yes or true), only the others (no or false), or all
     #[arg(long, value_name = "yes|no|all", num_args = 0..=1, default_missing_value = "yes")]
+    #[arg(
+        help = "Only managed devices (yes or true), only the others (no or false), or all\n[possible values: yes, no, all]"
+    )]
     #[param(value_type = Option<String>)]
     pub managed: Option<ManagedFilter>,
 }
