@@ -382,7 +382,7 @@ pub(crate) async fn site_billing(
          WHERE $1 = 0 OR c.key = $1 OR s.key IN (SELECT site FROM site_moves WHERE customer = $1) ORDER BY s.key",
     );
     let rows: Vec<SiteRow> = sqlx::query_as(sql).bind(customer.unwrap_or(0)).fetch_all(&mut *db).await?;
-    // A former customer's schedule applies whoever asks. `PayerRow::payer` hides its name.
+    // A former customer's schedule applies in every caller's scope. `PayerRow::payer` hides its name.
     let moves = sqlx::query_as::<_, MoveRow>(
         "SELECT * FROM site_moves m JOIN customers c ON c.key = m.customer ORDER BY m.until_ms",
     );

@@ -44,7 +44,7 @@ pub(crate) struct PageFrame {
 }
 
 impl PageFrame {
-    /// What is wrong with the server itself. Those who see only some customers are not told.
+    /// Warnings about the server itself. Pages hide them from users who are limited to some customers.
     pub(crate) fn server_warnings(store: &AdminStore) -> Vec<String> {
         if !store.is_unrestricted() {
             return Vec::new();

@@ -1,7 +1,7 @@
 //! Copies of a node: their detection, and the return of the one that gave way.
 //!
 //! Two copies outbid each other's claims until one gives way (`quire_coordinator::state`). If the other one is then
-//! deleted, nobody holds the highest epoch.
+//! deleted, no running node has the highest accepted epoch.
 
 use quire_coordinator::raft::recover::next_base;
 use quire_proto::id::Millis;

@@ -358,7 +358,7 @@ pub(crate) async fn end_registration(
         .bind(key)
         .execute(&mut **tx)
         .await?;
-    // Nobody tells their end any more.
+    // A revoked site cannot report that its alerts have cleared.
     sqlx::query(
             "UPDATE alerts SET open = 0, why = 'the site was revoked', cleared_at_ms = $1 WHERE open = 1 AND site = $2",
         )

@@ -101,7 +101,7 @@ async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
 async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
     let (_dir, admin, cluster) = enrolled().await;
     received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, entries(1, 3)).await);
-    // Such a site leaves when it is told a mark below its own, and takes 0 for a new Web Admin.
+    // Such a site closes the stream if the welcome's mark is below its own. It accepts a mark of 0.
     let mut link = eventually("a welcome without a mark", async || {
         let (link, through) = cluster.welcomed(admin.listen, 1, EPOCH).await;
         (through == 0).then_some(link)
