@@ -1,0 +1,1 @@
+//! The program that installs a release on a Quire node, and rolls it back.
