@@ -4,14 +4,14 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test upgrade-test build dist dist-test windows windows-test image tools bench sim accidents fuzz setup lint lint-sources fmt clean containers deny
+.PHONY: help demo check test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint lint-sources fmt clean containers deny
 
 # Cargo with a compiled RocksDB: Debian's, or with --release a static one.
 CARGO := deploy/cargo.sh
 WINDOWS_CARGO := deploy/windows/cargo.sh
 WINDOWS_EXE := target/windows/x86_64-pc-windows-gnu/release/quire.exe
 # Programs are selected with --bin, not --package, so that all targets use the same features and share what is compiled.
-PRODUCTS := --bin quire --bin quire-admin
+PRODUCTS := --bin quire --bin quire-admin --bin quire-updater
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -33,11 +33,11 @@ upgrade-test: ## upgrade a cluster of each release node by node, with its real p
 	@deploy/setup.sh build
 	@exec tests/upgrade-test.sh
 
-build: ## release programs: target/release/quire and target/release/quire-admin
+build: ## release programs in target/release: quire, quire-admin and quire-updater
 	@deploy/setup.sh build
 	$(CARGO) build --release --locked $(PRODUCTS)
 
-dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; SIGNING_KEY=ID signs them with GnuPG
+dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; RELEASE_KEY=FILE signs for updates, SIGNING_KEY=ID with GnuPG
 	@deploy/setup.sh dist
 	deploy/dist/dist.sh target/release target/dist
 
@@ -48,15 +48,21 @@ dist-test: dist ## install the packages in clean containers with systemd: cluste
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist
 
-windows: ## quire.exe and its MSI in target/dist; WINDOWS_CERTIFICATE=FILE signs them (deploy/README.md)
+update-test: ## install from a link and update, with faults, in containers with systemd; PARTS="crash" for a part
+	@deploy/setup.sh dist-test
+	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
+	deploy/dist/update-test.sh target/debug $(PARTS)
+
+windows: ## quire.exe and its MSI in target/dist; WINDOWS_SIGN_COMMAND or WINDOWS_CERTIFICATE signs them (deploy/README.md)
 	@deploy/setup.sh windows
-	$(WINDOWS_CARGO) build --release --locked -p quire-node --bin quire
+	$(WINDOWS_CARGO) build --release --locked -p quire-node -p quire-updater --bin quire --bin quire-updater
 	deploy/windows/msi.sh $(WINDOWS_EXE) target/dist
 
 windows-test: windows ## quire.exe and its MSI under Wine, beside Linux nodes; PARTS="discover" for a part; as root
 	@deploy/setup.sh windows-test
 	@tests/python-setup.sh
 	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
+	$(WINDOWS_CARGO) build --release --locked -p quire-node -p quire-updater -p quire-platform --example stand_in_node
 	tests/windows/run.sh $(WINDOWS_EXE) target/debug $(PARTS)
 
 image: dist ## container images from the packages: quire and quire-compose; CHROMIUM=1 adds quire:chromium
@@ -101,7 +107,7 @@ lint: lint-sources ## formatting, shellcheck, ruff, mypy, dependency policy and 
 # What compiles nothing.
 lint-sources: deny
 	$(CARGO) fmt --all --check
-	shellcheck .ci/run deploy/dist/debian/post* $$(find deploy tests -name '*.sh' -not -path '*/target/*')
+	shellcheck .ci/run deploy/dist/debian/post* deploy/dist/debian/*.preinst $$(find deploy tests -name '*.sh' -not -path '*/target/*')
 	@tests/python-setup.sh
 	target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
 	target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows

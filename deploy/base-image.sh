@@ -2,7 +2,7 @@
 # Makes a minimal Debian image from the distribution's packages, where no image registry can be reached, and prints its name.
 #
 #     base-image.sh [12|13]               quire-base:12, which already holds what the Dockerfile would install
-#     base-image.sh --systemd [12|13]     quire-systemd:12, a machine for tests: systemd, sudo and Python, but no compiler
+#     base-image.sh --systemd [12|13]     quire-systemd:12, a machine for tests: systemd, sudo, curl and Python, but no compiler
 #     base-image.sh --chromium [12|13]    quire-chromium:12, that machine with Chromium
 #
 # It takes the mirrors, proxy and options that apt has on this machine and names none itself. It does nothing when
@@ -23,7 +23,7 @@ image=quire-$kind:$release
 packages=ca-certificates,iproute2
 # Unoptimised programs link Debian 12's RocksDB.
 if [ "$release" = 12 ]; then suite=bookworm packages+=,librocksdb7.8; else suite=trixie; fi
-[ "$kind" = base ] || packages+=,systemd,systemd-sysv,dbus,sudo,python3
+[ "$kind" = base ] || packages+=,systemd,systemd-sysv,dbus,sudo,python3,curl
 [ "$kind" != chromium ] || packages+=,chromium
 
 if [ -z "$force" ] && docker image inspect "$image" >/dev/null 2>&1; then

@@ -10,10 +10,12 @@ set -euo pipefail
 # A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour.
 build=(make g++ libclang-dev librocksdb-dev jq)
 # What makes the packages.
-dist=(dpkg-dev xz-utils python3 gnupg)
+dist=(dpkg-dev xz-utils python3 gnupg openssl jq)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
 # PostgreSQL, of which the tests start a server of their own.
 test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
+# A reverse proxy, an ACME server and an OpenID provider.
+test+=(nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 libfaketime)
@@ -144,6 +146,9 @@ install_packages() {
     done
     [ ${#missing[@]} -gt 0 ] || return 0
     echo "setup: installing ${missing[*]}" >&2
+    # Otherwise the package sets up a database, and fails without a server for it.
+    [[ " ${missing[*]} " != *" glewlwyd "* ]] ||
+        echo 'glewlwyd glewlwyd/config_type select No configuration' | "${as_root[@]}" debconf-set-selections
     apt install -y --no-install-recommends "${missing[@]}"
 
     not_at_boot snmpd snmpd snmpd.service
@@ -154,6 +159,8 @@ install_packages() {
     not_at_boot postgresql postgresql postgresql.service
     not_at_boot prometheus prometheus prometheus.service
     not_at_boot pgbouncer pgbouncer pgbouncer.service
+    not_at_boot nginx-light nginx nginx.service
+    not_at_boot glewlwyd glewlwyd glewlwyd.service
 }
 
 # The packages come first: the Cargo tools need a C compiler.

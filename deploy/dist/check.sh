@@ -43,6 +43,14 @@ for name in quire quire-admin; do
     needs_at_most "$program" GLIBC 2.35
     needs_at_most "$program" GLIBCXX 3.4.30
 
+    if [ "$name" = quire ]; then
+        needs_at_most "$program-updater" GLIBC 2.35
+        cmp "$tree/usr/lib/systemd/system/quire-updater.service" "$root/deploy/quire-updater.service"
+        for unit in quire quire-updater; do
+            grep -qF "$unit.service" "$tree/DEBIAN/prerm" || fail "the removal of $package does not stop $unit.service"
+        done
+    fi
+
     if [ -n "$release" ]; then
         [ "$(stat -c %s "$package")" -lt 20000000 ] || fail "$package has 20 MB or more"
         ! grep librocksdb "$tree/DEBIAN/control" || fail "$package depends on Debian's RocksDB"
@@ -50,7 +58,7 @@ for name in quire quire-admin; do
         cp "$package" "$work"
     else
         # lintian reads every string of a program, which takes minutes for an unoptimised one. It gets a small one instead.
-        cp /usr/bin/true "$program"
+        for file in "$tree"/usr/bin/*; do cp /usr/bin/true "$file"; done
         rm -f "$tree"/DEBIAN/{md5,sha256}sums
         dpkg-deb --root-owner-group -Zgzip -z1 --build "$tree" "$work/$package" >/dev/null
     fi

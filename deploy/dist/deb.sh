@@ -54,13 +54,14 @@ stage_files() {
 version=${version/-/\~}
 stage_files quire quire-node node.env
 stage_files quire-admin quire-admin admin.env
+strip -o "$stage/release/quire-updater" "$programs/quire-updater"
 
 for crate in quire-node quire-admin; do
     CARGO_TARGET_DIR=$stage cargo deb --quiet --locked --no-build --no-strip --compress-system "${compression[@]}" \
         --package "$crate" --deb-version "$version" --output "$out/"
 done
 if [ -n "$tree" ]; then
-    install -D -t "$tree/bin" "$stage"/release/{quire,quire-admin}
+    install -D -t "$tree/bin" "$stage"/release/{quire,quire-admin,quire-updater}
     for name in quire quire-admin; do cp -rT "$stage/release/share/$name" "$tree/share"; done
     rm -r "$tree/share/lintian"
 fi

@@ -3,6 +3,7 @@
 #
 #     dist.sh [--fast] PROGRAMS OUT
 #
+# With RELEASE_KEY, the publisher's private key, it signs a manifest for install links and updates (manifest.sh).
 # With SIGNING_KEY, a key in the caller's GnuPG keyring, it also writes the signature SHA256SUMS.asc.
 set -euo pipefail
 umask 022
@@ -12,6 +13,8 @@ if [ "${1:-}" = --fast ]; then options=(--fast) compressor=(gzip -1n) suffix=gz 
 [ $# = 2 ] || { echo "usage: $0 [--fast] PROGRAMS OUT" >&2; exit 2; }
 mkdir -p "$2"
 programs=$(realpath "$1") out=$(realpath "$2")
+[ -z "${RELEASE_KEY:-}" ] || RELEASE_KEY=$(realpath "$RELEASE_KEY")
+[ -z "${RELEASE_PASSWORD_FILE:-}" ] || RELEASE_PASSWORD_FILE=$(realpath "$RELEASE_PASSWORD_FILE")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=deploy/dist/source-date.sh
 . deploy/dist/source-date.sh
@@ -28,7 +31,10 @@ name=quire-$version-$(uname -m)-linux
 files=$work/files tree=$work/$name
 
 deploy/dist/deb.sh "${options[@]}" "$programs" "$files" "$tree" >/dev/null
-install -D -m 644 -t "$tree/lib/systemd/system" deploy/quire.service deploy/quire-admin.service
+if [ -n "${RELEASE_KEY:-}" ]; then
+    deploy/dist/manifest.sh "$version" "$(uname -m)-linux" "$files" "$tree/bin/quire" "$files"/quire_*.deb
+fi
+install -D -m 644 -t "$tree/lib/systemd/system" deploy/quire{,-admin,-updater}.service
 install -D -m 644 deploy/quire.sysusers.conf "$tree/lib/sysusers.d/quire.conf"
 install -m 644 -t "$tree/share/doc/quire" LICENSE-APACHE deploy/README.md
 tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --format=gnu -c "$name" |
@@ -42,6 +48,6 @@ sha256sum -- * >"$work/SHA256SUMS"
 mv "$work/SHA256SUMS" .
 [ -z "${SIGNING_KEY:-}" ] || gpg --local-user "$SIGNING_KEY" --armor --detach-sign SHA256SUMS
 # An earlier version's packages would match `quire_*.deb`, too.
-rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*-linux.tar.?z,quire-*.cdx.json,SHA256SUMS.asc}
+rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*-linux.{tar.?z,bin,manifest.*},quire-*.cdx.json,SHA256SUMS.asc}
 cp -- * "$out"
 stat --format "%10s  $out/%n" -- *

@@ -10,59 +10,13 @@ set -euo pipefail
 [ $# = 2 ] || { echo "usage: $0 PACKAGES PROGRAMS" >&2; exit 2; }
 packages=$(realpath "$1") programs=$(realpath "$2")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-# shellcheck source=deploy/dist/machines.sh
-. deploy/dist/machines.sh
+# shellcheck source=deploy/dist/harness.sh
+. deploy/dist/harness.sh
 
 site=quire-dist net=10.215.0 printers=12
 nodes=("$site-n1" "$site-n2" "$site-n3") admin=$site-admin
 machines=("${nodes[@]}" "$admin" "$site-printers" "$site-old")
 work=$(mktemp -d)
-
-step() { printf '\n== %s\n' "$*"; }
-fail() { echo "dist-test: $*" >&2; exit 1; }
-on() { docker exec --interactive "$@"; }
-json() { on "$@" --format json </dev/null; }
-
-# await WHAT COMMAND...: two minutes at most.
-await() {
-    local deadline=$((SECONDS + 120))
-    until "${@:2}" >"$work/last" 2>&1; do
-        [ "$SECONDS" -lt "$deadline" ] || fail "gave up waiting for $1: $(tail -n 5 "$work/last")"
-        sleep 0.3
-    done
-}
-
-# in_parallel FUNCTION MACHINE...
-in_parallel() {
-    local machine pid pids=()
-    for machine in "${@:2}"; do
-        "$1" "$machine" &
-        pids+=($!)
-    done
-    for pid in "${pids[@]}"; do wait "$pid"; done
-}
-
-remove_machines() {
-    docker rm --force --volumes "${machines[@]}" >/dev/null 2>&1 || true
-    docker network rm "$site" >/dev/null 2>&1 || true
-}
-
-finish() {
-    local status=$? machine
-    if [ "$status" != 0 ]; then
-        for machine in "${machines[@]}"; do
-            docker exec "$machine" journalctl --quiet --no-pager --lines 12 --unit 'quire*' 2>/dev/null | grep -v -e /setup -e /welcome || true
-        done
-    fi
-    [[ $status != 0 && -n ${KEEP:-} ]] || remove_machines
-    rm -rf "$work"
-}
-
-# apt_on MACHINE ARGUMENTS: the output goes to $work/MACHINE.apt.
-apt_on() {
-    on --env DEBIAN_FRONTEND=noninteractive "$1" sh -c "cd /root && apt-get -y -q $2" </dev/null >"$work/$1.apt" 2>&1 ||
-        fail "apt-get $2 on $1: $(cat "$work/$1.apt")"
-}
 
 leader() { json "$1" quire status | jq -er 'select(.quorum) | .leader'; }
 has_other_leader() { json "$1" quire status | jq -e --arg old "$2" '.quorum and .leader != $old and .upstream.state == "connected"'; }
@@ -104,11 +58,7 @@ prepare() {
     docker network create --internal --subnet "$net.0/24" "$site" >/dev/null
     in_parallel prepare_machine "${nodes[@]}" "$admin" "$site-old"
 
-    docker run --detach --init --name "$site-printers" --network "$site" --ip "$net.100" --cap-add NET_ADMIN "$debian12" \
-        sleep 3600 >/dev/null
-    docker cp --quiet "$work/programs/quire-fleet" "$site-printers:/usr/local/bin/"
-    for host in $(seq 101 $((100 + printers))); do echo "address add $net.$host/24 dev eth0"; done | on "$site-printers" ip -batch -
-    docker exec --detach "$site-printers" quire-fleet --base "$net.101" --port 161 --printers "$printers" --others 0 --any-address
+    start_printers "$debian12" "$work/programs/quire-fleet"
 }
 
 install_package() {

@@ -13,3 +13,4 @@ pub mod system;
 pub mod tcp;
 pub mod traceroute;
 pub mod udp;
+pub mod update;
