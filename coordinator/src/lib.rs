@@ -16,4 +16,5 @@ pub mod schedule;
 pub mod settings;
 pub mod state;
 pub mod store;
+pub mod update;
 pub mod upstream;

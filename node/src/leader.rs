@@ -1,5 +1,5 @@
 //! The leader's periodic duties besides replication: its claim, the unit plan, membership, the cluster
-//! version and key rotation.
+//! version, updates and key rotation.
 //!
 //! Invariant: Raft's role alone never proves leadership. The leader plans, and holds the upstream link, only
 //! under a claim that was committed in its current term and is renewed by further commits. The claim's
@@ -14,6 +14,7 @@
 //! space, cannot hold the upstream link, or has a clock far off those of most other nodes.
 
 mod stale_reach;
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -28,7 +29,8 @@ use quire_coordinator::raft::membership::{
 use quire_coordinator::raft::timing::NodeLatency;
 use quire_coordinator::raft::upgrade;
 use quire_coordinator::store::rows;
-use quire_proto::id::{Epoch, Millis, NodeId};
+use quire_coordinator::update::{node_on_trial, row as update_row};
+use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Claim, ForgetReaches, Heard, Link, Member, Upgrade};
@@ -80,6 +82,8 @@ struct PlanInputs {
     explored_index: u64,
     /// Lazy balancing depends on time too.
     turn: u64,
+    /// The node that tries a release, and the unit that it needs for that.
+    trial: Option<(NodeId, UnitId)>,
 }
 
 impl Leader {
@@ -165,6 +169,7 @@ impl Leader {
         // The plan first: a lost node's units are looked after before its vote is.
         self.plan(epoch, &members).await?;
         self.reconcile_membership(&members).await;
+        self.advance_update(&members).await?;
         self.upgrade(&members).await?;
         self.cluster.advance_rotation(epoch, &self.alive(&members)).await?;
         self.step_down_if_unfit(&members).await;
@@ -176,6 +181,9 @@ impl Leader {
         let Some(version) = upgrade::next_version(&rows::meta(&self.cluster.view())?, members) else {
             return Ok(());
         };
+        if node_on_trial(&update_row(&self.cluster.view())?).is_some() {
+            return Ok(());
+        }
         match self.cluster.propose_as_leader(Kind::Upgrade(Upgrade { version }), COMMIT_TIMEOUT).await {
             Ok(_) => tracing::info!(version, "every node knows this cluster version: it is in force"),
             Err(error) => {
@@ -309,6 +317,7 @@ impl Leader {
             ways,
             explored_index: meta.explored_index,
             turn: now.0 / REPLAN_INTERVAL_MS,
+            trial: update_row(&tables)?.turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         };
         if self.planned.as_ref() == Some(&inputs) {
             return Ok(());
@@ -327,7 +336,10 @@ impl Leader {
             }
         };
         let view = PlanView::read(&tables, &settings, self.node_views(members), now)?;
-        let changes = planner::plan(&view);
+        let mut changes = planner::plan(&view);
+        if let Some((node, unit)) = &inputs.trial {
+            view.grant_for_trial(&mut changes, *node, unit);
+        }
         if view.wanted.len() >= planner::MAX_UNITS && !changes.is_empty() {
             tracing::warn!(
                 units = view.wanted.len(),

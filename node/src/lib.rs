@@ -13,7 +13,7 @@
 //! 1. `clock tls telemetry`
 //! 2. `net`
 //! 3. `cluster routes`
-//! 4. `doctor privacy web_probe`
+//! 4. `doctor privacy update web_probe`
 //! 5. `collector leader upstream discovery recorder console alerts`
 //! 6. `config cli fuzz sim lib main`
 
@@ -37,6 +37,7 @@ mod routes;
 pub mod sim;
 mod telemetry;
 pub mod tls;
+mod update;
 mod upstream;
 mod web_probe;
 
@@ -87,6 +88,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let data_dir = options.data_dir.clone();
     console::check_socket_path(&data_dir)?;
     let console_address = checked_console_address(&options).await?;
+    let is_open = console_address.ip().is_loopback() && !options.login;
     net::dns::persist_in(&data_dir);
     let (cluster, console_socket) = if options.needs_setup() {
         let Some((cluster, socket)) = set_up(&options, console_address).await? else {
@@ -123,7 +125,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
             data_dir: data_dir.clone(),
             console: console_address,
         },
-        loopback_only: console_address.ip().is_loopback(),
+        is_open,
         stop: stop.clone(),
         recover: recover.clone(),
     });
@@ -134,11 +136,13 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         scripts: scripts.clone(),
         bundler: bundle_of(&site),
         checks: checks_of(&site),
+        chunks: update::ChunkQueue::new(),
     };
 
     let mut tasks = Tasks::default();
     tasks.spawn("leader", leader.run(stop.clone()));
     tasks.spawn(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
+    tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), tools.chunks.clone(), stop.clone()));
     tasks.spawn("upstream", upstream::run(tools, claim.clone(), tell_link, stop.clone()));
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), claim.clone(), stop.clone()));
     tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), claim, stop.clone()));

@@ -17,7 +17,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["cluster", "routes"],
     // The re-exported crates. Consensus and routes know nothing of devices.
     &["snmp", "device"],
-    &["doctor", "privacy", "web_probe"],
+    &["doctor", "privacy", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
     &["config", "cli", "fuzz", "sim", "lib", "main"],
 ];
@@ -27,15 +27,15 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["clock", "secret"],
     &["database", "authority"],
     &["model", "data_dir"],
-    &["list"],
+    &["list", "sheet"],
     &["store"],
     // The features.
     &["alerts", "backup", "equipment", "supplies"],
     &["privacy"],
     &["jobs"],
-    &["alert_rules", "billing", "bundles"],
+    &["alert_rules", "billing", "bundles", "releases"],
     &["export", "fleet", "intake", "sites"],
-    &["delivery", "link"],
+    &["delivery", "import", "link", "sso"],
     &["console"],
     &["server"],
     &["cli", "sim", "lib", "main"],

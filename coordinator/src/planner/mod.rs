@@ -35,6 +35,7 @@ mod explain;
 pub mod ip_set;
 pub(crate) mod reach;
 pub mod topology;
+mod trial;
 pub mod unit_index;
 mod units;
 mod view;

@@ -543,3 +543,24 @@ fn large_plans_are_even_and_small_changes_small() {
     assert!(owners.last().unwrap() - owners[0] <= 1);
     assert!(second.len() <= *owners.last().unwrap());
 }
+
+#[test]
+fn a_node_on_trial_gets_a_unit_that_it_may_work_on() {
+    let mut view = view(1, 3);
+    view.nodes[2].witness = true;
+    let first = plan(&view);
+    apply(&mut view, &first);
+    let (unit, owner) = view.current.iter().map(|(unit, row)| (unit.clone(), row.owner)).next().unwrap();
+    let idle = NodeId(3 - owner.0);
+    assert_eq!(view.trial_units(idle), [&unit]);
+    assert!(view.trial_units(NodeId(3)).is_empty());
+    let mut changes = Vec::new();
+    view.grant_for_trial(&mut changes, idle, &unit);
+    assert!(matches!(changes[..], [PlanChange::Grant { node, hand_over: true, .. }] if node == idle));
+    view.grant_for_trial(&mut changes, owner, &unit);
+    assert_eq!(changes, [], "the unit stays with the node on trial");
+    for (pin, forbid) in [(Some(owner), vec![]), (None, vec![idle])] {
+        view.placements = vec![ResolvedPlacement { segment: net("10.0.0.0/8"), zone: ANY_ZONE.into(), pin, forbid }];
+        assert!(view.trial_units(idle).is_empty());
+    }
+}

@@ -28,7 +28,7 @@ pub const MIN_CLUSTER_VERSION: u32 = 8;
 pub const VERSION_9: u32 = 9;
 
 /// Release 0.3.0. Adds the identity rule for machines of different models that show the same serial number or MAC address,
-/// and `upstream::resume`.
+/// `upstream::resume` and `update`.
 pub const VERSION_10: u32 = 10;
 
 /// The latest version that all members know, if that is later than the cluster's.

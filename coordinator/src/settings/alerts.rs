@@ -6,6 +6,7 @@ use super::duration_within;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
 use crate::alert::{AlertCondition, BuiltinRule};
+use crate::raft::upgrade::VERSION_10;
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +52,19 @@ pub struct MailSettings {
     pub from: String,
     /// User and password, where the relay wants them.
     pub login: Option<(String, Secret)>,
+    /// For a login by OAuth. The secret of `login` is then the client secret.
+    pub oauth: Option<MailOAuth>,
+}
+
+/// Where the access token for the relay comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MailOAuth {
+    /// The identity provider's token endpoint.
+    pub token_url: String,
+    /// The application's id there.
+    pub client_id: String,
+    /// `None` for that of Microsoft 365.
+    pub scope: Option<String>,
 }
 
 /// How the connection to the relay is protected.
@@ -106,6 +120,7 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
         }
         if rules.len() == MAX_RULES {
             field.reject(format_args!("is one rule too many: there may be {MAX_RULES}"));
+            break;
         }
         let for_ms = held.flatten().unwrap_or(0);
         rules.push(AlertRule { name, condition, for_ms, notify, builtin: None });
@@ -141,7 +156,7 @@ fn targets(field: &TomlField<'_>) -> Vec<NotifyTarget> {
         field.reject(format_args!("names more than {MAX_TARGETS} targets"));
     }
     let mut named: Vec<NotifyTarget> = Vec::new();
-    for target in items.iter().filter_map(|target| target.parsed("\"upstream\"", notify)) {
+    for target in items.iter().take(MAX_TARGETS).filter_map(|target| target.parsed("\"upstream\"", notify)) {
         // Who is named twice is told once.
         if !named.contains(&target) {
             named.push(target);
@@ -209,12 +224,25 @@ pub(super) fn mail(mut form: TomlTable<'_>) -> Option<MailSettings> {
     let relay = relay.and_then(|field| field.parsed("\"smtps://mail.example.org\"", relay_of));
     let from = form.require("from", "write from = \"quire@example.org\"");
     let from = from.and_then(|field| field.parsed("\"quire@example.org\"", mailbox));
-    let (user, password) = (form.take("user"), form.take("password"));
+    let (mut user, mut password, mut oauth) = (form.take("user"), form.take("password"), None);
     let text = |text: &str| match text {
         "" => Err("is empty: write a text, or leave it out"),
         REDACTED => Err("was blanked by `settings show`: write the secret itself"),
         text => Ok(text.to_owned()),
     };
+    if let Some(id) = form.take_since(VERSION_10, "client_id") {
+        if let Some(password) = password {
+            password.reject("is not used with OAuth: remove it, or remove client_id");
+        }
+        let mailbox = user.or_else(|| form.require("user", "write the address of the mailbox that sends"));
+        (user, password) = mailbox.zip(form.require("client_secret", "write the application's secret")).unzip();
+        let url = form.require("token_url", TOKEN_URL_FIX).and_then(|field| field.parsed("a URL", token_url));
+        let scope = form.take("scope").and_then(|field| field.parsed("a scope", text));
+        oauth = url.zip(id.parsed("an id", text)).map(|(token_url, client_id)| MailOAuth { token_url, client_id, scope });
+    }
+    for field in ["client_secret", "token_url", "scope"].into_iter().filter_map(|key| form.take(key)) {
+        field.reject("stands alone: write both it and client_id, or neither");
+    }
     let login = match (user, password) {
         (None, None) => Some(None),
         (Some(user), Some(password)) => {
@@ -226,9 +254,16 @@ pub(super) fn mail(mut form: TomlTable<'_>) -> Option<MailSettings> {
             None
         }
     };
-    form.finish(&["relay", "from", "user", "password"]);
+    form.finish(&["relay", "from", "user", "password", "client_id", "client_secret", "token_url", "scope"]);
     let ((tls, host, port), from) = relay.zip(from)?;
-    Some(MailSettings { host, port, tls, from, login: login? })
+    Some(MailSettings { host, port, tls, from, login: login?, oauth })
+}
+
+const TOKEN_URL_FIX: &str = "write \"https://login.microsoftonline.com/TENANT/oauth2/v2.0/token\"";
+
+/// A token endpoint follows the rules of a webhook's address.
+fn token_url(text: &str) -> Result<String, String> {
+    notify(&format!("webhook:{text}")).map(|_| text.to_owned()).map_err(|_| format!("is no HTTPS URL: {TOKEN_URL_FIX}"))
 }
 
 /// `smtps://HOST[:465]`, or `smtp://HOST[:587]` with STARTTLS; on this very machine `smtp://` is without.

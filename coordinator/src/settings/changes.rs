@@ -60,6 +60,10 @@ impl Settings {
         if new.mail.is_none() && new.alerts.iter().any(|rule| rule.notify.iter().any(mail)) {
             said.push("note: nobody gets mail until [mail] names a relay and a sender".to_owned());
         }
+        if new.targets().any(|target| new.masks_for(target) && !self.masks_for(target)) {
+            let reach = if new.remote.private_targets { "" } else { ", and need public addresses unless it sets [remote] private_targets" };
+            said.push(format!("note: webhooks and mail from the Web Admin follow the site's privacy settings{reach}"));
+        }
         if let (None, Some(hops)) = (self.discovery.hops, new.discovery.hops) {
             let and_routers = if hops == 0 { "" } else { ", and those that routers name" };
             let becomes = match new.discovery.accept {
@@ -139,6 +143,9 @@ fn site_sections(old: &Settings, new: &Settings, said: &mut Vec<String>) {
     };
     diff_value("remote.deny", list(&old.remote.deny), list(&new.remote.deny), said);
     diff_value("remote.may_lift", may_lift(old), may_lift(new), said);
+    diff_value("update.window", &old.update.window, &new.update.window, said);
+    diff_value("update.rate", old.update.rate, new.update.rate, said);
+    diff_value("remote.private_targets", old.remote.private_targets, new.remote.private_targets, said);
     diff_value("privacy.mask", list(&old.privacy.words()), list(&new.privacy.words()), said);
 }
 

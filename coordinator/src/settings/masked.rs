@@ -241,7 +241,7 @@ fn find_marker(text: &str, secret: &SecretSpan<'_>) -> Option<SecretMarker> {
 
 /// What follows a secret on its line, if that is at most a comment.
 fn rest_of_line(text: &str, secret: &SecretSpan<'_>) -> Option<Range<usize>> {
-    let rest = text[secret.span.end..].lines().next().unwrap_or_default();
-    let is_last = rest.trim().is_empty() || rest.trim_start().starts_with('#');
-    is_last.then(|| secret.span.end..secret.span.end + rest.len())
+    let rest = &text[secret.span.end..];
+    let is_last = matches!(rest.trim_start_matches([' ', '\t']).chars().next(), None | Some('#' | '\r' | '\n'));
+    is_last.then(|| secret.span.end..secret.span.end + rest.lines().next().map_or(0, str::len))
 }

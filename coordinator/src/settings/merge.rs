@@ -6,6 +6,8 @@
 //! A list that the settings leave out has a default, and that is what is added to: otherwise one new community
 //! would end the use of `public`.
 
+use std::collections::BTreeMap;
+
 use ipnet::IpNet;
 use toml::de::DeTable;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Key, RawString, Table, Value};
@@ -85,8 +87,7 @@ pub(super) fn only_sections(text: &str, sections: &[&str]) -> Result<DocumentMut
 }
 
 fn merge_document(merged: &mut DocumentMut, addition: &DocumentMut) {
-    for (name, added) in addition.iter() {
-        let end = last_position(merged) + 1;
+    for ((name, added), end) in addition.iter().zip(last_position(merged) + 1..) {
         let stored = merged.get(name);
         let mut item = match (stored.map(section), section(added), stored.map(entries), entries(added)) {
             (Some(Some(mut stored)), Some(added), ..) => {
@@ -95,8 +96,7 @@ fn merge_document(merged: &mut DocumentMut, addition: &DocumentMut) {
             }
             (None, Some(added), ..) => Item::Table(placed(added, end)),
             (_, _, stored @ (None | Some(Some(_))), Some(added)) => {
-                let mut stored = stored.flatten().unwrap_or_default();
-                added.into_iter().for_each(|entry| merge_entry(name, &mut stored, entry, end));
+                let stored = merge_entries(name, stored.flatten().unwrap_or_default(), added, end);
                 if stored.is_empty() {
                     continue;
                 }
@@ -200,33 +200,54 @@ fn push_item(list: &mut Array, item: Value, comment: Option<&str>) {
     }
 }
 
-/// Adds or replaces one entry of a list of tables.
-fn merge_entry(list: &str, stored: &mut ArrayOfTables, entry: Table, end: isize) {
-    let identity = entry_identity(list, &entry);
-    if let Some(same) = stored.iter_mut().find(|other| entry_identity(list, other) == identity) {
-        if table_content(same, |_| true) != table_content(&entry, |_| true) {
-            let (decor, position) = (same.decor().clone(), same.position());
-            *same = placed(entry, end);
-            same.set_position(position);
-            if !raw(same.decor().prefix()).contains('#') {
-                *same.decor_mut() = decor;
+/// Adds or replaces entries of a list of tables, in O(n log n).
+fn merge_entries(list: &str, stored: ArrayOfTables, added: ArrayOfTables, end: isize) -> ArrayOfTables {
+    /// Sorts the entries. One that goes before `[3, MAX]` gets `[3, N, MAX]`, so no other key changes.
+    type SortKey = Vec<usize>;
+    let mut merged: BTreeMap<SortKey, Table> = BTreeMap::new();
+    let mut by_identity: BTreeMap<String, SortKey> = BTreeMap::new();
+    let mut by_network: BTreeMap<(IpNet, String), SortKey> = BTreeMap::new();
+    let first_added = stored.len();
+    for (number, mut entry) in stored.into_iter().chain(added).enumerate() {
+        let (identity, zone) = (entry_identity(list, &entry), text(&entry, "zone").to_owned());
+        let segment = prefix(text(&entry, "segment")).ok();
+        let mut key = vec![number, usize::MAX];
+        if number >= first_added {
+            if let Some(same) = by_identity.get(&identity).and_then(|key| merged.get_mut(key)) {
+                replace_entry(same, entry, end);
+                continue;
+            }
+            // The first login or placement that fits counts, so a narrower one goes before a wider one.
+            let around = std::iter::successors(segment, IpNet::supernet);
+            let around = around.flat_map(|wider| [(wider, String::new()), (wider, zone.clone())]);
+            let wider = around.filter_map(|network| by_network.get(&network)).min();
+            entry = placed(entry, end);
+            if let Some(neighbour) = wider.and_then(|key| merged.get(key)).or(merged.values().next_back()) {
+                entry.set_position(neighbour.position());
+            }
+            if let Some((_, start)) = wider.and_then(|key| key.split_last()) {
+                key = [start, &key].concat();
             }
         }
-        return;
+        if let Some(segment) = segment {
+            by_network.entry((segment, zone)).or_insert_with(|| key.clone());
+        }
+        by_identity.entry(identity).or_insert_with(|| key.clone());
+        merged.insert(key, entry);
     }
-    // The first login or placement that fits counts, so a narrower one goes before a wider one.
-    let segment = |table: &Table| -> Option<IpNet> { prefix(table.get("segment")?.as_str()?).ok() };
-    let is_wider = |other: &Table| {
-        let fits_zone = other.get("zone").is_none() || text(other, "zone") == text(&entry, "zone");
-        fits_zone && segment(other).zip(segment(&entry)).is_some_and(|(other, own)| other.contains(&own))
-    };
-    let index = stored.iter().position(is_wider).unwrap_or(stored.len());
-    let neighbour = stored.get(index).or_else(|| stored.iter().last());
-    let mut entry = placed(entry, end);
-    if let Some(neighbour) = neighbour {
-        entry.set_position(neighbour.position());
+    merged.into_values().collect()
+}
+
+/// Keeps the stored entry's place, and its comment unless the new one has its own.
+fn replace_entry(stored: &mut Table, entry: Table, end: isize) {
+    if table_content(stored, |_| true) != table_content(&entry, |_| true) {
+        let (decor, position) = (stored.decor().clone(), stored.position());
+        *stored = placed(entry, end);
+        stored.set_position(position);
+        if !raw(stored.decor().prefix()).contains('#') {
+            *stored.decor_mut() = decor;
+        }
     }
-    stored.insert(index, entry);
 }
 
 /// What two entries have in common if one replaces the other.

@@ -23,6 +23,7 @@ use std::fmt;
 
 use ipnet::IpNet;
 use quire_proto::CLUSTER_VERSION;
+use quire_proto::input::toml_size;
 use toml::de::DeTable;
 
 mod alerts;
@@ -42,13 +43,14 @@ mod scope;
 mod secrets;
 mod segments;
 mod syntax_hint;
+mod targets;
 
 use crate::discovery::routers::AcceptPolicy;
-use crate::raft::upgrade::VERSION_9;
+use crate::raft::upgrade::{VERSION_9, VERSION_10};
 use crate::schedule::calendar::Schedule;
 use crate::schedule::hours::WorkingHours;
 use crate::schedule::local_time::SiteTimeZone;
-pub use alerts::{AlertRule, MailSettings, MailTls, NotifyTarget};
+pub use alerts::{AlertRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub(crate) use apply::put_settings;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
 pub use form::SettingsProblem;
@@ -60,7 +62,7 @@ pub use origins::{Provenance, SettingsOrigin};
 pub use placement::Placement;
 pub use quire_proto::input::{format_duration_ms, parse_duration_ms};
 pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
-pub use remote::{JOB_KINDS, PrivacySettings, RemoteSettings};
+pub use remote::{JOB_KINDS, PrivacySettings, RemoteSettings, UpdateSettings};
 pub use revision::{
     RevisionError, SettingsFile, SettingsInForce, SettingsRevision, has_site_sections, removal_warnings,
 };
@@ -98,6 +100,8 @@ pub struct Settings {
     pub remote: RemoteSettings,
     /// What does not leave the site.
     pub privacy: PrivacySettings,
+    /// When and how fast releases are installed.
+    pub update: UpdateSettings,
     /// Where the parts came from. It is stored beside the text; `None` means all from the site.
     pub provenance: Option<Provenance>,
 }
@@ -185,15 +189,28 @@ pub struct BadSettings {
 
 impl fmt::Display for BadSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (n, problem) in self.problems.iter().enumerate() {
+        for (n, problem) in self.problems.iter().take(MAX_LISTED_PROBLEMS).enumerate() {
             write!(f, "{}{problem}", if n == 0 { "" } else { "\n" })?;
         }
-        Ok(())
+        match self.problems.len().saturating_sub(MAX_LISTED_PROBLEMS) {
+            0 => Ok(()),
+            more => write!(f, "\nand {more} more problems"),
+        }
     }
 }
 
+/// Checks the size limits of a new text, without parsing it.
+///
+/// # Errors
+/// With the limit that is exceeded.
+pub fn check_size(text: &str) -> Result<(), BadSettings> {
+    toml_size::check(text).map_err(|reason| BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] })
+}
+
+/// Problems that a message lists.
+const MAX_LISTED_PROBLEMS: usize = 100;
 /// Size limit of the settings text, all of which goes through the log. A larger text is a mistake.
-pub const MAX_SETTINGS_BYTES: usize = 1 << 20;
+pub const MAX_SETTINGS_BYTES: usize = toml_size::MAX_BYTES;
 /// Further away than this nobody looks for printers (and no TTL of a LAN device returns).
 pub const MAX_HOPS: u32 = 32;
 /// Faster than this is not politeness any more but a typing error.
@@ -233,11 +250,8 @@ impl Settings {
     }
 
     fn read(text: &str, is_new: bool, cluster_version: u32) -> Result<Settings, BadSettings> {
-        if text.len() > MAX_SETTINGS_BYTES {
-            let reason = format!("settings of {} octets: {MAX_SETTINGS_BYTES} at the most", text.len());
-            return Err(BadSettings {
-                problems: vec![SettingsProblem { line: 1, key: String::new(), reason }],
-            });
+        if is_new || text.len() > MAX_SETTINGS_BYTES {
+            check_size(text)?;
         }
         let text = &*normalize(text);
         let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
@@ -280,6 +294,7 @@ impl Default for Settings {
             upstream: UpstreamSettings { mode: UpstreamMode::default(), check_in_ms: 300 * SECOND_MS },
             remote: RemoteSettings::default(),
             privacy: PrivacySettings::default(),
+            update: UpdateSettings::default(),
             provenance: None,
         }
     }
@@ -337,6 +352,9 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
     if let Some(form) = root.take_since(VERSION_9, "privacy").and_then(|field| field.table()) {
         settings.privacy = remote::privacy(form);
     }
+    if let Some(form) = root.take_since(VERSION_10, "update").and_then(|field| field.table()) {
+        settings.update = remote::update(form, settings.discovery.schedule.time_zone());
+    }
     root.finish(&[
         "[discovery]",
         "[metering]",
@@ -350,6 +368,7 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
         "[upstream]",
         "[remote]",
         "[privacy]",
+        "[update]",
     ]);
     settings
 }

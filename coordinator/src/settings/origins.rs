@@ -8,16 +8,17 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
-use quire_proto::store::{SettingsOrigins, SiteSegment};
+use quire_proto::store::{RemoteTargets, SettingsOrigins, SiteSegment};
 use toml::de::DeTable;
 use toml_edit::DocumentMut;
 
 use super::secrets::secrets;
+use super::targets::RemotePositions;
 use super::{AcceptPolicy, DiscoverySettings, HttpLogin, Segment, Settings, SnmpCredential};
 use crate::planner::ip_set::IpSet;
 
 /// The start of the audit log's name for the Web Admin.
-const WEB_ADMIN_ACTOR: &str = "web admin";
+pub(super) const WEB_ADMIN_ACTOR: &str = "web admin";
 
 /// Who changes the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,7 @@ pub struct Provenance {
     pub(super) remote_secrets: BTreeSet<String>,
     /// Whether the Web Admin named the mail relay.
     pub(super) remote_relay: bool,
+    pub(super) remote_targets: RemotePositions,
     pub(super) site: SiteChoices,
 }
 
@@ -54,7 +56,7 @@ pub(super) struct SiteChoices {
 impl Provenance {
     /// For settings that the site wrote as a whole.
     pub fn all_from_site(settings: &Settings) -> Provenance {
-        Provenance { remote_secrets: BTreeSet::new(), remote_relay: false, site: SiteChoices::of(settings) }
+        Provenance { remote_secrets: BTreeSet::new(), remote_relay: false, remote_targets: settings.target_positions(|_| false), site: SiteChoices::of(settings) }
     }
 
     /// Decodes the record of stored settings. Settings without one were written as a whole by their author `by`.
@@ -69,6 +71,7 @@ impl Provenance {
             None if by.starts_with(WEB_ADMIN_ACTOR) => Provenance {
                 remote_secrets: secret_paths(text, |_, _| true),
                 remote_relay: settings.mail.is_some(),
+                remote_targets: settings.target_positions(|_| true),
                 site: SiteChoices::of(&Settings::default()),
             },
             None => Provenance::all_from_site(settings),
@@ -81,6 +84,7 @@ impl Provenance {
         Provenance {
             remote_secrets: stored.remote_secrets.iter().cloned().collect(),
             remote_relay: stored.remote_relay,
+            remote_targets: stored.remote_targets.as_ref().map(|it| it.positions.iter().copied().collect()),
             site: SiteChoices {
                 segments: stored.segments.iter().filter_map(segment).collect(),
                 exclude: prefixes(&stored.exclude),
@@ -101,6 +105,7 @@ impl Provenance {
         SettingsOrigins {
             remote_secrets: self.remote_secrets.iter().cloned().collect(),
             remote_relay: self.remote_relay,
+            remote_targets: self.remote_targets.as_ref().map(|all| RemoteTargets { positions: all.iter().copied().collect() }),
             segments: self.site.segments.iter().map(segment).collect(),
             exclude: texts(&self.site.exclude),
             hide: texts(&self.site.hide),

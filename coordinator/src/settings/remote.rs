@@ -1,14 +1,17 @@
-//! The `[remote]` and `[privacy]` sections, which limit what the Web Admin may do and see. Only the site can
-//! change them.
+//! The `[remote]`, `[privacy]` and `[update]` sections, which limit what the Web Admin may do and see. Only the
+//! site can change them.
 
 use super::form::{TomlField, TomlTable};
+use crate::raft::upgrade::VERSION_10;
+use crate::schedule::hours::WorkingHours;
+use crate::schedule::local_time::SiteTimeZone;
 
 /// The sections that settings from the Web Admin never change.
-pub(super) const SITE_SECTIONS: [&str; 2] = ["remote", "privacy"];
+pub(super) const SITE_SECTIONS: [&str; 3] = ["remote", "privacy", "update"];
 
 /// The kinds of job, as `[remote] deny` names them.
-pub const JOB_KINDS: [&str; 9] =
-    ["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity"];
+pub const JOB_KINDS: [&str; 10] =
+    ["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity", "update"];
 
 const LIFTABLE_LISTS: [&str; 2] = ["exclude", "hide"];
 const MASKABLE_FIELDS: [&str; 4] = ["name", "location", "address", "mac"];
@@ -24,12 +27,14 @@ pub struct RemoteSettings {
     pub may_lift_exclude: bool,
     /// Whether a job may lift a `hide` that was set on site.
     pub may_lift_hide: bool,
+    /// Whether webhooks and a mail relay that the Web Admin added may have private addresses.
+    pub private_targets: bool,
 }
 
 /// Without the section no job is denied. Lifting is allowed only at an upgraded site: see `SettingsInForce`.
 impl Default for RemoteSettings {
     fn default() -> Self {
-        RemoteSettings { is_set: false, deny: Vec::new(), may_lift_exclude: true, may_lift_hide: true }
+        RemoteSettings { is_set: false, deny: Vec::new(), may_lift_exclude: true, may_lift_hide: true, private_targets: false }
     }
 }
 
@@ -65,20 +70,60 @@ impl PrivacySettings {
     }
 }
 
+/// Section `[update]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpdateSettings {
+    /// When a node may begin to install a release.
+    pub window: WorkingHours,
+    /// The limit for downloads of releases, in kbit/s.
+    pub rate: u32,
+}
+
+impl Default for UpdateSettings {
+    fn default() -> Self {
+        UpdateSettings { window: WorkingHours::default(), rate: 2_000 }
+    }
+}
+
+impl UpdateSettings {
+    /// Whether the sections differ. The window's time zone belongs to `[discovery]`.
+    pub(super) fn differs_from(&self, other: &UpdateSettings) -> bool {
+        self.rate != other.rate || self.window.to_string() != other.window.to_string()
+    }
+}
+
+pub(super) fn update(mut form: TomlTable<'_>, zone: &SiteTimeZone) -> UpdateSettings {
+    const EXAMPLE: &str = "\"Mon-Thu 18:00-22:00\"";
+    let parse = |text: &str| {
+        WorkingHours::parse(text, zone)
+            .map_err(|_| format!("`{text}` is not a window: write days and times such as {EXAMPLE}, or \"always\""))
+    };
+    let window = form.take("window").and_then(|field| field.parsed(EXAMPLE, parse));
+    let rate = form.take("rate").and_then(|field| field.number(16..=10_000_000));
+    form.finish(&["window", "rate"]);
+    let default = UpdateSettings::default();
+    UpdateSettings { window: window.unwrap_or(default.window), rate: rate.unwrap_or(default.rate) }
+}
+
 fn selected(words: &[&'static str], flags: &[bool]) -> Vec<&'static str> {
     words.iter().zip(flags).filter(|(_, on)| **on).map(|(word, _)| *word).collect()
 }
 
 pub(super) fn remote(mut form: TomlTable<'_>) -> RemoteSettings {
-    let deny = words(form.take("deny"), &JOB_KINDS);
-    let may_lift = words(form.take("may_lift"), &LIFTABLE_LISTS);
-    form.finish(&["deny", "may_lift"]);
+    let field = form.take("deny");
+    let deny = words(field.as_ref(), &JOB_KINDS);
+    if let Some(field) = field.filter(|field| deny.contains(&"update") && field.cluster_version() < VERSION_10) {
+        field.reject_until_upgrade("`update`");
+    }
+    let may_lift = words(form.take("may_lift").as_ref(), &LIFTABLE_LISTS);
+    let private_targets = form.take_since(VERSION_10, "private_targets").and_then(|field| field.boolean()) == Some(true);
+    form.finish(&["deny", "may_lift", "private_targets"]);
     let (may_lift_exclude, may_lift_hide) = (may_lift.contains(&"exclude"), may_lift.contains(&"hide"));
-    RemoteSettings { is_set: true, deny, may_lift_exclude, may_lift_hide }
+    RemoteSettings { is_set: true, deny, may_lift_exclude, may_lift_hide, private_targets }
 }
 
 pub(super) fn privacy(mut form: TomlTable<'_>) -> PrivacySettings {
-    let mask = words(form.take("mask"), &MASKABLE_FIELDS);
+    let mask = words(form.take("mask").as_ref(), &MASKABLE_FIELDS);
     form.finish(&["mask"]);
     let [name, location, address, mac] = MASKABLE_FIELDS.map(|field| mask.contains(&field));
     PrivacySettings { name, location, address, mac }
@@ -86,7 +131,7 @@ pub(super) fn privacy(mut form: TomlTable<'_>) -> PrivacySettings {
 
 /// Reads a list of words from `known`, and returns them in that order. Case does not matter, and `_` or a
 /// space may stand for `-`.
-fn words(list: Option<TomlField<'_>>, known: &[&'static str]) -> Vec<&'static str> {
+fn words(list: Option<&TomlField<'_>>, known: &[&'static str]) -> Vec<&'static str> {
     let example = format!("\"{}\"", known[0]);
     let word = |text: &str| {
         let typed = text.trim().replace(['_', ' '], "-");

@@ -17,11 +17,9 @@ use super::origins::{Provenance, SettingsOrigin, SiteChoices, secret_paths, subt
 use super::remote::SITE_SECTIONS;
 use super::secrets::secrets;
 use super::{
-    BadSettings, HttpLogin, MAX_SETTINGS_BYTES, MailSettings, Settings, SettingsProblem, credentials, scope,
+    BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, NotifyTarget, Settings, SettingsProblem, credentials, scope,
 };
 use crate::raft::upgrade::VERSION_9;
-
-const MAIL_PASSWORD_PATH: &str = "mail[1].password";
 
 /// The settings in force.
 #[derive(Clone, Copy)]
@@ -90,9 +88,7 @@ impl SettingsInForce<'_> {
                 "the file is empty, and would {effect}: check that it is the right one, or add --force"
             )));
         }
-        if file.text.len() > MAX_SETTINGS_BYTES {
-            Settings::parse(file.text)?;
-        }
+        super::check_size(file.text)?;
         let unmasked = unmask(file.text, self.text, self.version)?;
         let is_remote = file.origin == SettingsOrigin::WebAdmin;
         // Until then the origins cannot be stored, so all of the settings must have one author.
@@ -136,6 +132,7 @@ impl SettingsInForce<'_> {
         let is_known = |problem: &SettingsProblem| known.iter().any(|known| known.reason == problem.reason);
         let (tolerated, mut problems): (Vec<_>, Vec<_>) = found.into_iter().partition(is_known);
         if is_merge && !problems.is_empty() {
+            problems.truncate(MAX_LISTED_PROBLEMS);
             problems = relocate(problems, problems_of(file));
         }
         if !problems.is_empty() {
@@ -146,11 +143,11 @@ impl SettingsInForce<'_> {
         Ok(SettingsRevision { settings: Settings::parse(&text)?, text, warnings })
     }
 
-    /// Refuses a change of `[remote]` or `[privacy]`, and copies them where the file leaves them out.
+    /// Refuses a change of the site's own sections, and copies them where the file leaves them out.
     fn keep_site_sections(&self, next: &mut SettingsRevision) -> Result<(), RevisionError> {
         let (before, after) = (self.settings, &next.settings);
         let file = document(&next.text)?;
-        let is_changed = [before.remote != after.remote, before.privacy != after.privacy];
+        let is_changed = [before.remote != after.remote, before.privacy != after.privacy, before.update.differs_from(&after.update)];
         for (section, is_changed) in SITE_SECTIONS.into_iter().zip(is_changed) {
             if is_changed && file.contains_key(section) {
                 return Err(RevisionError::Denied(format!(
@@ -198,25 +195,34 @@ impl SettingsInForce<'_> {
         next: &SettingsRevision,
     ) -> Result<Provenance, BadSettings> {
         let is_remote = file.origin == SettingsOrigin::WebAdmin;
-        if !(is_remote || file.merge || file.is_edit || unmasked.has_kept) {
-            return Ok(Provenance::all_from_site(&next.settings));
-        }
         let before = self.settings.provenance();
+        let merged = match file.merge {
+            true => document(&unmasked.text)?,
+            false => DocumentMut::new(),
+        };
+        let is_new_relay = relay(self.settings.mail.as_ref()) != relay(next.settings.mail.as_ref());
+        let rules = Settings::parse(&only_sections(&merged.to_string(), &["alert"])?.to_string()).unwrap_or_default();
+        let is_typed = |url: &str| url.splitn(4, ['/', '?', '#']).nth(3).is_some_and(|rest| unmasked.typed.iter().any(|it| it == rest));
+        let remote_targets = self.settings.remote_targets_after(&next.settings, file.origin, |target| {
+            rules.targets().any(|named| named == target)
+                || matches!(target, NotifyTarget::Webhook { url, .. } if is_typed(url.expose()))
+        });
+        if !(is_remote || file.merge || file.is_edit || unmasked.has_kept) {
+            // The output of `settings show` repeats a relay without a login, which the site never chose.
+            let remote_relay = before.remote_relay && !is_new_relay && next.settings.is_site_mail_login().is_none();
+            return Ok(Provenance { remote_relay, remote_targets, ..Provenance::all_from_site(&next.settings) });
+        }
         let stored = DeTable::parse(self.text).map_err(|error| super::syntax_error(self.text, &error))?;
         let supplied = secrets(stored.get_ref())
             .into_iter()
             .filter(|secret| before.remote_secrets.contains(&secret.path));
         let typed = unmasked.typed.iter().map(String::as_str).filter(|_| is_remote);
         let known: BTreeSet<&str> = supplied.map(|secret| secret.value).chain(typed).collect();
-        let merged = match file.merge {
-            true => document(&unmasked.text)?,
-            false => DocumentMut::new(),
-        };
-        let is_new_relay = relay(self.settings.mail.as_ref()) != relay(next.settings.mail.as_ref());
         let names_relay = merged.get("mail").is_some_and(|mail| mail.get("relay").is_some());
         let named = only_sections(&merged.to_string(), &["discovery", "http"])?;
         Ok(Provenance {
             remote_secrets: secret_paths(&next.text, |_, value| known.contains(value)),
+            remote_targets,
             remote_relay: match is_remote {
                 true => before.remote_relay || is_new_relay,
                 false => before.remote_relay && !is_new_relay && !names_relay,
@@ -230,18 +236,16 @@ impl SettingsInForce<'_> {
 
     /// Refuses settings that would send a password from the site to a relay or segment of the Web Admin's.
     fn check_site_passwords(&self, file: SettingsFile<'_>, next: &Settings) -> Result<(), RevisionError> {
-        let has_password = next.mail.as_ref().is_some_and(|mail| mail.login.is_some());
-        if has_password && next.is_site_secret(MAIL_PASSWORD_PATH) && next.provenance().remote_relay {
+        if next.is_site_mail_login() == Some(true) && next.provenance().remote_relay {
+            let key = if next.mail.as_ref().is_some_and(|mail| mail.oauth.is_some()) { "client_secret" } else { "password" };
             return Err(match file.origin {
                 SettingsOrigin::WebAdmin => RevisionError::Denied(
-                    "mail.password was entered on site, and is not sent to another relay: send a password for the \
-                     new relay with it"
-                        .to_owned(),
+                    format!("mail.{key} was entered on site, and is not sent to another relay: send a {key} for the \
+                     new relay with it"),
                 ),
                 SettingsOrigin::Site => RevisionError::Refused(
-                    "the Web Admin chose mail.relay, so a password from the site is not sent there: to confirm \
-                     the relay, merge a file that has both `relay` and `password` in [mail]"
-                        .to_owned(),
+                    format!("the Web Admin chose mail.relay, so a {key} from the site is not sent there: to confirm \
+                     the relay, merge a file that has both `relay` and `{key}` in [mail]"),
                 ),
             });
         }
@@ -273,8 +277,9 @@ impl SettingsRevision {
     }
 }
 
-fn relay(mail: Option<&MailSettings>) -> Option<(&str, u16, super::MailTls)> {
-    mail.map(|mail| (mail.host.as_str(), mail.port, mail.tls))
+/// What decides where the mail login is sent.
+fn relay(mail: Option<&MailSettings>) -> Option<(&str, u16, super::MailTls, Option<&str>)> {
+    mail.map(|mail| (mail.host.as_str(), mail.port, mail.tls, mail.oauth.as_ref().map(|it| it.token_url.as_str())))
 }
 
 /// Gives the problems of merged settings their lines in the merged file, where that has the same problem.

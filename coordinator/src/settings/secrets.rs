@@ -46,7 +46,7 @@ impl fmt::Debug for Secret {
 const SECRET_KEYS: [(&str, &[&str]); 4] = [
     ("snmp", &["community", "auth_pass", "priv_pass"]),
     ("http_login", &["password"]),
-    ("mail", &["password"]),
+    ("mail", &["password", "client_secret"]),
     ("alert", &["notify"]),
 ];
 

@@ -114,6 +114,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         Some(Kind::Enroll(enroll)) => self::enroll(tables, index, at_ms, enroll)?,
         Some(Kind::SetUpstreamProxy(set)) => crate::upstream::proxy::apply(tables, index, at_ms, set)?,
         Some(Kind::UpdateUpstream(update)) => resume::apply(tables, index, at_ms, update)?,
+        Some(Kind::SelfUpdate(step)) => crate::update::apply(tables, index, led_at_ms, step)?,
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
         Some(Kind::Ask(ask)) => self::ask(tables, index, led_at_ms, ask)?,
@@ -174,6 +175,9 @@ fn upgrade(
     at_ms: u64,
     to: &quire_proto::store::Upgrade,
 ) -> Result<Answer, TableError> {
+    if crate::update::node_on_trial(&crate::update::row(tables)?).is_some() {
+        return Ok(refuse("a node has a new release on trial, and may go back to the one before"));
+    }
     let before = rows::meta(tables)?.cluster_version;
     let answer = upgrade::apply(tables, index, at_ms, to)?;
     if before < upgrade::VERSION_9 && upgrade::VERSION_9 <= rows::meta(tables)?.cluster_version {

@@ -410,8 +410,14 @@ fn update_meters_and_supplies(
         meters::samples_from(&counters, source),
         meta.cluster_version,
     );
+    let is_version_10 = meta.cluster_version >= crate::raft::upgrade::VERSION_10;
+    if is_version_10 {
+        let outranked = told.others.iter().map(|other| (&*other.field, &*other.from, other.value));
+        meters::finish_replaced_sources(&mut device.meters, &counted, outranked, at_ms);
+    }
     let (mut events, turn) = meters::advance_and_detect_turn(&mut device.meters, &counted, at_ms);
-    events.extend(supplies::advance(&mut device.parts, &told.supplies, at_ms));
+    let advance_parts = if is_version_10 { crate::metering::replacements::advance } else { supplies::advance };
+    events.extend(advance_parts(&mut device.parts, &told.supplies, at_ms));
     for event in events {
         clerk.put_event(tables, &EventRow { device: device.id.clone(), node: node.0, ..event });
     }

@@ -10,7 +10,7 @@
 //! status      watch_status  contact_ages  down_nodes  acked  lag  wait_fenced
 //! membership  add_learner  change_voters  remove
 //! leadership  successor  transfer_leader  request_leader_transfer  hand_over
-//! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests
+//! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part
 //! ```
 //!
 //! The folders:
@@ -81,6 +81,7 @@ pub use storage::disk_space::DiskSpace;
 pub(crate) use storage::disk_space::resume_threshold;
 pub(crate) use storage::inspect::{DataDirInspection, SECRET_FILES, is_data_dir_locked, last_claim_renewal};
 pub(crate) use storage::newer_format;
+pub(crate) use storage::releases::{MAX_RELEASE_PART_BYTES, ReleaseCache};
 pub use storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
 
 use pki::join_token::JoinToken;
@@ -364,6 +365,15 @@ impl Cluster {
         page: quire_proto::cluster::ShowRequest,
     ) -> Result<quire_proto::cluster::ShowReply, tonic::Status> {
         self.proposer().net.render_page(node.0, page).await
+    }
+
+    /// A part of a release's file from another member; empty if it does not have that part.
+    pub(crate) async fn fetch_release_part(
+        &self,
+        node: NodeId,
+        part: quire_proto::cluster::ReleasePartRequest,
+    ) -> Result<Bytes, tonic::Status> {
+        self.proposer().net.release_part(node.0, part).await
     }
 
     /// Lets a member receive the log. Returns when that is committed, not when it has caught up.

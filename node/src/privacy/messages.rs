@@ -39,7 +39,7 @@ impl OutboundMask {
             // Masked where they are made: `outbox_batch`, `replay`, `mask_report` and the bundle's writer.
             Up::Batch(_) | Up::DeltaBatch(_) | Up::History(_) | Up::Status(_) | Up::Bundle(_) => {}
             // The Web Admin's own bytes.
-            Up::Removals(_) => {}
+            Up::Removals(_) | Up::ReleaseRequest(_) => {}
             Up::Hello(_) | Up::CheckIn(_) | Up::Sign(_) | Up::Goodbye(_) | Up::OpenAlerts(_) => {}
         }
         Ok(())
@@ -62,12 +62,16 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         decisions,
         profiles,
         settings,
+        update,
     } = report;
+    let update_details =
+        update.iter_mut().flat_map(|it| it.nodes.iter_mut().map(|node| &mut node.detail).chain([&mut it.detail]));
     let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
     let texts = (nodes.iter_mut().flat_map(|it| [&mut it.address, &mut it.trouble]))
         .chain(networks.iter_mut().flat_map(|it| [&mut it.id, &mut it.network, &mut it.why]))
         .chain(findings.flat_map(|it| [&mut it.about, &mut it.what, &mut it.fix]))
         .chain(duplicates.iter_mut().flat_map(|it| [&mut it.id, &mut it.what, &mut it.why]))
+        .chain(update_details)
         .chain(decisions.iter_mut().map(|it| &mut it.what))
         .chain(profiles.iter_mut().flat_map(|it| [&mut it.why, &mut it.error]));
     for text in texts {

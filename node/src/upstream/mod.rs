@@ -3,6 +3,7 @@
 //! This file connects and reconnects. `session` runs one stream, `enroll` registers the site, `bundle`
 //! uploads support bundles, `alerts` reconciles the open alerts, `jobs` runs the Web Admin's jobs, and
 //! `report` describes the site. `resume` serves a Web Admin that was restored, and `address` follows one that moves.
+//! `release` requests the files of an update.
 //!
 //! The leader commits what the Web Admin acknowledges, so the next leader continues where this one stopped.
 //! The link's private key never leaves its node.
@@ -20,6 +21,7 @@ mod bundle;
 mod delta;
 mod enroll;
 mod jobs;
+mod release;
 mod report;
 mod resume;
 mod session;
@@ -48,6 +50,7 @@ use crate::device::script::ProfileRegistry;
 use crate::net::proxy::HttpProxy;
 use crate::net::route::{self, SERVER_NAME};
 use crate::tls::{self, Connector, TlsIdentity, TrustStore};
+use crate::update::{self, ChunkQueue};
 
 pub(crate) use enroll::enroll;
 pub(crate) use report::FindingsCache;
@@ -71,6 +74,7 @@ pub(crate) struct UpstreamContext {
     pub(crate) scripts: ProfileRegistry,
     pub(crate) bundler: BundleBuilder,
     pub(crate) checks: FindingsCache,
+    pub(crate) chunks: ChunkQueue,
 }
 
 /// Links while `held` names a claim, until told to stop; tells of the link through `link`.
@@ -98,7 +102,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits for `pause`, or until the mode, enrolment, mask, proxy, check-in interval or members change. Only a leader
+/// Waits for `pause`, or until the mode, enrolment, mask, proxy, check-in interval, update or members change. Only a leader
 /// with a certificate from the Web Admin can request those of other nodes, so a possible next leader needs one soon.
 /// And the Web Admin accepts a removed node until it learns of the removal.
 async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
@@ -108,7 +112,8 @@ async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
         let members: Vec<u64> =
             rows::members(&tables).into_iter().flatten().map(|member| member.id).collect();
         let enrolled = rows::meta(&tables).ok().map(|meta| (meta.upstream, meta.mask));
-        (session::mode(cluster), enrolled, proxy_version(cluster), check_in, members)
+        let update = update::status(cluster).ok().flatten().map(|status| (status.enabled, status.state));
+        (session::mode(cluster), enrolled, proxy_version(cluster), check_in, members, update)
     };
     let (before, until) = (wanted(), Instant::now() + pause);
     while Instant::now() < until && wanted() == before {

@@ -43,6 +43,7 @@ use tonic::{Code, Status, Streaming};
 use super::bundle::BundleUploader;
 use super::delta::DeltaSender;
 use super::jobs::{self, JobProgress, JobRunner};
+use super::release::ReleaseRequests;
 use super::report::{REPORT_POLL_INTERVAL, SiteReporter};
 use super::{UpstreamContext, address, alerts, resume};
 use crate::cluster::Cluster;
@@ -145,6 +146,7 @@ struct ActiveSession {
     mask: OutboundMask,
     /// Support bundles that jobs want.
     bundles: BundleUploader,
+    releases: ReleaseRequests,
     /// What the Web Admin said at the welcome of the alerts that it holds open; empty once it was compared with ours.
     open_alerts: Bytes,
 }
@@ -240,6 +242,7 @@ impl UpstreamSession {
         let mut welcomed = ActiveSession {
             jobs: JobRunner::new(self.tools.clone()),
             reporter: SiteReporter::new(&self.tools, &welcome, support),
+            releases: ReleaseRequests::new(self.tools.chunks.clone(), welcome.serves_releases),
             mask,
             session: self,
             up,
@@ -307,6 +310,7 @@ impl ActiveSession {
                     self.quiet_since = clock::monotonic();
                     self.send(step).await?;
                 }
+                Some(request) = self.releases.next(), if room => self.send(Up::ReleaseRequest(request)).await?,
                 () = self.jobs.wait_for_read() => {}
                 _ = report.tick(), if room => self.send_report(false).await?,
                 _ = sign.tick(), if room => self.ask_for_certificates().await?,
@@ -382,7 +386,8 @@ impl ActiveSession {
         if now == UpstreamMode::Normal && quiet && self.received >= self.pending_at_welcome {
             self.send(Up::Goodbye(Goodbye {})).await?;
             let every = settings(&self.session.cluster).upstream.check_in_ms;
-            return Ok(Some(UpstreamSessionEnd::CheckedIn { next: Duration::from_millis(every) }));
+            let next = Duration::from_millis(every).min(self.reporter.max_check_in_interval());
+            return Ok(Some(UpstreamSessionEnd::CheckedIn { next }));
         }
         Ok(None)
     }
@@ -425,6 +430,7 @@ impl ActiveSession {
             Some(Down::Job(job)) => return self.handle_job(job).await,
             Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::Refused(refused.reason, 0))),
             Some(Down::Removals(list)) => resume::keep(&self.session.cluster, Update::Removals(list)).await,
+            Some(Down::ReleaseChunk(chunk)) => self.releases.handle_chunk(chunk),
             // A second welcome, or a message of a newer version.
             Some(Down::Welcome(_) | Down::HistoryStored(_)) | None => {}
         }

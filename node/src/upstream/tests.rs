@@ -107,6 +107,7 @@ async fn enrolled(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stre
     let tools = UpstreamContext {
         cluster,
         scripts: ProfileRegistry::built_in(),
+        chunks: crate::update::ChunkQueue::new(),
         bundler: Arc::new(|| mpsc::channel(1).1),
         checks: FindingsCache::new(Arc::new(|| Box::pin(async { Vec::new() }))),
     };

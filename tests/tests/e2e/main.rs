@@ -8,6 +8,7 @@
 
 mod accidents;
 mod accounts;
+mod acme;
 mod alerts;
 mod bad_input;
 mod breadth;
@@ -25,6 +26,7 @@ mod expiry;
 mod foreign;
 mod hops;
 mod identity;
+mod install_link;
 mod ipv6;
 mod jobs;
 mod large;
@@ -49,6 +51,7 @@ mod releases;
 mod resume;
 mod rotation;
 mod scripts;
+mod self_update;
 mod settings;
 mod settings_forms;
 mod site_buttons;

@@ -76,6 +76,8 @@ pub(super) enum FieldCondition {
     Usm,
     /// The named field is not empty.
     Filled(&'static str),
+    /// The first field is not empty, and the second one is.
+    FilledWithout(&'static str, &'static str),
     /// For SNMPv3, if the named field is not empty.
     UsmAndFilled(&'static str),
 }
@@ -83,7 +85,7 @@ pub(super) enum FieldCondition {
 impl SectionSpec {
     /// Whether only the site itself may change it.
     pub(super) fn is_site_only(&self) -> bool {
-        matches!(self.path, "remote" | "privacy")
+        matches!(self.path, "remote" | "privacy" | "update")
     }
 }
 
@@ -133,7 +135,7 @@ impl FieldSpec {
     }
 }
 
-use FieldCondition::{Community, Filled, Usm, UsmAndFilled};
+use FieldCondition::{Community, Filled, FilledWithout, Usm, UsmAndFilled};
 use FieldKind::{
     Choice, Flag, Lines, Mailboxes, Names, Number, Numbers, Secret, Set, Text, TimeZone, Webhooks,
 };
@@ -397,7 +399,14 @@ const MAIL: SectionSpec = SectionSpec {
         ),
         field("from", "Sender address", Text, "Such as quire@example.org."),
         field("user", "Mail user", Text, "Only if the server asks for a login."),
-        field("password", "Mail password", Secret, "").when(Filled("user")),
+        field("password", "Mail password", Secret, "").when(FilledWithout("user", "client_id")),
+        field("client_id", "OAuth client ID", Text, "To log in by OAuth instead of a password, as at Microsoft 365.")
+            .advanced(),
+        field("client_secret", "OAuth client secret", Secret, "").when(Filled("client_id")).advanced(),
+        field("token_url", "OAuth token URL", Text, "The token endpoint of the app registration.")
+            .when(Filled("client_id"))
+            .advanced(),
+        field("scope", "OAuth scope", Text, "Empty for Microsoft 365.").when(Filled("client_id")).advanced(),
     ],
 };
 
@@ -474,6 +483,7 @@ const JOB_KINDS: Options = &[
     ("segment", "Accept or refuse found networks"),
     ("device", "Edit devices"),
     ("identity", "Merge and split devices"),
+    ("update", "Install new releases"),
 ];
 const LIFTS: Options = &[("exclude", "Never contact"), ("hide", "Keep on site")];
 
@@ -486,6 +496,19 @@ const REMOTE: SectionSpec = SectionSpec {
     fields: &[
         field("deny", "The site refuses to", Set(JOB_KINDS), ""),
         field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), ""),
+        field("private_targets", "Webhooks and a mail server that the Web Admin adds may have private addresses", Flag, ""),
+    ],
+};
+
+const UPDATE: SectionSpec = SectionSpec {
+    id: "update",
+    title: "Updates",
+    intro: "For releases that the Web Admin sends. Nodes restart one at a time, and no reading is lost.",
+    path: "update",
+    rows: None,
+    fields: &[
+        field("window", "Install only on", Text, "Such as “Mon-Thu 18:00-22:00”. Empty means always."),
+        field("rate", "Download limit", Number, "In kbit/s.").or("2000"),
     ],
 };
 
@@ -506,7 +529,7 @@ const PRIVACY: SectionSpec = SectionSpec {
 };
 
 /// The cards, in the order of the page.
-pub(super) const SECTIONS: [&SectionSpec; 14] = [
+pub(super) const SECTIONS: [&SectionSpec; 15] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
@@ -521,4 +544,5 @@ pub(super) const SECTIONS: [&SectionSpec; 14] = [
     &UPSTREAM,
     &REMOTE,
     &PRIVACY,
+    &UPDATE,
 ];

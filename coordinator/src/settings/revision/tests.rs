@@ -385,3 +385,52 @@ fn a_file_that_omits_the_denials_and_the_mask_warns() {
     let removed: Vec<_> = warnings.iter().filter_map(|warning| warning.split(',').next()).collect();
     assert_eq!(removed, ["this removes all denials of [remote]", "this removes all masks of [privacy]"]);
 }
+
+#[test]
+fn only_the_site_sets_the_window_for_updates() {
+    let mut site = TestSite::new("metering.every = \"2h\"");
+    let meta = Meta { cluster_version: crate::raft::upgrade::VERSION_10, ..site.meta() };
+    site.tables.change(|tables| rows::put_meta(tables, &meta));
+    let window = "[update]\nwindow = \"Sat 01:00-05:00\"\n";
+    site.apply(Site, window).unwrap();
+    assert!(site.apply(WebAdmin, "[update]\n").unwrap_err().contains("only the site can change [update]"));
+    site.apply(WebAdmin, &format!("discovery.time_zone = \"Europe/Oslo\"\n{window}")).unwrap();
+    site.apply(WebAdmin, "metering.every = \"3h\"").unwrap();
+    assert_eq!(site.settings.update.window.to_string(), "Sat 01:00-05:00");
+}
+
+/// For each webhook and mailbox: whether it gets masked text, and whether it needs a public address.
+fn restrictions(settings: &Settings) -> Vec<(bool, bool)> {
+    settings.targets().map(|target| (settings.masks_for(target), settings.needs_public_address(target))).collect()
+}
+
+#[test]
+fn a_target_of_the_web_admin_stays_restricted_until_the_site_names_it() {
+    let mut site = TestSite::new(&rule("a", "mailto:it@site"));
+    site.merge(WebAdmin, &(rule("bb", "mailto:op@dealer") + &rule("ccc", "mailto:it@site"))).unwrap();
+    site.edit(Site, "\"bb\"", "\"renamed\"").unwrap();
+    assert_eq!(restrictions(&site.settings), [(false, false), (true, false), (false, false)]);
+    site.merge(WebAdmin, &rule("ccc", "webhook:https://h.example/1")).unwrap();
+    site.merge(Site, &rule("renamed", "mailto:op@dealer")).unwrap();
+    assert_eq!(restrictions(&site.settings), [(false, false), (false, false), (true, true)]);
+    site.edit(Site, "h.example/…", "h.example/1").unwrap();
+    site.merge(WebAdmin, "[mail]\nrelay = \"smtps://dealer\"\nfrom = \"a@b\"").unwrap();
+    assert_eq!(restrictions(&site.settings), [(true, true), (true, true), (false, false)]);
+    site.merge(Site, MAIL).unwrap();
+    assert_eq!(restrictions(&site.settings)[0], (false, false));
+    site.merge(WebAdmin, "[mail]\nuser = \"op\"\npassword = \"own account\"").unwrap();
+    assert_eq!(restrictions(&site.settings)[0], (true, false));
+}
+
+#[test]
+fn the_history_tells_who_added_targets_at_version_9() {
+    let (mut text, mut settings) = (String::new(), Settings::default());
+    for (name, by) in [("a", "console"), ("b", "web admin"), ("c", "console")] {
+        text += &rule(name, &format!("webhook:https://h.example/{name}"));
+        let mut next = Settings::parse(&text).unwrap();
+        next.provenance = Some(Provenance::of_stored(Some(&Default::default()), by, &text, &next));
+        assert!(next.lacks_target_origins());
+        settings = next.with_target_origins(&settings, by);
+    }
+    assert_eq!(restrictions(&settings), [(false, false), (true, true), (false, false)]);
+}

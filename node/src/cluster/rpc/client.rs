@@ -6,6 +6,7 @@
 //! Invariant: nothing is sent to a peer whose certificate does not carry the expected node id.
 
 mod probe;
+mod release;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -38,6 +39,7 @@ use super::members::AddressOverrides;
 use super::remote_render;
 use crate::clock;
 use crate::cluster::pki::cluster_key::KeyBytes;
+use crate::cluster::raft::guard::drop_later_commit;
 use crate::cluster::raft::scaled_clock::to_real_duration;
 use crate::cluster::raft::snapshot::{OutgoingSnapshot, SnapshotPayload, SnapshotReader};
 use crate::cluster::raft::timing::RaftTiming;
@@ -465,9 +467,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+        drop_later_commit(&mut rpc);
         let heartbeat = rpc.entries.is_empty();
         let request = proto::AppendRequest {
             envelope: self.envelope(),

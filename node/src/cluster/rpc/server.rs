@@ -40,6 +40,7 @@ use crate::cluster::admission::AdmissionState;
 use crate::cluster::admission::incarnations::IncarnationTable;
 use crate::cluster::lifecycle::join::JoinService;
 use crate::cluster::pki::cluster_key::ClusterKeys;
+use crate::cluster::raft::guard::ReplicationGuard;
 use crate::cluster::raft::propose::stamp_leader_time;
 use crate::cluster::raft::snapshot::{IncomingSnapshot, SnapshotPayload, SnapshotStaging, StagedSnapshot};
 use crate::cluster::raft::status::RaftStatus;
@@ -48,6 +49,7 @@ use crate::cluster::raft::{Proposal, Raft, SnapshotMeta, TypeConfig, run_blockin
 use crate::cluster::raft::{transfer_leader, wire};
 use crate::cluster::storage::db::NodeDb;
 use crate::cluster::storage::disk_space::SnapshotSpaceCheck;
+use crate::cluster::storage::releases::ReleaseCache;
 use crate::tls::{self, Acceptor, TrustStore};
 
 /// Connections that have not presented a certificate, or not yet. For a hostile one, TLS, one request and
@@ -101,8 +103,10 @@ pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     /// Told where members are.
     pub(crate) net: RpcClient,
+    pub(crate) replication: ReplicationGuard,
     pub(crate) incoming_snapshot: IncomingSnapshot,
     pub(crate) space_check: SnapshotSpaceCheck,
+    pub(crate) releases: ReleaseCache,
     pub(crate) leader_contact: LeaderContact,
     /// True from when this process stops.
     pub(crate) leaving: watch::Receiver<bool>,
@@ -306,7 +310,7 @@ impl Service for RaftService {
         };
         self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
         use proto::append_reply::Result as Kind;
-        let (kind, matching, vote) = match self.raft.append_entries(rpc).await.map_err(unavailable)? {
+        let (kind, matching, vote) = match self.replication.append(&self.raft, rpc).await.map_err(unavailable)? {
             AppendEntriesResponse::Success => (Kind::Success, None, None),
             AppendEntriesResponse::PartialSuccess(matching) => (Kind::Partial, matching, None),
             AppendEntriesResponse::Conflict => (Kind::Conflict, None, None),
@@ -363,7 +367,7 @@ impl Service for RaftService {
         let staged = self.receive_snapshot(parts, staging).await?;
         self.check_snapshot_divergence((from, vote), meta.last_log_id, staged.family_number()).await?;
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotPayload::Staged(staged) };
-        let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
+        let reply = self.replication.install(&self.raft, vote, snapshot).await.map_err(unavailable)?;
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
     }
 
@@ -412,6 +416,16 @@ impl Service for RaftService {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
         transfer_leader::handle_request(&self.raft, self.me, request.get_ref().to).await.map(Response::new)
+    }
+
+    async fn release_part(
+        &self,
+        request: Request<proto::ReleasePartRequest>,
+    ) -> Result<Response<proto::ReleasePartReply>, Status> {
+        self.authorize(&request, request.get_ref().envelope.as_ref())?;
+        let (part, releases) = (request.into_inner(), self.releases.clone());
+        let data = run_blocking(move || releases.read(&part.sha256, part.offset, part.length)).await;
+        Ok(Response::new(proto::ReleasePartReply { data: data.map_err(unavailable)?.into() }))
     }
 
     async fn show(&self, request: Request<proto::ShowRequest>) -> Result<Response<proto::ShowReply>, Status> {

@@ -6,6 +6,7 @@
 //! - `change_feed`: the keys that applied entries changed.
 //! - `backup`: backup files and their restore.
 //! - `disk_space`: what a node does when its disk fills up.
+//! - `releases`: the files that an update downloads.
 //!
 //! Invariant: log, spool, tables and the node's own metadata are column families of one database with one
 //! write-ahead log, so a crash loses the end of all of them together.
@@ -18,4 +19,5 @@ pub(super) mod disk_space;
 pub(super) mod inspect;
 pub(super) mod merge_operator;
 pub(crate) mod newer_format;
+pub(super) mod releases;
 pub(super) mod spool;

@@ -7,6 +7,7 @@ mod alerts;
 mod devices;
 mod networks;
 mod status;
+mod update;
 
 use std::collections::BTreeMap;
 

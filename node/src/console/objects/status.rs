@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
+use super::update::UpdateObject;
 use super::{NodeNames, milliseconds, node_name};
 use crate::clock;
 use crate::cluster::{Cluster, RaftRole, RaftStatus};
@@ -54,6 +55,8 @@ pub(crate) struct StatusObject {
     pub(crate) cluster_version: u32,
     pub(crate) sweeps: SweepsObject,
     pub(crate) upstream: UpstreamObject,
+    /// Absent without a Web Admin, and below cluster version 10.
+    pub(crate) update: Option<UpdateObject>,
 }
 
 /// Raft's timeouts, and this node's disk latency.
@@ -171,6 +174,7 @@ impl StatusObject {
             cluster_version: meta.cluster_version,
             sweeps: SweepsObject::new(due, discovery, standing.quorum),
             upstream: upstream(&meta, &names, standing.quorum),
+            update: crate::update::status(cluster)?.filter(|_| meta.upstream.is_some()).map(UpdateObject::from),
         })
     }
 }

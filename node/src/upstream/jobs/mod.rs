@@ -10,22 +10,24 @@
 
 mod identity;
 mod read;
+mod update;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
-use quire_coordinator::raft::upgrade::VERSION_9;
+use quire_coordinator::raft::upgrade::{VERSION_9, VERSION_10};
 use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_coordinator::update::UPDATE_JOB;
 use quire_coordinator::upstream::resume::{self, ADDRESS_JOB};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Ask, DecideIdentity, DecideSegment, JobRow, SetDevice, SetUpstreamMode, Typed, UpdateUpstream,
+    Ask, DecideIdentity, DecideSegment, JobRow, SelfUpdate, SetDevice, SetUpstreamMode, Typed, UpdateUpstream,
     update_upstream,
 };
 use quire_proto::text::sanitize;
@@ -54,6 +56,7 @@ pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
     let meta = rows::meta(&cluster.view())?;
     let is_upgraded = meta.cluster_version >= VERSION_9;
     let kinds = JOB_KINDS.into_iter().filter(|kind| is_upgraded || !VERSION_9_KINDS.contains(kind));
+    let kinds = kinds.filter(|kind| *kind != UPDATE_JOB || meta.cluster_version >= VERSION_10);
     Ok(JobSupport {
         kinds: kinds.chain(resume::is_supported(&meta).then_some(ADDRESS_JOB)).map(str::to_owned).collect(),
         denied: denied_kinds(cluster)?,
@@ -88,6 +91,7 @@ fn kind_of(what: &JobWhat) -> &'static str {
         JobWhat::Device(_) => "device",
         JobWhat::Identity(_) => "identity",
         JobWhat::Address(_) => ADDRESS_JOB,
+        JobWhat::Update(_) => UPDATE_JOB,
     }
 }
 
@@ -237,7 +241,8 @@ impl JobRunner {
         }
         let support = support(&self.cluster)?;
         let denied_as = if kind == ADDRESS_JOB { "settings" } else { kind };
-        if support.denied.iter().any(|denied| denied == denied_as) {
+        let cancels_update = matches!(&what, JobWhat::Update(job) if job.cancel);
+        if !cancels_update && support.denied.iter().any(|denied| denied == denied_as) {
             let why = format!("the site denies `{denied_as}` jobs in [remote] deny of its settings");
             return Err(self.refuse_and_audit(id, &by, why).await);
         }
@@ -284,6 +289,10 @@ impl JobRunner {
                 enroll::check_url(checked_name(&url)?).map_err(refusal)?;
                 let update = UpdateUpstream { by, what: Some(update_upstream::What::NextUrl(url)) };
                 return self.commit(id, Kind::UpdateUpstream(update)).await.map(Accepted::Done);
+            }
+            JobWhat::Update(job) => {
+                let step = SelfUpdate { by, what: Some(update::validate(id, job)?) };
+                return self.commit(id, Kind::SelfUpdate(step)).await.map(Accepted::Done);
             }
             JobWhat::Device(job) => self.device_command(by, job)?,
             JobWhat::Identity(job) => Kind::DecideIdentity(DecideIdentity {

@@ -74,6 +74,7 @@ pub(super) fn build(
         profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
         settings: (toml.len() <= MAX_SETTINGS_BYTES)
             .then(|| ReportedSettings { version: history::current_version(&meta), toml }),
+        update: crate::update::status(cluster)?,
         truncated,
     };
     // A new view, because a mask may have been set meanwhile.

@@ -19,7 +19,7 @@ use prost::Message as _;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
 use quire_proto::store::Meta;
-use quire_proto::upstream::{JobSupport, StatusUpdate, Welcome};
+use quire_proto::upstream::{JobSupport, ReportedUpdate, StatusUpdate, Welcome};
 
 use super::{UpstreamContext, jobs};
 use crate::cluster::{ChangeSubscriber, Cluster};
@@ -46,6 +46,9 @@ const CHECKS_AGE_WITH_PROBLEMS: Duration = Duration::from_secs(60);
 const CHECKS_MAX_AGE: Duration = Duration::from_secs(15 * 60);
 /// How long a check-in waits for the checks.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The longest pause between check-ins while an update waits, so that its cancellation arrives in time.
+const UPDATE_CHECK_IN_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs the checks of `quire doctor`.
 pub(crate) type RunChecks = Arc<dyn Fn() -> BoxFuture<'static, Vec<DoctorFinding>> + Send + Sync>;
@@ -133,6 +136,7 @@ pub(super) struct SiteReporter {
     report_sha256: Bytes,
     /// The inputs of the last build.
     shape: ClusterShape,
+    update: Option<ReportedUpdate>,
     findings: Option<Arc<[DoctorFinding]>>,
     /// When the last build ended, and the pause that it needs.
     built: Option<(Instant, Duration)>,
@@ -152,6 +156,7 @@ impl SiteReporter {
             support,
             report_sha256: welcome.report_sha256.clone(),
             shape: ClusterShape::default(),
+            update: None,
             findings: None,
             built: None,
             max_age: Duration::ZERO,
@@ -159,9 +164,21 @@ impl SiteReporter {
         }
     }
 
-    /// Whether a check-in may end: a report was built, and no checks are running.
+    /// Whether a check-in may end: a report was built, no checks are running, and no node downloads or installs.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_accepted || (self.built.is_some() && !self.awaits_checks)
+        let is_updating = self.update.as_ref().is_some_and(|update| {
+            matches!(&*update.state, "downloading" | "installing")
+                || update.nodes.iter().any(|node| matches!(&*node.state, "installing" | "trial"))
+        });
+        !self.is_accepted || (self.built.is_some() && !self.awaits_checks && !is_updating)
+    }
+
+    /// The limit that the reported update puts on the pause after a check-in.
+    pub(super) fn max_check_in_interval(&self) -> Duration {
+        match &self.update {
+            Some(update) if update.state == "waiting" => UPDATE_CHECK_IN_INTERVAL,
+            _ => Duration::MAX,
+        }
     }
 
     /// What the Web Admin should be told now, if anything. `after_job` builds a report regardless of the pause.
@@ -174,12 +191,13 @@ impl SiteReporter {
         let (findings, is_checking) = self.checks.poll(&shape);
         let is_reported = |table: Table| !matches!(table, Table::Devices | Table::Alerts);
         let has_news = changed.everything || changed.rows.iter().any(|(table, _)| is_reported(*table));
-        if has_news || shape != self.shape || findings != self.findings {
+        let update = crate::update::status(&self.cluster)?;
+        if has_news || shape != self.shape || findings != self.findings || update != self.update {
             self.max_age = Duration::ZERO;
         } else if !changed.rows.is_empty() {
             self.max_age = self.max_age.min(MAX_AGE_AFTER_READINGS);
         }
-        self.awaits_checks = is_checking || findings != self.findings;
+        self.awaits_checks = is_checking || findings != self.findings || update != self.update;
         let started = clock::monotonic();
         let is_due =
             self.built.is_none_or(|(at, pause)| started.duration_since(at) >= pause.max(self.max_age));
@@ -195,6 +213,7 @@ impl SiteReporter {
             tokio::task::spawn_blocking(move || content::build(&cluster, checked.as_deref())).await?;
         let ended = clock::monotonic();
         self.built = Some((ended, (ended.duration_since(started) * PAUSE_PER_BUILD).min(MAX_AGE)));
+        self.update = update;
         (self.shape, self.findings, self.max_age, self.awaits_checks) =
             (shape, findings, MAX_AGE, is_checking);
 

@@ -1,0 +1,87 @@
+//! Who added each webhook and mailbox of the alert rules, and who controls the mail relay.
+//!
+//! Invariant: a target of the Web Admin becomes the site's only when the site names it in a merged file, or writes out
+//! its secret. Until then it gets no more than the Web Admin itself.
+
+use std::collections::BTreeSet;
+
+use super::origins::WEB_ADMIN_ACTOR;
+use super::{NotifyTarget, Provenance, Settings, SettingsOrigin};
+
+/// The positions of the Web Admin's targets in [`Settings::targets`]. `None` if there are no targets, or no record.
+pub(super) type RemotePositions = Option<BTreeSet<u32>>;
+
+impl Settings {
+    /// The webhooks and mailboxes of all rules, in the order of the text.
+    pub(super) fn targets(&self) -> impl Iterator<Item = &NotifyTarget> {
+        self.alerts.iter().flat_map(|rule| &rule.notify).filter(|target| **target != NotifyTarget::Upstream)
+    }
+
+    pub(super) fn target_positions(&self, selects: impl Fn(&NotifyTarget) -> bool) -> RemotePositions {
+        self.targets().next()?;
+        Some(self.targets().zip(0..).filter(|(target, _)| selects(target)).map(|(_, position)| position).collect())
+    }
+
+    /// Whether the Web Admin added this target. Without a record of that, it is assumed.
+    fn is_remote_target(&self, target: &NotifyTarget) -> bool {
+        let Some(provenance) = &self.provenance else { return false };
+        let is_listed = |position: u32| provenance.remote_targets.as_ref().is_none_or(|all| all.contains(&position));
+        self.targets().zip(0..).any(|(other, position)| other == target && is_listed(position))
+    }
+
+    fn has_remote_relay(&self) -> bool {
+        self.provenance.as_ref().is_some_and(|provenance| provenance.remote_relay)
+    }
+
+    /// Whether the relay's password or client secret was entered on site; `None` without a login.
+    pub(super) fn is_site_mail_login(&self) -> Option<bool> {
+        let mail = self.mail.as_ref().filter(|mail| mail.login.is_some())?;
+        Some(self.is_site_secret(if mail.oauth.is_some() { "mail[1].client_secret" } else { "mail[1].password" }))
+    }
+
+    /// Whether a target gets masked text and nothing of hidden devices. Whoever chose the relay, or the account there,
+    /// can read the mail to every mailbox.
+    pub fn masks_for(&self, target: &NotifyTarget) -> bool {
+        let reads_mail = || self.has_remote_relay() || self.is_site_mail_login() == Some(false);
+        self.is_remote_target(target) || matches!(target, NotifyTarget::Mail(_)) && reads_mail()
+    }
+
+    /// Whether the server that takes a target's notifications must have a public address.
+    pub fn needs_public_address(&self, target: &NotifyTarget) -> bool {
+        let is_remote = match target {
+            NotifyTarget::Mail(_) => self.has_remote_relay(),
+            _ => self.is_remote_target(target),
+        };
+        is_remote && !self.remote.private_targets
+    }
+
+    /// The Web Admin's targets in `next`, which replaces these settings. `is_named` picks those that the author named.
+    pub(super) fn remote_targets_after(
+        &self,
+        next: &Settings,
+        origin: SettingsOrigin,
+        is_named: impl Fn(&NotifyTarget) -> bool,
+    ) -> RemotePositions {
+        next.target_positions(|target| match origin {
+            SettingsOrigin::WebAdmin => self.is_remote_target(target) || self.targets().all(|known| known != target),
+            SettingsOrigin::Site => self.is_remote_target(target) && !is_named(target),
+        })
+    }
+
+    /// Whether these were stored at cluster version 9, which did not record who added their targets.
+    pub fn lacks_target_origins(&self) -> bool {
+        let is_unrecorded = |provenance: &Provenance| provenance.remote_targets.is_none();
+        self.targets().next().is_some() && self.provenance.as_ref().is_some_and(is_unrecorded)
+    }
+
+    /// Completes such settings from the previous version: a new target belongs to the author `by`.
+    #[must_use]
+    pub fn with_target_origins(mut self, previous: &Settings, by: &str) -> Settings {
+        let origin = if by.starts_with(WEB_ADMIN_ACTOR) { SettingsOrigin::WebAdmin } else { SettingsOrigin::Site };
+        let inferred = previous.remote_targets_after(&self, origin, |_| false);
+        if let Some(provenance) = self.provenance.as_mut().filter(|it| it.remote_targets.is_none()) {
+            provenance.remote_targets = inferred;
+        }
+        self
+    }
+}

@@ -1,0 +1,61 @@
+//! The conditions under which a node keeps a new release.
+//!
+//! A trial demands only what worked on that node just before it installed. So a witness, a site without devices
+//! and a follower that a firewall keeps from the Web Admin do not roll a good release back.
+
+use quire_proto::id::UnitId;
+use quire_proto::store::{HealthBaseline, Meta};
+
+use crate::store::rows;
+use crate::store::tables::{TableError, TableRead};
+
+/// Devices that a trial reads. One reading is enough; the others are for printers that are switched off meanwhile.
+const MAX_TRIAL_DEVICES: usize = 3;
+
+/// What a node has observed since it started with the new release.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TrialEvidence {
+    /// It has committed an entry, and applied a later claim that lists it as alive.
+    pub has_rejoined: bool,
+    /// Under such a claim, the leader's link was connected.
+    pub is_linked: bool,
+    /// It has completed a TLS handshake with the Web Admin.
+    pub reaches_web_admin: bool,
+    /// A reading of its own was committed.
+    pub has_read: bool,
+}
+
+impl TrialEvidence {
+    /// The first condition that is not met. `None`: the node is healthy.
+    pub fn missing(self, baseline: &HealthBaseline) -> Option<&'static str> {
+        let conditions = [
+            (self.has_rejoined, "it has not rejoined the cluster"),
+            (self.reaches_web_admin || !baseline.reaches_web_admin, "it does not reach the Web Admin"),
+            (self.is_linked, "the site is not connected to the Web Admin"),
+            (self.has_read || baseline.devices.is_empty(), "it has not read a device"),
+        ];
+        conditions.into_iter().find(|(is_met, _)| !is_met).map(|(_, what)| what)
+    }
+}
+
+/// Whether the leader's stream is open, or its last check-in succeeded.
+pub fn is_linked(meta: &Meta) -> bool {
+    meta.link.as_ref().is_some_and(|link| link.state == "connected")
+}
+
+/// Ids of a few devices in this unit that answered their last read.
+///
+/// # Errors
+/// When the store fails.
+pub fn trial_devices(tables: &impl TableRead, unit: &UnitId) -> Result<Vec<String>, TableError> {
+    let (name, mut found) = (unit.to_string(), Vec::new());
+    if let Some(prefix) = unit.prefix() {
+        rows::devices_in(tables, unit.zone(), prefix, |device| {
+            if device.unit == name && device.misses == 0 && !device.unasked && !device.address.is_empty() {
+                found.push(device.id);
+            }
+            found.len() < MAX_TRIAL_DEVICES
+        })?;
+    }
+    Ok(found)
+}

@@ -1,0 +1,210 @@
+//! The update of a site's nodes to a new release.
+//!
+//! This file has the replicated state. Each node reports its own step, and the leader gives one node at a time the
+//! turn to install (`order`). `health` judges a node's trial, and `status` describes the update. A new leader or a
+//! restarted node continues from the row.
+//!
+//! Invariant: a node installs only after its report of that was committed, which needs the turn. So no two nodes
+//! are on trial at once, and none begins after a cancellation or a failure.
+//!
+//! Invariant: the cluster version does not rise while a node is on trial, because the release before must still
+//! be able to open its data.
+
+pub mod health;
+mod order;
+mod status;
+
+use quire_proto::store::node_update::Step;
+use quire_proto::store::outcome::Result as Answer;
+use quire_proto::store::self_update::What;
+use quire_proto::store::update_row::Phase;
+use quire_proto::store::{EndUpdate, Member, Meta, NodeUpdate, SelfUpdate, StartUpdate, UpdateRow, UpdateTurn};
+
+use crate::raft::upgrade::VERSION_10;
+use crate::store::outcome::{audit, refuse};
+use crate::store::rows;
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
+
+pub use order::{UpdateDecision, UpdateView};
+
+/// The kind of the job that starts or cancels an update.
+pub const UPDATE_JOB: &str = "update";
+
+/// The row's key in [`Table::Meta`].
+const KEY: &[u8] = b"update";
+
+/// Whether all members understand [`SelfUpdate`]. The proposer checks this.
+pub fn is_supported(meta: &Meta) -> bool {
+    meta.cluster_version >= VERSION_10
+}
+
+/// The stored state, without the nodes that were removed since.
+///
+/// # Errors
+/// When the store fails.
+pub fn row(tables: &(impl TableRead + ?Sized)) -> Result<UpdateRow, TableError> {
+    let mut row: UpdateRow = tables.row(Table::Meta, KEY)?.unwrap_or_default();
+    if !row.nodes.is_empty() {
+        let members = rows::members(tables)?;
+        let is_member = |node: u64| members.iter().any(|member| member.id == node);
+        row.nodes.retain(|report| is_member(report.node));
+        row.turn.take_if(|turn| !is_member(turn.node));
+    }
+    Ok(row)
+}
+
+/// A node's last report; an empty one if it has made none.
+pub fn report_of(row: &UpdateRow, node: u64) -> NodeUpdate {
+    let found = row.nodes.iter().find(|report| report.node == node);
+    found.cloned().unwrap_or_else(|| NodeUpdate { node, attempt: row.attempt, ..NodeUpdate::default() })
+}
+
+/// The node whose updater may still put the previous release back.
+pub fn node_on_trial(row: &UpdateRow) -> Option<u64> {
+    row.nodes.iter().find(|report| is_on_trial(report.step())).map(|report| report.node)
+}
+
+fn is_on_trial(step: Step) -> bool {
+    matches!(step, Step::Installing | Step::Trial)
+}
+
+fn is_final(step: Step) -> bool {
+    matches!(step, Step::Updated | Step::Failed | Step::RolledBack)
+}
+
+fn name_of(members: &[Member], node: u64) -> &str {
+    members.iter().find(|member| member.id == node).map_or("", |member| &member.name)
+}
+
+/// A line for the audit log, or the reason for a refusal.
+type Change = Result<Option<String>, String>;
+
+pub(crate) fn apply(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    command: &SelfUpdate,
+) -> Result<Answer, TableError> {
+    let (mut row, members) = (row(tables)?, rows::members(tables)?);
+    let change = match &command.what {
+        Some(What::Start(release)) => start(&mut row, &members, index, release),
+        Some(What::Cancel(_)) => Ok(cancel(&mut row)),
+        Some(What::Report(report)) => record_report(&mut row, &members, report),
+        Some(What::Turn(turn)) => give_turn(&mut row, UpdateTurn { since_ms: at_ms, ..turn.clone() }),
+        Some(What::RevokeTurn(_)) => Ok(None),
+        Some(What::End(outcome)) => end(&mut row, outcome),
+        None => Err("this version does not know the request".to_owned()),
+    };
+    let line = match change {
+        Ok(line) => line,
+        Err(why) => return Ok(refuse(why)),
+    };
+    let is_revoked = row.phase() != Phase::Running || matches!(command.what, Some(What::RevokeTurn(_)));
+    if is_revoked && node_on_trial(&row).is_none() {
+        row.turn = None;
+    }
+    tables.put(Table::Meta, KEY, &row);
+    if let Some(line) = &line {
+        audit(tables, index, at_ms, &command.by, line.clone());
+    }
+    Ok(Answer::Changes(line.unwrap_or_default()))
+}
+
+fn start(row: &mut UpdateRow, members: &[Member], index: u64, release: &StartUpdate) -> Change {
+    let StartUpdate { job, version, manifests } = release.clone();
+    if let Some(node) = node_on_trial(row) {
+        if row.version != version || !matches!(row.phase(), Phase::Running | Phase::Cancelled) {
+            let name = name_of(members, node);
+            return Err(format!("node `{name}` is still installing release {}: try again later", row.version));
+        }
+        row.job = job;
+        row.set_phase(Phase::Running);
+        return Ok(Some(format!("resumed the update to release {version}")));
+    }
+    for Member { id, name, .. } in members.iter().filter(|member| member.version != version) {
+        let platform = report_of(row, *id).platform;
+        if platform.is_empty() {
+            return Err(format!("updates are not enabled on node `{name}`: only the site's admin can enable them"));
+        }
+        if !manifests.iter().any(|manifest| manifest.platform == platform) {
+            return Err(format!("release {version} has no file for {platform}, which node `{name}` needs"));
+        }
+    }
+    let line = format!("started the update to release {version}");
+    let reset = |NodeUpdate { node, platform, .. }| NodeUpdate { node, platform, attempt: index, ..NodeUpdate::default() };
+    let nodes = row.nodes.drain(..).map(reset).collect();
+    *row = UpdateRow { attempt: index, job, version, manifests, nodes, ..UpdateRow::default() };
+    row.set_phase(Phase::Running);
+    Ok(Some(line))
+}
+
+fn cancel(row: &mut UpdateRow) -> Option<String> {
+    (row.phase() == Phase::Running).then(|| {
+        row.set_phase(Phase::Cancelled);
+        format!("cancelled the update to release {}", row.version)
+    })
+}
+
+fn give_turn(row: &mut UpdateRow, turn: UpdateTurn) -> Change {
+    let is_free = row.phase() == Phase::Running && row.attempt == turn.attempt && row.turn.is_none();
+    if !is_free || report_of(row, turn.node).step() != Step::Ready {
+        return Err("the update has changed meanwhile".to_owned());
+    }
+    row.turn = Some(turn);
+    Ok(None)
+}
+
+fn end(row: &mut UpdateRow, outcome: &EndUpdate) -> Change {
+    if row.phase() != Phase::Running || row.attempt != outcome.attempt {
+        return Err("the update has ended already".to_owned());
+    }
+    row.detail.clone_from(&outcome.failure);
+    let (phase, line) = match outcome.failure.as_str() {
+        "" => (Phase::Updated, format!("every node runs release {}", row.version)),
+        why => (Phase::Failed, format!("the update to release {} failed: {why}", row.version)),
+    };
+    row.set_phase(phase);
+    Ok(Some(line))
+}
+
+fn record_report(row: &mut UpdateRow, members: &[Member], report: &NodeUpdate) -> Change {
+    let (before, step) = (report_of(row, report.node).step(), report.step());
+    // A proposal that timed out may be committed after a later one.
+    let goes_back = step != before && (is_final(before) || (is_on_trial(before) && step < before));
+    if report.attempt != row.attempt || goes_back {
+        return Err("the report is out of date".to_owned());
+    }
+    if is_on_trial(step) && row.turn.as_ref().is_none_or(|turn| turn.node != report.node) {
+        return Err("it is not this node's turn".to_owned());
+    }
+    // Until the previous program has corrected its member row, that row would let the cluster version rise.
+    let runs_release = members.iter().any(|member| member.id == report.node && member.version == row.version);
+    if is_on_trial(before) && matches!(step, Step::RolledBack | Step::Failed) && runs_release {
+        return Err("the node has not reported its version yet".to_owned());
+    }
+    row.nodes.retain(|other| other.node != report.node);
+    row.nodes.push(report.clone());
+    if step == before {
+        return Ok(None);
+    }
+    row.turn.take_if(|turn| turn.node == report.node && !is_on_trial(step));
+    let (name, version, why) = (name_of(members, report.node), &row.version, &report.detail);
+    let (phase, line) = match step {
+        Step::Installing => (None, format!("node `{name}` installs release {version}")),
+        Step::Updated => (None, format!("node `{name}` runs release {version}")),
+        Step::Failed => (
+            matches!(row.phase(), Phase::Running | Phase::Cancelled).then_some(Phase::Failed),
+            format!("node `{name}` did not install release {version}: {why}"),
+        ),
+        Step::RolledBack => (Some(Phase::RolledBack), format!("node `{name}` rolled release {version} back: {why}")),
+        Step::None | Step::Downloading | Step::Ready | Step::Trial => return Ok(None),
+    };
+    if let Some(phase) = phase {
+        row.set_phase(phase);
+        row.detail.clone_from(&line);
+    }
+    Ok(Some(line))
+}
+
+#[cfg(test)]
+mod tests;

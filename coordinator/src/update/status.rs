@@ -1,0 +1,67 @@
+//! The description of an update for the site's admin and for the Web Admin.
+
+use quire_proto::store::Member;
+use quire_proto::store::node_update::Step;
+use quire_proto::store::update_row::Phase;
+use quire_proto::upstream::{ReportedNodeUpdate, ReportedUpdate};
+
+use super::{UPDATE_JOB, UpdateDecision, UpdateView, is_supported, name_of, report_of};
+
+impl UpdateView<'_> {
+    /// The status. `None` while the cluster version has no updates.
+    pub fn status(&self) -> Option<ReportedUpdate> {
+        let ended = |state| (state, self.row.detail.clone());
+        let (state, detail) = match self.row.phase() {
+            Phase::Running => self.progress(),
+            Phase::None => ended("none"),
+            Phase::Updated => ended("updated"),
+            Phase::Cancelled => ended("cancelled"),
+            Phase::Failed => ended("failed"),
+            Phase::RolledBack => ended("rolled-back"),
+        };
+        let nodes: Vec<_> = self.members.iter().map(|member| self.node_status(member)).collect();
+        is_supported(&self.meta).then(|| ReportedUpdate {
+            enabled: nodes.iter().all(|node| node.enabled) && !self.settings.remote.denies(UPDATE_JOB),
+            job: self.row.job.clone(),
+            version: self.row.version.clone(),
+            state: state.to_owned(),
+            detail,
+            window: self.settings.update.window.to_string(),
+            nodes,
+        })
+    }
+
+    fn progress(&self) -> (&'static str, String) {
+        match self.decide() {
+            UpdateDecision::AwaitDownload(node) => ("downloading", report_of(&self.row, node.0).detail),
+            UpdateDecision::AwaitInstall(node) | UpdateDecision::GiveTurn(node) => {
+                ("installing", format!("on node `{}`", name_of(&self.members, node.0)))
+            }
+            UpdateDecision::Wait(why) | UpdateDecision::Fail(why) => ("waiting", why),
+            UpdateDecision::Idle | UpdateDecision::RevokeTurn | UpdateDecision::Finish => ("installing", String::new()),
+        }
+    }
+
+    fn node_status(&self, member: &Member) -> ReportedNodeUpdate {
+        let report = report_of(&self.row, member.id);
+        let is_running = self.row.phase() == Phase::Running;
+        let state = match report.step() {
+            Step::Downloading if is_running => "downloading",
+            Step::Ready if is_running => "ready",
+            Step::None | Step::Downloading | Step::Ready => "none",
+            Step::Installing => "installing",
+            Step::Trial => "trial",
+            Step::Updated => "updated",
+            Step::Failed => "failed",
+            Step::RolledBack => "rolled-back",
+        };
+        ReportedNodeUpdate {
+            name: member.name.clone(),
+            enabled: !report.platform.is_empty(),
+            platform: report.platform,
+            version: member.release().to_owned(),
+            state: state.to_owned(),
+            detail: if state == "none" { String::new() } else { report.detail },
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The checks that a node makes before it installs a release, and again in its trial.
+//!
+//! Devices are read by the collector, as for `quire read`, so a trial covers the whole path of a reading.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::update::health::{self, TrialEvidence};
+use quire_proto::id::UnitId;
+use quire_proto::store::{HealthBaseline, UnitRow, UpdateTurn};
+use tokio::time::Instant;
+
+use super::POLL_INTERVAL;
+use crate::cluster::{Cluster, READ_TIMEOUT, ReadResult};
+use crate::net::route;
+use crate::tls::{Connector, TrustStore};
+
+/// Time limit for the hand-over of the trial's unit before the installation.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Pauses before a failed check is repeated.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const READ_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Finds what works with the present release.
+pub(super) async fn measure_baseline(cluster: &Cluster, turn: &UpdateTurn) -> anyhow::Result<HealthBaseline> {
+    let mut devices = Vec::new();
+    if let Ok(unit) = turn.unit.parse::<UnitId>() {
+        let deadline = Instant::now() + HAND_OVER_TIMEOUT;
+        while !owns_unit(cluster, turn) && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let candidates = health::trial_devices(&cluster.view(), &unit)?;
+        if reads_any(cluster, &candidates).await? {
+            devices = candidates;
+        }
+    }
+    Ok(HealthBaseline { reaches_web_admin: probe_web_admin(cluster).await.is_ok(), devices })
+}
+
+/// The trial of this process.
+#[derive(Default)]
+pub(super) struct TrialChecks {
+    pub(super) evidence: TrialEvidence,
+    /// The time of the claim at the first check, which may be from before the restart.
+    first_claim_ms: Option<u64>,
+    last_probe: Option<Instant>,
+    last_read: Option<Instant>,
+}
+
+impl TrialChecks {
+    /// Makes the checks that have not passed and are due.
+    pub(super) async fn advance(&mut self, cluster: &Cluster, turn: &UpdateTurn, baseline: &HealthBaseline) -> anyhow::Result<()> {
+        let meta = rows::meta(&cluster.view())?;
+        let is_new = *self.first_claim_ms.get_or_insert(meta.claim_renewed_at_ms) != meta.claim_renewed_at_ms;
+        if !is_new || rows::node_liveness(&meta, turn.node).is_none() {
+            return Ok(());
+        }
+        let evidence = &mut self.evidence;
+        evidence.has_rejoined = true;
+        evidence.is_linked |= health::is_linked(&meta);
+        if baseline.reaches_web_admin && !evidence.reaches_web_admin && take_if_due(&mut self.last_probe, PROBE_INTERVAL) {
+            evidence.reaches_web_admin = probe_web_admin(cluster).await.is_ok();
+        }
+        if !evidence.has_read && owns_unit(cluster, turn) && take_if_due(&mut self.last_read, READ_INTERVAL) {
+            evidence.has_read = reads_any(cluster, &baseline.devices).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether `interval` has passed since `last`, which then becomes now.
+fn take_if_due(last: &mut Option<Instant>, interval: Duration) -> bool {
+    let is_due = last.is_none_or(|at| at.elapsed() >= interval);
+    if is_due {
+        *last = Some(Instant::now());
+    }
+    is_due
+}
+
+fn owns_unit(cluster: &Cluster, turn: &UpdateTurn) -> bool {
+    let unit = cluster.view().row::<UnitRow>(Table::Units, turn.unit.as_bytes());
+    unit.ok().flatten().is_some_and(|unit| unit.node == turn.node && unit.from == 0)
+}
+
+/// Whether this node reads one of the devices. An error means that a request was not committed.
+async fn reads_any(cluster: &Cluster, devices: &[String]) -> anyhow::Result<bool> {
+    let (mut reads, mut outcome) = (FuturesUnordered::new(), Ok(false));
+    for device in devices {
+        reads.push(cluster.read_and_wait(device, "update", READ_TIMEOUT));
+    }
+    while let Some(result) = reads.next().await {
+        match result {
+            Ok(ReadResult::Read(row)) if row.node == cluster.me().id.0 => return Ok(true),
+            Ok(_) => {}
+            Err(error) => outcome = Err(error.into()),
+        }
+    }
+    outcome
+}
+
+/// A TLS handshake on the link's route. Only the leader may open a stream.
+async fn probe_web_admin(cluster: &Cluster) -> anyhow::Result<()> {
+    let enroll = rows::meta(&cluster.view())?.upstream.unwrap_or_default();
+    let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
+    let proxy = cluster.upstream_proxy()?;
+    route::open(&enroll.url, &connector, proxy.as_ref()).await.map(drop).map_err(anyhow::Error::msg)
+}

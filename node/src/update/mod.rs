@@ -1,0 +1,69 @@
+//! This node's part in an update of the site (`quire_coordinator::update`).
+//!
+//! `install` follows the replicated row, and talks to `quire-updater`. `download` fetches the files, and `health` makes
+//! the checks before and after an installation. An error here never stops the node.
+//!
+//! Invariant: publisher keys come only from the updater's policy on this machine, which the node cannot write.
+
+mod download;
+mod health;
+mod install;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quire_coordinator::store::tables::TableError;
+use quire_coordinator::update::UpdateView;
+use quire_proto::store::command::Kind;
+use quire_proto::store::self_update::What;
+use quire_proto::store::{SelfUpdate, UpdateManifest};
+use quire_proto::upstream::ReportedUpdate;
+use quire_release::SignedManifest;
+use tokio_util::sync::CancellationToken;
+
+use crate::clock;
+use crate::cluster::{Cluster, ReleaseCache};
+
+pub(crate) use download::ChunkQueue;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Takes part in updates until told to stop.
+pub(crate) async fn run(
+    cluster: Cluster,
+    data_dir: PathBuf,
+    chunks: ChunkQueue,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let downloader = download::Downloader::new(cluster.clone(), ReleaseCache::of(&data_dir), chunks);
+    let installer = install::Installer::new(cluster, &data_dir)?;
+    stop.run_until_cancelled(futures::future::join(downloader.run(), installer.run())).await;
+    Ok(())
+}
+
+/// Calls `read` with the update as this node sees it now.
+pub(crate) fn with_view<T>(cluster: &Cluster, read: impl FnOnce(&UpdateView<'_>) -> T) -> Result<T, TableError> {
+    let settings = cluster.settings().ok().flatten().unwrap_or_default();
+    let voters = cluster.watch_status().borrow().voters.clone();
+    Ok(read(&UpdateView::read(&cluster.view(), &settings, voters, clock::now())?))
+}
+
+/// The update's status; `None` while the cluster version has no updates.
+pub(crate) fn status(cluster: &Cluster) -> Result<Option<ReportedUpdate>, TableError> {
+    with_view(cluster, |view| view.status())
+}
+
+/// A manifest of a job or of the row, for verification.
+pub(crate) fn signed(stored: &UpdateManifest) -> SignedManifest {
+    SignedManifest { manifest: stored.manifest.to_vec(), signature: stored.signature.to_vec() }
+}
+
+/// Commits a step, and waits until this node's tables have it.
+async fn commit(cluster: &Cluster, what: What) -> anyhow::Result<()> {
+    let step = SelfUpdate { by: cluster.me().name.clone(), what: Some(what) };
+    let index = cluster.propose(Kind::SelfUpdate(step), COMMIT_TIMEOUT).await?.index;
+    let mut status = cluster.watch_status();
+    tokio::time::timeout(COMMIT_TIMEOUT, status.wait_for(|status| status.applied >= index)).await??;
+    Ok(())
+}
