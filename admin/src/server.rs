@@ -42,6 +42,7 @@ const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
 /// How often to check whether more readings have become old enough to thin out.
 const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
+const COMPANY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A connection has one link or one call of enrolment, and room for the next.
 const STREAMS_PER_CONNECTION: u32 = 2;
@@ -69,6 +70,8 @@ pub struct ServerOptions {
     pub time_zone: Option<TimeZone>,
     /// The backups that it makes by itself.
     pub backups: BackupSchedule,
+    /// The only directory into which meter feeds are written.
+    pub feed_dir: Option<PathBuf>,
     /// These options as lines for `admin.env`, which backups hold.
     pub settings: String,
 }
@@ -106,21 +109,21 @@ impl Server {
             backup::back_up_before_migration(dir, options.database.as_ref()).await?;
         }
         let opened = AdminStore::open(dir, options.database.as_ref()).await;
-        let mut store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
+        let store = opened.with_context(|| format!("open the database of {}", dir.display()))?;
         store.check_authority(&authority.pin()).await?;
-        let zone = options.time_zone.clone().unwrap_or_else(|| store.zone.clone());
-        set_time_zone(&mut store, &zone).await.context("store the time zone")?;
+        let zone = options.time_zone.clone().unwrap_or_else(|| store.zone());
+        set_time_zone(&store, &zone).await.context("store the time zone")?;
         store.clear_links().await.context("forget old links")?;
         clear_bundle_parts(&store);
         prepare_job_encryption(&store, &jobs::ServerJobKey::of(&authority))
             .await
             .context("encrypt waiting jobs")?;
+        store.encrypt_totp_secrets().await.context("encrypt TOTP secrets")?;
         let config = authority.server_config(dir, clock::now())?;
         let listener = bind(options.listen).await?;
         let links = Arc::new(LinkRegistry::new(Arc::clone(&authority), store.clone(), stop.clone()));
         let console_listener = bind(options.console).await?;
         let (listen, console) = (listener.local_addr()?, console_listener.local_addr()?);
-        connect_string::record_address(dir, options.public_address.as_ref(), listen)?;
         write_private(&dir.join(data_dir::SETTINGS_FILE), &options.settings)?;
         // Before the first counter counts.
         if console::recorder().is_none() {
@@ -146,15 +149,24 @@ impl Server {
         tasks.spawn(async move { ("link", serving.await.context("serve the link")) });
         let link_port =
             (options.public_address.is_none() && listen.ip().is_unspecified()).then_some(listen.port());
+        let mut web = options.web.clone();
+        if let Some(renewal) = console::AcmeRenewal::prepare(dir, web.acme.as_ref(), web.url.as_deref())? {
+            web.tls = Some(renewal.files());
+            tasks.spawn(renewal.run(stop.clone()));
+        }
         let pages = console::start(
             console_listener,
             store.clone(),
-            &options.web,
+            &web,
             options.login,
             link_port,
             stop.clone(),
         )
         .await?;
+        let bound = ServerOptions { listen, console, ..options.clone() };
+        let public_host = store.dealer().await?.public_host;
+        use_public_address(&store, &bound, public_host.as_deref()).await?;
+        tasks.spawn(follow_company(store.clone(), bound, public_host, stop.clone()));
         tasks.spawn(async move { ("console", pages.await) });
         let signalled = Arc::clone(&links);
         tasks.spawn(signal::listen(store.clone(), move |site| signalled.wake_site(site), stop.clone()));
@@ -164,9 +176,10 @@ impl Server {
         tasks.spawn(watch_disk(dir.clone(), stop.clone()));
         let (database, backups) = (options.database.clone(), options.backups.clone());
         tasks.spawn(backup::schedule::run(store.clone(), database, backups, stop.clone()));
+        tasks.spawn(crate::releases::rollout::run(store.clone(), stop.clone()));
         tasks.spawn(alerts::run(store.clone(), stop.clone()));
         tasks.spawn(supplies::run_refresh(store.clone(), stop.clone()));
-        tasks.spawn(sender::run(store.clone(), jobs::ServerJobKey::of(&authority), stop.clone()));
+        tasks.spawn(sender::run(store.clone(), jobs::ServerJobKey::of(&authority), options.feed_dir.clone(), stop.clone()));
         tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));
         Ok(Server { listen, console, pin: authority.pin(), tasks, store, stop, _lock: lock })
     }
@@ -281,6 +294,42 @@ async fn poll_database(
     };
     stop.run_until_cancelled(watching).await;
     ("watch", Ok(()))
+}
+
+/// Records where new sites connect: the option, else the stored address, else the listener's. A console without a URL or
+/// address of its own gets the stored host for links in mail.
+async fn use_public_address(store: &AdminStore, options: &ServerOptions, stored: Option<&str>) -> anyhow::Result<()> {
+    let stored: Option<connect_string::PublicAddress> = stored.and_then(|address| address.parse().ok());
+    connect_string::record_address(&store.dir, options.public_address.as_ref().or(stored.as_ref()), options.listen)?;
+    if let Some(address) = stored.filter(|_| options.web.url.is_none() && options.console.ip().is_unspecified()) {
+        let scheme = if options.web.tls.is_some() { "https" } else { "http" };
+        store.set_console_url(&format!("{scheme}://{}:{}", address.host_and_port().0, options.console.port())).await?;
+    }
+    Ok(())
+}
+
+/// Applies the time zone and the public address that an admin saves, through this server or another.
+async fn follow_company(store: AdminStore, options: ServerOptions, mut public_host: Option<String>, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+    let following = async {
+        loop {
+            tokio::time::sleep(COMPANY_POLL_INTERVAL).await;
+            let applied = async {
+                store.reload_zone().await?;
+                let stored = store.dealer().await?.public_host;
+                if stored != public_host {
+                    use_public_address(&store, &options, stored.as_deref()).await?;
+                    public_host = stored;
+                }
+                anyhow::Ok(())
+            };
+            // `poll_database` and `watch_disk` report the causes.
+            if let Err(error) = applied.await {
+                tracing::debug!(%error, "cannot apply the company's settings");
+            }
+        }
+    };
+    stop.run_until_cancelled(following).await;
+    ("company", Ok(()))
 }
 
 /// Thins out old readings to save disk space. It can be

@@ -14,8 +14,10 @@ import os
 import socket
 import sys
 import tempfile
+import threading
 import time
 import zlib
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import requests
@@ -223,6 +225,9 @@ def order_supplies(admin):
     admin.call("POST /supplies/order", 409, body)
     assert [line["name"] for line in admin.call("GET /supplies", query={"show": "ordered"})] == [first["name"]]
     admin.call("POST /supplies/undo-order", 200, body)
+    part = {key: first[key] for key in ("model", "index", "kind", "color") if key in first}
+    admin.call("PUT /supplies/parts", 204, part | {"part_number": "TN-1"})
+    assert admin.call("POST /supplies/packing-list", 200, body)[0]["items"][0]["part_number"] == "TN-1"
 
 
 def notify(admin):
@@ -238,6 +243,15 @@ def notify(admin):
                                                    "sends": "bills", "layout": name})
         admin.names |= {"destination": "Spare", "layout": "Spare"}
         assert admin.call("POST /destinations/{destination}/test")["state"] == "failed"
+        admin.call("POST /billing/devices", 201, {"site": admin.names["site"], "serial": "UNREAD-1"})
+        admin.call("PUT /meter-requests/schedule", 200, {"days_before_end": 0})
+        request = {"site": admin.names["site"], "email": "a@example.com"}
+        wait_for("a meter request", lambda: admin.call("POST /meter-requests", 200, request)["requests"])
+        admin.call("DELETE /sites/{site}/meter-requests", 204)
+    admin.call("POST /destinations", 201, {"name": "Feed", "folder": "erp", "all_customers": True, "sends": "meters"})
+    admin.call("POST /destinations/{destination}/send", 204, destination="Feed")
+    admin.call("PUT /company/logo", 204, {"file": "iVBORw0KGgo="})
+    admin.call("DELETE /company/logo", 204)
     admin.call("DELETE /mail-relay", 204)
     admin.call("POST /destinations/{destination}/retry")
     admin.call("PATCH /destinations/{destination}", 200, {"delimiter": "tab"})
@@ -260,6 +274,8 @@ def manage(admin):
     admin.call("POST /sites", 201, {"site": "New"})
     moved = admin.call("PATCH /sites/{site}", 200, {"site": "Spare", "customer": "Spare"}, site="New")
     assert (moved["site"], moved["customer"]) == ("Spare", "Spare"), moved
+    admin.call("POST /sites/{site}/install-link", 201, {"days": 30}, site="Spare")
+    admin.call("DELETE /sites/{site}/install-link", 204, site="Spare")
     admin.call("POST /sites/{site}/code", site="Spare")
     waiting = admin.call("POST /jobs", 202, {"site": "Spare", "kind": "sweep"})
     assert admin.call("POST /jobs/{id}/cancel", id=waiting["id"])["state"] == "failed"
@@ -283,8 +299,34 @@ def manage(admin):
     viewer = {"Authorization": f"Bearer {token['token']}"}
     admin.call("GET /sites/{site}", 404, headers=viewer)
     admin.call("POST /jobs", 403, {"site": "Spare", "kind": "sweep"}, headers=viewer)
+    admin.call("POST /tokens/{token}/take-over", token=token["id"])
+    set_up_sso(admin)
     admin.call("DELETE /tokens/{token}", 204, token=token["id"])
     assert "link" in admin.send("GET /audit", query={"limit": 1}).headers
+
+
+class OpenIdProvider(BaseHTTPRequestHandler):
+    """Answers with one object that is both a discovery document and an empty key set."""
+
+    def do_GET(self) -> None:
+        urls = dict.fromkeys(("issuer", "authorization_endpoint", "jwks_uri"), f"http://{self.headers['Host']}")
+        lists = ("keys", "response_types_supported", "subject_types_supported", "id_token_signing_alg_values_supported")
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(urls | {name: [] for name in lists}).encode())
+
+
+def set_up_sso(admin: Api) -> None:
+    """Turns single sign-on on and off. It needs an admin with a password."""
+    invited = admin.call("POST /users", 201, {"email": "local@example.com", "role": "admin", "all_customers": True})
+    form = dict.fromkeys(("password", "repeated"), "correct horse battery")
+    requests.post(invited["link"], form, timeout=TIMEOUT_SECONDS).raise_for_status()
+    with HTTPServer(("127.0.0.1", 0), OpenIdProvider) as provider:
+        threading.Thread(target=provider.serve_forever, daemon=True).start()
+        settings = {"issuer": f"http://127.0.0.1:{provider.server_port}", "client_id": "quire", "client_secret": "x"}
+        assert admin.call("PUT /sso", 200, settings)["configured"]
+        provider.shutdown()
+    admin.call("DELETE /sso", 204)
 
 
 def bill(admin):
@@ -328,7 +370,11 @@ def main():
     admin.call("POST /recovery", 409, {"action": "accept", "id": "unknown"})
     address = admin.call("GET /sites/{site}")["web_admin_address"]
     assert admin.call("POST /address", 202, {"address": address})[0]["job"]
+    admin.call("PUT /company", 200, admin.call("GET /company") | {"company": "Copy & Co"})
     admin.call("DELETE /sites/{site}/notices", 204)
+    admin.names["version"] = admin.call("GET /releases")[0]["version"]
+    assert admin.call("POST /rollout", 201, {"version": admin.names["version"]})["sites"][0]["state"] == "skipped"
+    assert admin.call("POST /rollout/actions", 200, {"action": "pause"})["state"] == "paused"
     admin.read_everything()
     this_month = {"from": time.strftime("%Y-%m-01", time.gmtime())}
     assert admin.call("GET /usage", query=this_month) and admin.call("GET /usage/sums", query=this_month)

@@ -13,7 +13,9 @@ mod delivery;
 pub(super) mod equipment;
 mod export;
 mod fleet;
+mod import;
 mod jobs;
+mod releases;
 mod sites;
 pub(super) mod supplies;
 mod usage;
@@ -35,7 +37,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::backup::back_up_before_migration;
 use crate::bundles::get_bundle;
-use crate::console::{ConsoleOptions, ConsoleTlsFiles};
+use crate::console::{AcmeOptions, ConsoleOptions, ConsoleTlsFiles};
 use crate::data_dir;
 use crate::database::DatabaseUrl;
 use crate::link::connect_string;
@@ -99,6 +101,10 @@ enum Command {
     Devices(fleet::DeviceListOptions),
     /// One device over time: pages a day or a month, supply levels, or events
     History(fleet::HistoryOptions),
+    /// Import customers, sites, machines and their last billed meters; exits with 1 if a row is not used
+    Import(import::ImportArgs),
+    /// Compare the imported machines with what the sites have found
+    ImportReport(List),
     /// List, set and import which devices are managed, and their equipment IDs
     Equipment {
         #[command(subcommand)]
@@ -131,6 +137,15 @@ enum Command {
         #[command(subcommand)]
         command: Option<BundleCommand>,
     },
+    /// Add, list and remove the releases that sites install
+    #[command(subcommand)]
+    Release(releases::ReleaseCommand),
+    /// Create and revoke the link from which a customer installs a site
+    #[command(subcommand)]
+    InstallLink(releases::InstallLinkCommand),
+    /// Update the sites to a release
+    #[command(subcommand)]
+    Rollout(releases::RolloutCommand),
     /// Ask a site to do something
     Job(jobs::JobArgs),
     /// Print a site's settings as TOML, with secrets masked
@@ -152,6 +167,11 @@ enum Command {
     User {
         #[command(subcommand)]
         command: accounts::UserCommand,
+    },
+    /// Set, show and remove single sign-on with company accounts
+    Sso {
+        #[command(subcommand)]
+        command: accounts::SsoCommand,
     },
     /// Set, show and remove the SMTP server through which the Web Admin sends mail
     MailRelay {
@@ -200,6 +220,9 @@ struct Serve {
     /// Ask for a login on a loopback address, too: for a console behind a proxy
     #[arg(long)]
     login: bool,
+    /// A reverse proxy whose X-Forwarded-For names the client; may be repeated, and implies --login
+    #[arg(long, value_name = "ADDRESS[/BITS]", value_delimiter = ',', value_parser = accounts::parse_proxy)]
+    trusted_proxy: Vec<ipnet::IpNet>,
     /// Where browsers reach the console, for invitation and reset links: https://quire.example.com
     #[arg(long, value_name = "URL", value_parser = accounts::parse_console_url)]
     console_url: Option<String>,
@@ -209,8 +232,23 @@ struct Serve {
     /// The PEM private key of --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    /// Get and renew the certificate for --console-url by ACME. This accepts the ACME server's terms of service
+    #[arg(long)]
+    acme: bool,
+    /// The ACME server's directory
+    #[arg(long, value_name = "URL", default_value = instant_acme::LetsEncrypt::Production.url())]
+    acme_directory: String,
+    /// The PEM certificate of the authority that a private ACME server is verified with
+    #[arg(long, value_name = "FILE")]
+    acme_ca: Option<PathBuf>,
+    /// Where the ACME server's HTTP challenge is answered, during an order
+    #[arg(long, value_name = "ADDR:PORT", default_value = "0.0.0.0:80")]
+    acme_listen: SocketAddr,
     #[command(flatten)]
     backups: backup::DailyBackupArgs,
+    /// The directory in whose folders meter feeds may be written [default: none]
+    #[arg(long, value_name = "DIR")]
+    feed_dir: Option<PathBuf>,
     #[command(flatten)]
     zone: Zone,
 }
@@ -355,6 +393,7 @@ async fn run(command: &Command, place: StoreLocation<'_>, matches: &ArgMatches) 
         Command::Customer { command } => sites::run_customer(place, command).await,
         Command::Site { command } => sites::run_site(place, command).await,
         Command::User { command } => accounts::run_user(place, command).await,
+        Command::Sso { command } => accounts::run_sso(&place.open().await?, command).await,
         Command::MailRelay { command } => delivery::run_relay(&place.open().await?, command).await,
         Command::Destination { command } => delivery::run_destination(&place.open().await?, command).await,
         Command::Deliveries(options) => delivery::list_deliveries(&place.open().await?, options).await,
@@ -366,11 +405,13 @@ async fn run(command: &Command, place: StoreLocation<'_>, matches: &ArgMatches) 
         Command::Home(options) => fleet::print_home(place.open().await?, options).await,
         Command::Devices(options) => fleet::list_devices(&place.open().await?, options).await,
         Command::History(options) => fleet::list_history(place.open().await?, options).await,
+        Command::Import(args) => import::run(&place.initialize().await?, args).await,
+        Command::ImportReport(list) => import::report(&place.open().await?, list).await,
         Command::Equipment { command } => equipment::run(&place.open().await?, command).await,
         Command::Supplies(args) => supplies::run(&place.open().await?, args).await,
         Command::Readings { list, filter, zone } => {
             let mut store = place.open().await?;
-            store.zone = zone.time_zone.clone().unwrap_or(store.zone);
+            store.override_zone(zone.time_zone.clone());
             list_readings(&store, list, filter).await
         }
         Command::Links(list) => list_links(place, list).await,
@@ -392,6 +433,9 @@ async fn run(command: &Command, place: StoreLocation<'_>, matches: &ArgMatches) 
             print_line(io::stdout(), &format!("{}: {bytes} octets", file.display()));
             Ok(())
         }
+        Command::Release(command) => releases::run_release(place, command).await,
+        Command::InstallLink(command) => releases::run_install_link(&place.open().await?, command).await,
+        Command::Rollout(command) => releases::run_rollout(&place.open().await?, command).await,
         Command::Job(args) => jobs::run(&place.open().await?, args).await,
         Command::Settings { site } => jobs::print_settings(&place.open().await?, site).await,
         Command::Report { site } => {
@@ -418,6 +462,10 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
     });
     let tls = options.tls_cert.clone().zip(options.tls_key.clone());
     let tls = tls.map(|(certificate, key)| ConsoleTlsFiles { certificate, key });
+    if options.acme && tls.is_some() {
+        bail!("--acme and --tls-cert both give the console a certificate: choose one");
+    }
+    let acme = options.acme.then(|| AcmeOptions { directory: options.acme_directory.clone(), ca: options.acme_ca.clone(), listen: options.acme_listen });
     let options = ServerOptions {
         data_dir: place.dir.to_owned(),
         database: place.server.cloned(),
@@ -425,9 +473,10 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
         public_address: options.public_address.clone(),
         console: options.console,
         login: options.login,
-        web: ConsoleOptions { url: options.console_url.clone(), tls },
+        web: ConsoleOptions { trusted_proxies: options.trusted_proxy.clone(), acme, url: options.console_url.clone(), tls },
         time_zone: options.zone.time_zone.clone(),
         backups: options.backups.schedule(place)?,
+        feed_dir: options.feed_dir.clone(),
         settings,
     };
     server::run(&options, stop).await

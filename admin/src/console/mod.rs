@@ -6,6 +6,7 @@
 //! tokens and the audit log, and `live` the event stream.
 
 mod access;
+mod acme;
 mod alerts;
 mod api;
 mod billing;
@@ -17,6 +18,7 @@ mod exports;
 mod fleet;
 mod frame;
 mod https;
+mod import;
 mod job_view;
 mod jobs;
 mod jobs_api;
@@ -26,14 +28,18 @@ mod manage;
 mod metrics;
 mod pages;
 mod recovery;
+mod releases;
 mod server;
 mod settings;
 mod site;
 mod supplies;
+mod upload;
 
 pub(crate) use self::access::routes::RouteTable;
 pub use self::access::routes::{RouteAccess, RouteInfo};
 pub(crate) use self::access::{AdminCaller, AdminConsoleState};
+pub use self::acme::AcmeOptions;
+pub(crate) use self::acme::AcmeRenewal;
 pub(crate) use self::error::{PageError, sentence};
 pub(crate) use self::frame::PageFrame;
 pub use self::https::{ConsoleOptions, ConsoleTlsFiles};

@@ -8,7 +8,6 @@ use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::serve::ListenerExt as _;
 use axum::{Json, Router};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde_json::Value;
@@ -51,21 +50,24 @@ pub(crate) async fn start(
         writer::print_line(std::io::stdout(), &format!("{intro}: {url}{}", setup.path));
         tracing::warn!("there is no admin: open the link on standard output, or run `quire-admin user add`");
     }
-    let open = !login && address.ip().is_loopback();
+    let open = !login && options.trusted_proxies.is_empty() && address.ip().is_loopback();
+    if open {
+        tracing::warn!(
+            "the console can be read without a login by local users and through a reverse proxy: start with --login"
+        );
+    }
     let mut console = AdminConsoleState::new(store, open, options.clone(), stop.clone());
     console.link_port = link_port;
-    let service = router(console).into_make_service_with_connect_info::<SocketAddr>();
+    let router = router(console);
     let listener = LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS);
-    // `tap_io` makes the peer's address available to handlers for any kind of listener.
     Ok(async move {
-        let stopped = stop.cancelled_owned();
         let Some(certificate) = certificate else {
-            let serving = axum::serve(listener.tap_io(|_| ()), service).with_graceful_shutdown(stopped);
-            return serving.await.context("serve the console");
+            quire_web::serve(listener, router, stop).await;
+            return Ok(());
         };
-        let listener = HttpsListener::new(listener, certificate.clone())?.tap_io(|_| ());
+        let listener = HttpsListener::new(listener, certificate.clone())?;
         tokio::select! {
-            served = axum::serve(listener, service).with_graceful_shutdown(stopped) => served.context("serve the console"),
+            () = quire_web::serve(listener, router, stop) => Ok(()),
             () = certificate.follow_files() => Ok(()),
         }
     })
@@ -84,6 +86,8 @@ fn default_url(address: SocketAddr, is_https: bool) -> String {
 fn route_table() -> RouteTable {
     RouteTable::default()
         .merge(login::routes())
+        .merge(super::access::logo::routes())
+        .merge(super::access::meter_link::routes())
         .merge(fleet::routes())
         .merge(api::routes())
         .merge(alerts::routes())
@@ -92,8 +96,10 @@ fn route_table() -> RouteTable {
         .merge(exports::routes())
         .merge(site::routes())
         .merge(recovery::routes())
+        .merge(super::releases::routes())
         .merge(billing::routes())
         .merge(equipment::routes())
+        .merge(super::import::routes())
         .merge(supplies::routes())
         .merge(jobs::routes())
         .merge(jobs_api::routes())

@@ -131,6 +131,7 @@ pub(crate) async fn admit(
         open_alerts,
         accepts_reports: true,
         accepts_deltas: true,
+        serves_releases: true,
         report_sha256,
         replay,
         ..Welcome::default()

@@ -7,10 +7,13 @@ use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::encryption::{ServerJobKey, TO_SERVER};
 use crate::jobs::signal::commit_and_signal;
 use crate::jobs::status::job_availability;
+use crate::jobs::update::attach_manifests;
 use crate::jobs::{JobAvailability, JobKind, JobMeters};
 use crate::model::LinkError;
 use crate::privacy::jobs;
 use crate::store::AdminStore;
+use crate::store::accounts::AdminRole;
+use crate::store::accounts::grantor::holds_sql;
 use crate::store::links::AdmittedLink;
 
 /// Jobs that one transaction takes.
@@ -41,11 +44,16 @@ struct PendingJob {
     created_by: Option<String>,
     encrypted: Option<Vec<u8>>,
     encrypted_to: Option<String>,
+    /// 1 if no site has seen it, and its creator could no longer create it.
+    lapsed: i64,
 }
 
 impl PendingJob {
     /// The job as this site is to get it, or the reason why it cannot.
     fn into_wire(self, site: &JobAvailability, server_key: &ServerJobKey) -> Result<Job, String> {
+        if self.lapsed != 0 {
+            return Err("cancelled, because its creator no longer has access to the site: send it again".to_owned());
+        }
         let kind = JobKind::from_row(&self.kind, self.argument, self.options.as_deref())
             .ok_or("this Web Admin does not know the job: a later release created it")?;
         if let Some(why) = site.why_unknown(&kind) {
@@ -99,10 +107,12 @@ pub(crate) async fn take_jobs(
     server_key: &ServerJobKey,
     now: Millis,
 ) -> Result<Vec<Job>, AdminStoreError> {
-    let rows: Vec<PendingJob> = sqlx::query_as(
-        "SELECT key, id, kind, argument, options, created_by, encrypted, encrypted_to FROM jobs
+    let rows: Vec<PendingJob> = sqlx::query_as(sqlx::AssertSqlSafe(format!(
+        "SELECT key, id, kind, argument, options, created_by, encrypted, encrypted_to,
+             CAST(CASE WHEN sent_at_ms IS NULL AND NOT {} THEN 1 ELSE 0 END AS BIGINT) AS lapsed FROM jobs
          WHERE site = $1 AND state IN ('pending', 'sent') AND state = 'pending' ORDER BY key LIMIT $2",
-    )
+        holds_sql("jobs.made_by", AdminRole::Operator, "(SELECT s.customer FROM sites s WHERE s.key = $1)")
+    )))
     .bind(site)
     .bind(MAX_JOBS_PER_SEND)
     .fetch_all(&store.streams)
@@ -137,6 +147,7 @@ pub(crate) async fn take_jobs(
         }
     }
     commit_and_signal(store, tx, more.then_some(site)).await?;
+    attach_manifests(store, &mut jobs).await?;
     Ok(jobs)
 }
 

@@ -2,9 +2,10 @@
 
 use quire_coordinator::privacy::has_token;
 use quire_coordinator::settings::{self, BadSettings};
+use quire_coordinator::update::UPDATE_JOB;
 use quire_coordinator::upstream::resume::ADDRESS_JOB;
 use quire_proto::upstream::{
-    DeviceJob, IdentityJob, MergeDevices, SegmentJob, SplitDevice, identity_job, job,
+    DeviceJob, IdentityJob, MergeDevices, SegmentJob, SplitDevice, UpdateJob, identity_job, job,
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,8 @@ pub enum JobKind {
     Identity(IdentityAction),
     /// Move to this address of the Web Admin, `https://HOST:PORT`, once it works.
     Address(String),
+    /// Update all nodes to this version, or without one cancel the update.
+    Update(Option<String>),
 }
 
 /// The arguments of a settings job.
@@ -163,6 +166,7 @@ impl JobKind {
             JobKind::Device(_) => "device",
             JobKind::Identity(_) => "identity",
             JobKind::Address(_) => ADDRESS_JOB,
+            JobKind::Update(_) => UPDATE_JOB,
         }
     }
 
@@ -174,6 +178,7 @@ impl JobKind {
             }
             JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
             JobKind::Bundle => String::new(),
+            JobKind::Update(version) => version.clone().unwrap_or_default(),
             JobKind::ServiceMode(on) => if *on { "on" } else { "off" }.to_owned(),
             JobKind::Segment(choice) => format!("{} {}", choice.decision.word(), choice.segment),
             JobKind::Device(edit) => edit.device.clone(),
@@ -214,6 +219,7 @@ impl JobKind {
             ("read", _) => Some(JobKind::Read(argument)),
             ("script", _) => Some(JobKind::Script(argument)),
             (ADDRESS_JOB, _) => Some(JobKind::Address(argument)),
+            (UPDATE_JOB, _) => Some(JobKind::Update(Some(argument).filter(|version| !version.is_empty()))),
             ("bundle", _) => Some(JobKind::Bundle),
             ("service-mode", _) => Some(JobKind::ServiceMode(argument == "on")),
             ("settings", None) => {
@@ -235,6 +241,7 @@ impl JobKind {
             JobKind::Settings(update) => job::What::SettingsToml(update.text),
             JobKind::Script(source) => job::What::ScriptSource(source),
             JobKind::Address(url) => job::What::Address(url),
+            JobKind::Update(version) => job::What::Update(UpdateJob { cancel: version.is_none(), version: version.unwrap_or_default(), manifests: Vec::new() }),
             JobKind::Bundle => job::What::Bundle(true),
             JobKind::ServiceMode(on) => job::What::ServiceMode(on),
             JobKind::Segment(SegmentChoice { segment, zone, decision, confirm_large }) => {
@@ -305,12 +312,10 @@ impl JobKind {
 /// # Errors
 /// The problems, each with its line.
 pub fn check_settings(text: &str) -> Result<(), BadSettings> {
+    settings::check_size(text)?;
     let Err(mut bad) = settings::check_masked(text) else { return Ok(()) };
-    let lines: Vec<&str> = text.lines().collect();
-    bad.problems.retain(|problem| {
-        let line = lines.get(problem.line.saturating_sub(1)).copied().unwrap_or_default();
-        !line.contains("masked:") && !has_token(line)
-    });
+    let is_masked: Vec<bool> = text.lines().map(|line| line.contains("masked:") || has_token(line)).collect();
+    bad.problems.retain(|problem| is_masked.get(problem.line.saturating_sub(1)) != Some(&true));
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! This file creates, lists, cancels and waits for jobs. `kind` is the closed list, `delivery` sends jobs and
 //! stores results, `encryption` protects waiting settings, `signal` wakes a site's stream from any process,
-//! and `status` keeps what each site says about itself.
+//! and `status` keeps what each site says about itself. `update` has the jobs of a roll-out.
 //!
 //! A job is sent at most once per stream, and again on each new stream until it is closed. The site uses its
 //! id to run it only once. A job says what to do, never how.
@@ -16,6 +16,7 @@ mod encryption;
 mod kind;
 pub(crate) mod signal;
 mod status;
+pub(crate) mod update;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +56,7 @@ pub struct JobLine {
     pub id: String,
     /// The site's name.
     pub site: String,
-    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity` or `address`.
+    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity`, `address` or `update`.
     pub kind: String,
     /// Left out of settings, which can be long and secret, and of scripts.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -130,6 +131,8 @@ impl JobLine {
             ("settings", _) => "Apply settings".to_owned(),
             ("script", _) => "Upload a profile".to_owned(),
             ("address", _) => format!("Move to {argument}"),
+            ("update", ("", _)) => "Cancel the update".to_owned(),
+            ("update", _) => format!("Begin the update to {argument}"),
             ("bundle", _) => "Get a support bundle".to_owned(),
             ("service-mode", _) => format!("Turn ServiceMode {argument}"),
             ("segment", ("accept", network)) => format!("Accept network {network}"),
@@ -182,6 +185,15 @@ struct ListedJob {
     created_by: Option<String>,
     options: Option<String>,
     result: Option<String>,
+}
+
+/// A job with its authors as the handle may see them.
+fn shown_job(store: &AdminStore, mut row: ListedJob) -> JobLine {
+    row.created_by = row.created_by.map(|by| store.shown_author(by));
+    if let Some(by) = row.detail.as_deref().and_then(|detail| detail.strip_prefix("cancelled by ")) {
+        row.detail = Some(format!("cancelled by {}", store.shown_author(by.to_owned())));
+    }
+    row.into()
 }
 
 impl From<ListedJob> for JobLine {
@@ -238,8 +250,8 @@ pub async fn add_job(
     }
     sqlx::query(
         "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by, options, device,
-                           encrypted, encrypted_to)
-         VALUES ($1, $2, $3, $4, 'pending', $5, $6, $7, nullif($8, ''), $9, nullif($10, ''))",
+                           encrypted, encrypted_to, made_by)
+         VALUES ($1, $2, $3, $4, 'pending', $5, $6, $7, nullif($8, ''), $9, nullif($10, ''), $11)",
     )
     .bind(&id)
     .bind(site)
@@ -251,6 +263,7 @@ pub async fn add_job(
     .bind(kind.device().unwrap_or_default())
     .bind(encrypted)
     .bind(encrypted_to.unwrap_or_default())
+    .bind(store.grantor())
     .execute(&mut *tx)
     .await?;
     store.audit_site_in(&mut tx, site, "job.create", &format!("{} ({id})", kind.word())).await?;
@@ -293,7 +306,7 @@ pub async fn cancel_job(store: &AdminStore, id: &str, now: Millis) -> Result<Job
 pub async fn job(store: &AdminStore, id: &str) -> Result<Option<JobLine>, AdminStoreError> {
     let query = sqlx::query_as(store.scoped(format!("{SELECT_JOBS} WHERE j.id = $1")));
     let row: Option<ListedJob> = query.bind(strip_nul(id)).fetch_optional(&store.read).await?;
-    Ok(row.map(JobLine::from))
+    Ok(row.map(|row| shown_job(store, row)))
 }
 
 /// Waits until a job has ended and returns it. After `timeout` it returns the open job.
@@ -373,5 +386,5 @@ async fn select_jobs(
         page.sql(&mut conditions)
     );
     let rows: Vec<ListedJob> = conditions.query(store.scoped(sql)).fetch_all(&store.read).await?;
-    Ok(rows.into_iter().map(JobLine::from).collect())
+    Ok(rows.into_iter().map(|row| shown_job(store, row)).collect())
 }

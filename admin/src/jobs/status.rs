@@ -214,6 +214,10 @@ pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteSta
     let interval = row.check_in_ms.filter(|interval| *interval > 0);
     let last_mode = row.check_in_ms.map(|_| if interval.is_some() { "normal" } else { "service" });
     let due = interval.zip(row.last_message_ms).map(|(interval, last)| last.saturating_add(interval));
+    let mut report = row.report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
+    for decision in report.iter_mut().flat_map(|report| &mut report.decisions) {
+        decision.by = store.shown_author(std::mem::take(&mut decision.by));
+    }
     Ok(Some(SiteStatus {
         site: row.name,
         connected: row.link_mode.is_some(),
@@ -223,7 +227,7 @@ pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteSta
         reported_at: row.reported_at_ms.map(format_time),
         jobs: JobAvailability::new(row.version.is_some(), row.job_support.as_deref()),
         version: row.version,
-        report: row.report.and_then(|report| SiteReport::decode(report.as_slice()).ok()),
+        report,
     }))
 }
 

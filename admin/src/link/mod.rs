@@ -29,7 +29,7 @@ use std::time::Duration;
 use prost::bytes::Bytes;
 use quire_proto::WIRE_VERSION;
 use quire_proto::upstream::{
-    Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, Resend, SignRequest,
+    Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, ReleaseChunk, ReleaseRequest, Resend, SignRequest,
     Signed, ToSite, from_site, link_server, to_site,
 };
 use tokio::sync::{Notify, OnceCell, Semaphore, mpsc, watch};
@@ -48,6 +48,7 @@ use crate::jobs::{ServerJobKey, close_job, put_status, reopen_jobs, take_jobs};
 use crate::link::enroll::node_names;
 use crate::link::failures::FailedAttempt;
 use crate::model::{LinkError, LinkRefusal};
+use crate::releases::catalog::read_chunk;
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
 use crate::store::sites::AuthorizedSite;
@@ -57,6 +58,8 @@ pub(crate) const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
 /// Replies that the site has not read yet, a few bytes each except for jobs. When the queue is full, the
 /// stream reads no further message, which slows the site down.
 const MAX_QUEUED_REPLIES: usize = 32;
+/// Of these, parts of a release, of up to 256 KiB each.
+const MAX_QUEUED_CHUNKS: usize = 4;
 /// A leader says Hello with its first packet.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a message asks of the database; a full batch takes seconds, some minutes where each question has a long way. A
@@ -407,6 +410,7 @@ impl LinkSession {
             from_site::What::Status(status) => {
                 Ok(put_status(&self.links.store, holder, &status, clock::now()).await?)
             }
+            from_site::What::ReleaseRequest(request) => self.send_chunk(&request).await,
             from_site::What::Goodbye(_) => Err(StreamEnd::Gone("goodbye".to_owned())),
         }
     }
@@ -486,6 +490,15 @@ impl LinkSession {
             tracing::warn!(site = self.site.name, "the result of a job that is not open");
         }
         Ok(())
+    }
+
+    /// A site that does not read its replies gets empty chunks, so that its queue stays small.
+    async fn send_chunk(&mut self, request: &ReleaseRequest) -> Result<(), StreamEnd> {
+        let chunk = match MAX_QUEUED_REPLIES - self.answers.capacity() < MAX_QUEUED_CHUNKS {
+            true => read_chunk(&self.links.store, request).await?,
+            false => ReleaseChunk { offset: request.offset, ..ReleaseChunk::default() },
+        };
+        self.answer(to_site::What::ReleaseChunk(chunk)).await
     }
 
     async fn handle_wake_up(&mut self, holder: AdmittedLink) -> Result<(), StreamEnd> {

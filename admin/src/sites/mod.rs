@@ -6,6 +6,8 @@
 
 pub(crate) mod address;
 pub(crate) mod enrolment;
+pub(crate) mod install_link;
+mod naming;
 pub(crate) mod recovery;
 pub(crate) mod unknown;
 
@@ -18,7 +20,9 @@ use crate::billing::effect::{BillChange, BillEffect};
 use crate::database::{AdminStoreError, fold_case, int};
 use crate::model::{ActionError, SiteLine};
 use crate::secret;
+use crate::sites::naming::{NamePurpose, SiteName, choose_name};
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::end_grants_of_moved_site;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::{CustomerLine, checked_name};
 use crate::store::scope::CustomerScope;
@@ -50,22 +54,46 @@ fn name_taken(name: &str) -> String {
     format!("a site named `{name}` exists already: choose another name")
 }
 
-/// Renames the registrations of a site. The name of a revoked site is refused too: listings would join the two.
-async fn rename(
-    tx: &mut Transaction<'_, Any>,
-    site: &SiteLine,
-    customer: i64,
-    new_name: &str,
-) -> Result<(), ActionError> {
-    let folded = fold_case(new_name);
-    let others = sqlx::query_scalar("SELECT count(*) FROM sites WHERE folded = $1 AND folded <> $2");
-    let others: i64 = others.bind(&folded).bind(&site.folded).fetch_one(&mut **tx).await?;
-    if others > 0 {
-        return Err(ActionError::Conflict(name_taken(new_name)));
+/// Names the registrations of a site of the customer `from` for the customer `to`, and returns the full name. A site that
+/// moves loses its former customer's name.
+async fn rename(tx: &mut Transaction<'_, Any>, site: &SiteLine, (from, to): (i64, &CustomerLine), new_name: &str) -> Result<String, ActionError> {
+    let short = sqlx::query_scalar("SELECT coalesce(short_name, name) FROM sites WHERE key = $1");
+    let short: String = short.bind(site.key).fetch_one(&mut **tx).await?;
+    let wanted = if new_name == site.name { &short } else { new_name };
+    let SiteName { full, short } = choose_name(tx, wanted, (to.key, &to.name), NamePurpose::Change(&site.folded)).await?;
+    let update = sqlx::query("UPDATE sites SET name = $1, folded = $2, short_name = $3 WHERE folded = $4 AND customer = $5");
+    update.bind(&full).bind(fold_case(&full)).bind(short).bind(&site.folded).bind(from).execute(&mut **tx).await?;
+    Ok(full)
+}
+
+/// Gives a new registration the details and the imported machines of the one before it.
+async fn inherit_details(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    let former = sqlx::query_scalar(
+        "SELECT max(o.key) FROM sites o JOIN sites n ON n.folded = o.folded AND n.customer = o.customer WHERE n.key = $1 AND o.key < $1",
+    );
+    let Some(former): Option<i64> = former.bind(site).fetch_one(&mut **tx).await? else { return Ok(()) };
+    for statement in [
+        "UPDATE sites SET (short_name, account_number, address, contacts, notes) =
+             (SELECT short_name, account_number, address, contacts, notes FROM sites WHERE key = $2) WHERE key = $1",
+        "UPDATE imported_machines SET site = $1 WHERE site = $2",
+    ] {
+        sqlx::query(statement).bind(site).bind(former).execute(&mut **tx).await?;
     }
-    let update = sqlx::query("UPDATE sites SET name = $1, folded = $2 WHERE folded = $3 AND customer = $4");
-    update.bind(new_name).bind(&folded).bind(&site.folded).bind(customer).execute(&mut **tx).await?;
     Ok(())
+}
+
+/// Adds a site to a customer, given by key and name, and returns its key. Its code's hash is empty, so no cluster can enrol
+/// until a code is made.
+pub(crate) async fn add_site_without_code(store: &AdminStore, tx: &mut Transaction<'_, Any>, name: &str, customer: (i64, &str), now: Millis) -> Result<i64, ActionError> {
+    let SiteName { full, short } = choose_name(tx, name, customer, NamePurpose::Import).await?;
+    let insert = sqlx::query_scalar(
+        "INSERT INTO sites (id, name, folded, short_name, created_at_ms, code_sha256, code_expires_ms, customer)
+         VALUES ($1, $2, $3, $4, $5, $6, 0, $7) RETURNING key",
+    );
+    let insert = insert.bind(random_word(SITE_ID_CHARS)?).bind(&full).bind(fold_case(&full)).bind(short);
+    let key = insert.bind(int(now.0)?).bind(Vec::<u8>::new()).bind(customer.0).fetch_one(&mut **tx).await?;
+    store.audit_site_in(tx, key, "site.add", &format!("of {}", customer.1)).await?;
+    Ok(key)
 }
 
 /// Gives the registrations of a site, which is now called `name`, from one customer to another. Those of one
@@ -119,7 +147,9 @@ pub(super) async fn replace_if_enrolled(
          RETURNING key, id",
     );
     let successor = successor.bind(random_word(SITE_ID_CHARS)?).bind(int(now.0)?).bind(key);
-    Ok(Some(successor.fetch_one(&mut **tx).await?))
+    let successor: (i64, String) = successor.fetch_one(&mut **tx).await?;
+    inherit_details(tx, successor.0).await?;
+    Ok(Some(successor))
 }
 
 /// Adds a site without naming its customer, and returns its one-time code.
@@ -145,9 +175,10 @@ pub(crate) async fn add_site_to(
     let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
     let mut tx = store.begin_account_change().await?;
     require_contract(&mut tx, customer.key).await?;
+    let SiteName { full: site, short } = choose_name(&mut tx, &site, (customer.key, &customer.name), NamePurpose::Add).await?;
     let key: i64 = sqlx::query_scalar(
-        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer)
-         VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING key",
+        "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer, short_name)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8) RETURNING key",
     )
     .bind(random_word(SITE_ID_CHARS)?)
     .bind(&site)
@@ -156,9 +187,12 @@ pub(crate) async fn add_site_to(
     .bind(secret::sha256(code.as_bytes()))
     .bind(int(expires_at.0)?)
     .bind(customer.key)
+    .bind(short)
     .fetch_one(&mut *tx)
     .await
     .map_err(ActionError::if_duplicate(name_taken(&site)))?;
+    inherit_details(&mut tx, key).await?;
+    store.record_code_grantor(&mut tx, key).await?;
     store.audit_site_in(&mut tx, key, "site.add", &format!("of {}", customer.name)).await?;
     tx.commit().await?;
     store.notify_changed();
@@ -196,6 +230,7 @@ pub(crate) async fn renew_site_code(
         tx.rollback().await?;
         return add_site_to(store, &site.name, Some(&site.customer), now).await;
     }
+    store.record_code_grantor(&mut tx, site.key).await?;
     store.audit_site_in(&mut tx, site.key, "site.code", "").await?;
     tx.commit().await?;
     store.notify_changed();
@@ -230,7 +265,7 @@ pub async fn change_site_on(
     date: ChangeDate<'_>,
 ) -> Result<(SiteLine, Vec<BillEffect>), ActionError> {
     let (site, now) = (store.site(name, date.now).await?, date.now);
-    let new_name = new_name.map_or_else(|| Ok(site.name.clone()), |name| checked_name("site", name))?;
+    let mut new_name = new_name.map_or_else(|| Ok(site.name.clone()), |name| checked_name("site", name))?;
     let from = store.customer(&site.customer).await?;
     let to = store.customer(new_customer.unwrap_or(&site.customer)).await?;
     if to.key == from.key && date.from.is_some() {
@@ -242,12 +277,17 @@ pub async fn change_site_on(
     let mut bills =
         BillChange::begin(store, &|it| to.key != from.key && it.folded == site.folded, now).await?;
     let tx = &mut bills.tx;
+    if new_name != site.name || to.key != from.key {
+        new_name = rename(tx, &site, (from.key, &to), &new_name).await?;
+    }
     if new_name != site.name {
-        rename(tx, &site, from.key, &new_name).await?;
         store.audit_site_in(tx, site.key, "site.rename", &format!("was {}", site.name)).await?;
     }
     if to.key != from.key {
         let moved = move_registrations(tx, &site, &new_name, (from.key, to.key)).await?;
+        for key in &moved {
+            end_grants_of_moved_site(tx, *key).await?;
+        }
         for registration in &bills.sites {
             if moved.contains(&registration.key) {
                 record_move(store, tx, (registration, to.key), date.from, now).await?;

@@ -23,6 +23,7 @@ mod devices;
 mod discover;
 mod doctor;
 mod expiry;
+mod exposure;
 mod foreign;
 mod hops;
 mod identity;

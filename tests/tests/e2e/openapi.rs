@@ -63,6 +63,7 @@ fn both_documents_are_valid_and_responses_conform_to_them() -> Result<()> {
     let exploring = "[discovery]\nhops = 0\naccept = \"ask\"";
     cluster.apply(&(settings(&["127.79.0.0/28"], port, 1000).replace("[discovery]", exploring) + rule))?;
     cluster.enroll(SITE)?;
+    crate::install_link::add_release(&cluster)?;
     wait("the devices and an alert at the Web Admin", TRANSITION_TIMEOUT, || {
         ensure!(cluster.admin_list("devices")?.len() == PRINTERS, "devices are missing");
         ensure!(!cluster.admin_list("alerts")?.is_empty(), "no alert");

@@ -2,6 +2,7 @@
 //!
 //! `routes` is the route table, which puts [`guard`] in front of every route that is not public. `login` has the
 //! public pages that open a session, `throttle` their rate limit, and `client` reads addresses and cookies.
+//! `sso_login` opens a session through an OpenID provider, and `page_check` tells open pages that their access has ended.
 //!
 //! Invariant: only this module holds the unrestricted store. A handler gets the store from [`AdminCaller`],
 //! restricted to the caller's customers.
@@ -10,8 +11,14 @@
 //! A request with credentials is judged by them alone, there too.
 
 mod client;
+mod customer_view;
+pub(super) mod install;
 pub(super) mod login;
+mod page_check;
+pub(super) mod logo;
+pub(super) mod meter_link;
 pub(super) mod routes;
+mod sso_login;
 mod throttle;
 
 use std::sync::Arc;
@@ -23,6 +30,7 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use quire_web::stream_limit::EventStreamLimit;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -33,10 +41,10 @@ use crate::console::access::throttle::LoginThrottle;
 use crate::console::error::{AdminApiError, is_api, is_browser, refusal};
 use crate::console::frame::PageFrame;
 use crate::console::https::ConsoleOptions;
-use crate::console::live::MAX_LIVE_PAGES;
 use crate::database::AdminStoreError;
 use crate::model::{ActionError, href};
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::ActingAccount;
 use crate::store::accounts::{AdminRole, Principal};
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;
@@ -51,7 +59,8 @@ pub(crate) struct AdminConsoleState {
     throttle: Arc<LoginThrottle>,
     /// The port on which sites connect, if the host name under which they do is not known.
     pub(super) link_port: Option<u16>,
-    pub(super) watchers: Arc<Semaphore>,
+    waiting_logins: Arc<Semaphore>,
+    pub(super) streams: EventStreamLimit,
     pub(crate) stop: CancellationToken,
 }
 
@@ -62,14 +71,14 @@ impl AdminConsoleState {
         options: ConsoleOptions,
         stop: CancellationToken,
     ) -> Self {
-        let watchers = Arc::new(Semaphore::new(MAX_LIVE_PAGES));
         AdminConsoleState {
             store,
             open,
             options: Arc::new(options),
             throttle: Arc::default(),
             link_port: None,
-            watchers,
+            waiting_logins: Arc::new(Semaphore::new(login::MAX_WAITING_LOGINS)),
+            streams: EventStreamLimit::default(),
             stop,
         }
     }
@@ -100,9 +109,10 @@ impl AdminConsoleState {
     }
 
     fn caller(&self, principal: Principal, secret: Option<String>, client: HttpClient) -> AdminCaller {
+        let rights_digest = page_check::digest_rights(&principal);
         let actor = AuditActor { name: principal.name, address: client.address.to_string() };
-        let store = self.store.restricted(principal.scope, actor);
-        AdminCaller { store, role: principal.role, session: principal.session, secret, client }
+        let store = self.store.restricted(principal.scope, actor).for_account(principal.account);
+        AdminCaller { store, role: principal.role, session: principal.session, secret, client, rights_digest, site: None }
     }
 }
 
@@ -117,12 +127,20 @@ pub(crate) struct AdminCaller {
     /// `None` on the open loopback console.
     secret: Option<String>,
     client: HttpClient,
+    rights_digest: String,
+    /// The site that the path names.
+    site: Option<String>,
 }
 
 impl AdminCaller {
     /// A user's email address, or a token's name and id.
     pub(crate) fn name(&self) -> &str {
         self.store.actor()
+    }
+
+    /// Empty for a token.
+    pub(super) fn session_id(&self) -> &str {
+        self.session.as_deref().unwrap_or_default()
     }
 
     pub(crate) fn can_operate(&self) -> bool {
@@ -146,13 +164,15 @@ impl AdminCaller {
             can_operate: self.can_operate(),
             is_admin: self.is_admin(),
             has_all_customers: self.store.is_unrestricted(),
+            check_href: page_check::check_href(self),
             path: self.client.path.clone(),
-            warnings: PageFrame::server_warnings(&self.store),
+            warnings: PageFrame::server_warnings(&self.store).into_iter().chain(self.client.open_console_warning().filter(|_| self.store.is_unrestricted())).collect(),
+            brand: self.store.customer_view.clone(),
         }
     }
 
     /// Checks the role and, if the path names a site, that the site is in scope.
-    async fn authorize(&self, access: RouteAccess, site: Option<String>) -> Result<(), ActionError> {
+    async fn authorize(&self, access: RouteAccess) -> Result<(), ActionError> {
         if access == RouteAccess::User && self.session.is_none() {
             return Err(ActionError::Forbidden(
                 "this needs a login with email address and password".to_owned(),
@@ -164,8 +184,8 @@ impl AdminCaller {
                 "this needs the role {needed}, and you have the rights of the role {role}: ask your admin"
             )));
         }
-        match site {
-            Some(site) if !self.store.knows_site(&site).await? => Err(ActionError::no_site(&site)),
+        match &self.site {
+            Some(site) if !self.store.knows_site(site).await? => Err(ActionError::no_site(site)),
             _ => Ok(()),
         }
     }
@@ -203,10 +223,11 @@ async fn guard(
             name: "local reader".to_owned(),
             role: AdminRole::Viewer,
             scope: CustomerScope::All,
+            account: ActingAccount::default(),
             session: None,
         })),
     };
-    let caller = match principal {
+    let mut caller = match principal {
         Ok(Some(principal)) => console.caller(principal, secret, client),
         Ok(None) => return unauthenticated(&request, &client, secret.is_some()),
         Err(error) => return refuse(error.into()),
@@ -214,9 +235,16 @@ async fn guard(
     let Ok(params) = request.extract_parts::<RawPathParams>().await else {
         return refuse(ActionError::Invalid("the path is not valid UTF-8".to_owned()));
     };
-    let site = params.iter().find(|(name, _)| *name == "site").map(|(_, site)| site.to_owned());
-    if let Err(error) = caller.authorize(access, site).await {
+    caller.site = params.iter().find(|(name, _)| *name == "site").map(|(_, site)| site.to_owned());
+    if let Err(error) = caller.authorize(access).await {
         return refuse(error);
+    }
+    let caller = match customer_view::mark(caller).await {
+        Ok(caller) => caller,
+        Err(error) => return refuse(error.into()),
+    };
+    if let Some(response) = customer_view::divert(&caller, &request) {
+        return response;
     }
     request.extensions_mut().insert(caller);
     next.run(request).await
@@ -234,7 +262,7 @@ fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> 
         return response;
     }
     let why = match had_secret {
-        true => "this token or session is unknown, revoked or expired",
+        true => "this token or session is unknown, revoked or expired, or its user has lost the rights for it",
         false => {
             "a token is needed: `quire-admin api-token create --role ROLE`, then `Authorization: Bearer TOKEN`"
         }

@@ -12,6 +12,7 @@ use crate::fleet::home::{self, HomeSummary};
 use crate::list::SUMMARY_ROWS;
 use crate::model::SiteLine;
 use crate::model::href::{device_href, site_href};
+use crate::releases::rollout::stopped_version;
 use crate::sites::recovery::{self, RecoveryState};
 
 const SITES_HREF: &str = "/sites?show=problems";
@@ -40,6 +41,8 @@ struct HomePage {
     conflicts: u64,
     /// Empty for all but admins.
     recovery: RecoveryState,
+    /// The version whose roll-out has stopped.
+    stopped: Option<String>,
 }
 
 impl HomePage {
@@ -61,6 +64,7 @@ impl HomePage {
 
     fn is_calm(&self) -> bool {
         !self.recovery.is_open()
+            && self.stopped.is_none()
             && self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
             && self.home.undelivered_bills.is_empty()
     }
@@ -85,5 +89,6 @@ pub(super) async fn show(caller: AdminCaller) -> PageResult {
         true => recovery::state(&caller.store, &home.all_sites, now).await?,
         false => RecoveryState::default(),
     };
-    Ok(Html(HomePage { frame: caller.frame(), now, home, conflicts, recovery }.render()?))
+    let stopped = stopped_version(&caller.store).await?;
+    Ok(Html(HomePage { stopped, frame: caller.frame(), now, home, conflicts, recovery }.render()?))
 }

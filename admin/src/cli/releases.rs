@@ -1,0 +1,150 @@
+//! The commands `release`, `install-link` and `rollout`.
+
+use std::io;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use clap::Subcommand;
+use quire_web::columns::Column;
+
+use crate::authority::AdminCa;
+use crate::cli::sites::with_hint;
+use crate::cli::{List, StoreLocation, print};
+use crate::clock;
+use crate::delivery::mail_now;
+use crate::link::connect_string;
+use crate::list::writer::{ListingFormat, print_line};
+use crate::model::choice::word_of;
+use crate::releases::catalog::{add_release, release_lines, remove_release};
+use crate::releases::installers::offered_installers;
+use crate::releases::rollout::{NewRollout, ROLLOUT_COLUMNS, RolloutAction, act_on_rollout, rollout_status, start_rollout};
+use crate::sites::install_link::{self, NewInstallLink};
+use crate::store::{AdminStore, ListScope};
+
+const RELEASE_COLUMNS: &[Column] = &[
+    ("VERSION", "version"),
+    ("PLATFORM", "platform"),
+    ("STATE", "state"),
+    ("UPGRADES FROM", "upgrades_from"),
+    ("EXPIRES", "expires_at"),
+    ("PUBLISHER", "publisher"),
+];
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ReleaseCommand {
+    /// Check and store the signed manifests of a directory, and their files
+    Add {
+        /// As the publisher's `make dist` leaves it
+        directory: PathBuf,
+    },
+    /// List releases, newest first
+    List {
+        /// How to print
+        #[arg(long, value_enum, default_value_t)]
+        format: ListingFormat,
+    },
+    /// Remove a release and its files
+    Remove {
+        /// As `release list` prints it
+        #[arg(value_name = "VERSION")]
+        release: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum InstallLinkCommand {
+    /// Print a new link and its commands; it replaces the site's earlier link or connection string
+    Create {
+        /// A site that has not connected yet, or is revoked
+        site: String,
+        #[command(flatten)]
+        link: NewInstallLink,
+    },
+    /// End a site's link
+    Revoke {
+        /// The site's name
+        site: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RolloutCommand {
+    /// Update canary sites, and then the others in waves
+    Start(NewRollout),
+    /// Show the latest roll-out and its sites
+    Status(List),
+    #[command(flatten)]
+    Act(RolloutAction),
+}
+
+pub(super) async fn run_release(place: StoreLocation<'_>, command: &ReleaseCommand) -> anyhow::Result<()> {
+    let is_add = matches!(command, ReleaseCommand::Add { .. });
+    let (store, now) = (if is_add { place.initialize().await? } else { place.open().await? }, clock::now());
+    match command {
+        ReleaseCommand::Add { directory } => {
+            for added in add_release(&store, directory, now).await? {
+                print_line(io::stderr(), &format!("added {} for {}, signed by {}", added.version, added.platform, added.publisher));
+            }
+        }
+        ReleaseCommand::List { format } => print(*format, RELEASE_COLUMNS, &release_lines(&store, now).await?)?,
+        ReleaseCommand::Remove { release } => {
+            remove_release(&store, release, now).await?;
+            print_line(io::stderr(), &format!("removed {release}"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn run_install_link(store: &AdminStore, command: &InstallLinkCommand) -> anyhow::Result<()> {
+    match command {
+        InstallLinkCommand::Create { site, link } => create_link(store, site, link).await,
+        InstallLinkCommand::Revoke { site } => {
+            install_link::revoke(store, site, clock::now()).await.map_err(with_hint("site list"))?;
+            print_line(io::stderr(), &format!("revoked the install link of {site}"));
+            Ok(())
+        }
+    }
+}
+
+async fn create_link(store: &AdminStore, site: &str, new: &NewInstallLink) -> anyhow::Result<()> {
+    let (console_url, now) = (store.console_url().await?, clock::now());
+    store.check_authority(&AdminCa::open(&store.dir, now)?.pin()).await?;
+    let link = install_link::create(store, site, new, now).await.map_err(with_hint("site list"))?;
+    let url = install_link::page_url(&console_url, &link.code);
+    print_line(io::stdout(), &format!("link: {url}\nexpires: {}", link.expires_at.rfc3339()));
+    let connect = connect_string::for_code(&store.dir, &link.code)?;
+    let installers = offered_installers(store, &install_link::downloads_url(&console_url, &link.code), &connect, now).await?;
+    for installer in &installers {
+        print_line(io::stdout(), &format!("{}: {}", installer.system(), installer.command));
+    }
+    if installers.is_empty() {
+        print_line(io::stderr(), "quire-admin: the page has no download until `release add` adds one");
+    }
+    if let Some(to) = new.recipient() {
+        let (subject, text) = install_link::invitation(store, &link, &url).await?;
+        mail_now(store, to, &subject, &text).await.context("the link is valid, but was not mailed")?;
+        print_line(io::stderr(), &format!("sent to {to}"));
+    }
+    Ok(())
+}
+
+pub(super) async fn run_rollout(store: &AdminStore, command: &RolloutCommand) -> anyhow::Result<()> {
+    match command {
+        RolloutCommand::Start(new) => start_rollout(store, new, clock::now()).await.map_err(with_hint("site list"))?,
+        RolloutCommand::Act(action) => act_on_rollout(store, *action, clock::now()).await?,
+        RolloutCommand::Status(list) => return print_status(&list.scope(store).await?, list.format).await,
+    }
+    print_status(&ListScope::new(store, None), ListingFormat::Table).await
+}
+
+async fn print_status(scope: &ListScope, format: ListingFormat) -> anyhow::Result<()> {
+    let mut status = rollout_status(&scope.store, clock::now()).await?;
+    status.sites = scope.keep(status.sites).await?;
+    if matches!(format, ListingFormat::Json) {
+        return print(format, &[], &[status]);
+    }
+    let reason = status.reason.map(|why| format!(": {}", why.replace(char::is_control, " "))).unwrap_or_default();
+    let summary = status.version.map(|version| format!("the roll-out of {version} is {}{reason}", word_of(&status.state)));
+    print_line(io::stderr(), summary.as_deref().unwrap_or("no roll-out yet: `rollout start VERSION` begins one"));
+    print(format, ROLLOUT_COLUMNS, &status.sites)
+}

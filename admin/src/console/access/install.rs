@@ -1,0 +1,74 @@
+//! The public page of an install link, and its downloads. Neither changes anything.
+
+use anyhow::Context as _;
+use askama::Template;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::header;
+use axum::response::IntoResponse as _;
+use data_encoding::HEXLOWER;
+use quire_proto::enrollment::EnrollmentString;
+use quire_proto::id::Millis;
+
+use crate::clock;
+use crate::console::access::client::HttpClient;
+use crate::console::manage::company::public_address_at;
+use crate::console::pages::{FormResult, render};
+use crate::console::{AdminConsoleState, RouteAccess, RouteTable};
+use crate::export::spool::stream_file;
+use crate::link::connect_string::{self, PublicAddress};
+use crate::model::ActionError;
+use crate::releases::catalog::file_path;
+use crate::releases::installers::{OfferedInstaller, installable, offered_installers};
+use crate::sites::install_link;
+use crate::store::AdminStore;
+
+pub(in crate::console) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/install/{code}", RouteAccess::Public, show)
+        .get("/download/{hash}/{file}", RouteAccess::Public, download)
+}
+
+#[derive(Template)]
+#[template(path = "releases/install.html")]
+struct InstallPage {
+    site: String,
+    company: String,
+    expires_at: Millis,
+    address: PublicAddress,
+    console_url: String,
+    connect: EnrollmentString,
+    installers: Vec<OfferedInstaller>,
+}
+
+async fn valid_link(store: &AdminStore, hash: &[u8]) -> Result<(String, Millis), ActionError> {
+    let why = "this install link was used, has expired or was revoked. If Quire is not installed yet, ask your dealer for a new one";
+    install_link::find(store, hash, clock::now()).await?.ok_or_else(|| ActionError::NotFound(why.to_owned()))
+}
+
+async fn show(State(console): State<AdminConsoleState>, client: HttpClient, Path(code): Path<String>) -> FormResult {
+    let (store, console_url) = (&console.store, client.console_url);
+    let (site, expires_at) = valid_link(store, &install_link::code_hash(&code)).await?;
+    let address = public_address_at(&console, &store.dir, &console_url);
+    let connect = EnrollmentString { upstream: address.to_string(), ..connect_string::for_code(&store.dir, &code)? };
+    let downloads = install_link::downloads_url(&console_url, &code);
+    let installers = offered_installers(store, &downloads, &connect, clock::now()).await?;
+    let company = store.dealer().await?.company.unwrap_or_else(|| "your dealer".to_owned());
+    let page = render(&InstallPage { site, company, expires_at, address, console_url, connect, installers })?;
+    Ok(([("x-robots-tag", "noindex")], page).into_response())
+}
+
+async fn download(State(console): State<AdminConsoleState>, Path((hash, name)): Path<(String, String)>) -> FormResult {
+    let store = &console.store;
+    valid_link(store, &HEXLOWER.decode(hash.as_bytes()).unwrap_or_default()).await?;
+    let releases = installable(store, clock::now()).await?;
+    let installer = releases.into_iter().filter_map(|it| it.manifest.installer).find(|it| it.name == name);
+    let installer = installer.ok_or_else(|| ActionError::NotFound("this package is not offered any more: open the install link again".to_owned()))?;
+    let file = std::fs::File::open(file_path(&store.dir, &installer)).context("open a release's package")?;
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_LENGTH, installer.length.to_string()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+    ];
+    Ok((headers, Body::from_stream(stream_file(file))).into_response())
+}

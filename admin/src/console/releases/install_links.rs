@@ -1,0 +1,141 @@
+//! The page and the API that create, mail and revoke a site's install link.
+
+use askama::Template;
+use axum::Json;
+use axum::extract::{Form, Path, State};
+use axum::http::{StatusCode, Uri};
+use quire_proto::id::Millis;
+use quire_web::Notice;
+use quire_web::api::ApiErrorBody;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use crate::clock;
+use crate::console::error::ManageResult;
+use crate::console::manage::company::public_address;
+use crate::console::pages::{FormResult, find_site, refuse_at, render};
+use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::delivery::{has_relay, mail_now};
+use crate::model::href::{percent_encode, site_href};
+use crate::model::{ActionError, SiteLine};
+use crate::releases::installers::installable;
+use crate::sites::install_link::{self, NewInstallLink};
+
+const LIFETIMES: [(&str, &str); 4] = [("1", "1 day"), ("7", "7 days"), ("14", "14 days"), ("30", "30 days")];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get("/sites/{site}/install-link", RouteAccess::Admin, show)
+        .post("/sites/{site}/install-link", RouteAccess::Admin, submit)
+        .post("/sites/{site}/install-link/revoke", RouteAccess::Admin, revoke)
+        .api(RouteAccess::Admin, routes!(create_install_link, revoke_install_link))
+}
+
+/// A new install link. It is returned only once.
+#[serde_with::skip_serializing_none]
+#[derive(Serialize, ToSchema)]
+struct CreatedInstallLink {
+    site: String,
+    url: String,
+    #[schema(format = DateTime)]
+    expires_at: String,
+    /// The address for which the relay accepted the mail.
+    mailed_to: Option<String>,
+    /// Why the mail was not sent. The link is valid all the same.
+    mail_error: Option<String>,
+    #[serde(skip)]
+    mailto: String,
+}
+
+async fn create(caller: &AdminCaller, site: &str, new: &NewInstallLink) -> Result<CreatedInstallLink, ActionError> {
+    let link = install_link::create(&caller.store, site, new, clock::now()).await?;
+    let url = install_link::page_url(caller.console_url(), &link.code);
+    let (subject, text) = install_link::invitation(&caller.store, &link, &url).await?;
+    let mail_error = match new.recipient() {
+        Some(to) => mail_now(&caller.store, to, &subject, &text).await.err().map(|error| error.to_string()),
+        None => None,
+    };
+    Ok(CreatedInstallLink {
+        site: link.site,
+        url,
+        expires_at: link.expires_at.rfc3339(),
+        mailed_to: new.recipient().filter(|_| mail_error.is_none()).map(str::to_owned),
+        mail_error,
+        mailto: format!("mailto:?subject={}&body={}", percent_encode(&subject), percent_encode(&text.replace('\n', "\r\n"))),
+    })
+}
+
+#[derive(Template)]
+#[template(path = "releases/link.html")]
+struct InstallLinkPage {
+    frame: PageFrame,
+    site: SiteLine,
+    href: String,
+    valid_until: Option<Millis>,
+    created: Option<CreatedInstallLink>,
+    can_mail: bool,
+    warnings: Vec<String>,
+}
+
+fn href(site: &str) -> String {
+    format!("{}/install-link", site_href(site))
+}
+
+/// Why a link under this URL is of no use to a customer, or not safe.
+fn url_warning(url: &str) -> Option<String> {
+    let uri: Uri = url.parse().ok()?;
+    let host = uri.host()?;
+    if quire_web::is_loopback_host(host) || !host.contains(['.', ':']) {
+        return Some(format!("Links begin with {url}, which customers cannot reach. Open the Web Admin under its public name, or start it with --console-url."));
+    }
+    (uri.scheme_str() == Some("http")).then(|| "This console has no HTTPS, so others on the network could change the command that the customer runs. Set up HTTPS first.".to_owned())
+}
+
+async fn page(console: &AdminConsoleState, caller: &AdminCaller, name: &str, created: Option<CreatedInstallLink>) -> FormResult {
+    let (store, site, now) = (&caller.store, find_site(caller, name).await?, clock::now());
+    let no_release = installable(store, now).await?.is_empty().then(|| {
+        "There is no release to download yet. Whoever runs the server adds one with “quire-admin release add”.".to_owned()
+    });
+    let warnings = [no_release, url_warning(caller.console_url()), public_address(console, caller).warning()];
+    let (valid_until, can_mail) = (install_link::valid_until(store, site.key, now).await?, has_relay(store).await?);
+    let warnings = warnings.into_iter().flatten().collect();
+    render(&InstallLinkPage { frame: caller.frame(), href: href(&site.name), site, valid_until, created, can_mail, warnings })
+}
+
+async fn show(State(console): State<AdminConsoleState>, caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+    page(&console, &caller, &name, None).await
+}
+
+async fn submit(State(console): State<AdminConsoleState>, caller: AdminCaller, Path(name): Path<String>, Form(new): Form<NewInstallLink>) -> FormResult {
+    match create(&caller, &name, &new).await {
+        Ok(created) => page(&console, &caller, &name, Some(created)).await,
+        Err(error) => refuse_at(&href(&name), error),
+    }
+}
+
+async fn revoke(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+    match install_link::revoke(&caller.store, &name, clock::now()).await {
+        Ok(()) => Ok(Notice::success("The install link is revoked.").redirect(&href(&name))),
+        Err(error) => refuse_at(&href(&name), error),
+    }
+}
+
+/// Create an install link, in place of the site's earlier link or connection string.
+#[utoipa::path(post, path = "/api/v1/sites/{site}/install-link", tag = "sites", request_body = NewInstallLink,
+    params(("site" = String, Path, description = "The site's name")),
+    responses((status = 201, description = "The link", body = CreatedInstallLink),
+              (status = 409, description = "The site is connected already", body = ApiErrorBody)))]
+async fn create_install_link(caller: AdminCaller, Path(name): Path<String>, Json(new): Json<NewInstallLink>) -> ManageResult<(StatusCode, Json<CreatedInstallLink>)> {
+    Ok((StatusCode::CREATED, Json(create(&caller, &name, &new).await?)))
+}
+
+/// Revoke a site's install link.
+#[utoipa::path(delete, path = "/api/v1/sites/{site}/install-link", tag = "sites",
+    params(("site" = String, Path, description = "The site's name")),
+    responses((status = 204, description = "Revoked"),
+              (status = 409, description = "The site has no unused link", body = ApiErrorBody)))]
+async fn revoke_install_link(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<StatusCode> {
+    install_link::revoke(&caller.store, &name, clock::now()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

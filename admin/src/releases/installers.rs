@@ -1,0 +1,96 @@
+//! The packages that an install link offers, and the one command that installs each.
+//!
+//! Invariant: a command holds no name that a user typed, and passes the connection string to no program as an argument.
+
+use quire_proto::enrollment::EnrollmentString;
+use quire_proto::id::Millis;
+use quire_release::{PublisherKey, ReleaseFile, Version};
+
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
+use crate::releases::catalog::{StoredRelease, stored_releases};
+use crate::store::AdminStore;
+
+/// A package for a first installation.
+pub(crate) struct OfferedInstaller {
+    pub(crate) is_windows: bool,
+    pub(crate) version: Version,
+    pub(crate) publisher: PublisherKey,
+    pub(crate) file: ReleaseFile,
+    pub(crate) url: String,
+    pub(crate) command: String,
+}
+
+impl OfferedInstaller {
+    pub(crate) fn system(&self) -> &'static str {
+        if self.is_windows { "windows" } else { "debian" }
+    }
+}
+
+/// The releases that may be installed, best first: a release whose roll-out is unfinished comes last, and one that stopped
+/// its roll-out is left out.
+pub(crate) async fn installable(store: &AdminStore, now: Millis) -> Result<Vec<StoredRelease>, AdminStoreError> {
+    let unfinished = sqlx::query_as(
+        "SELECT version, stopped_by FROM rollouts
+         WHERE state <> 'done' AND number IN (SELECT max(number) FROM rollouts GROUP BY version)",
+    );
+    let unfinished: Vec<(String, i64)> = unfinished.fetch_all(&store.read).await?;
+    let is_stopped = |release: &StoredRelease| {
+        let version = release.manifest.version.to_string();
+        unfinished.iter().find(|it| it.0 == version).map(|it| it.1 != 0)
+    };
+    let mut releases = stored_releases(store, None, now).await?;
+    releases.retain(|it| it.is_ready() && it.manifest.installer.is_some() && is_stopped(it) != Some(true));
+    releases.sort_by_key(is_stopped);
+    Ok(releases)
+}
+
+/// The best package for each system. The files are served below `downloads`.
+pub(crate) async fn offered_installers(store: &AdminStore, downloads: &str, connect: &EnrollmentString, now: Millis) -> Result<Vec<OfferedInstaller>, ActionError> {
+    // The URL can come from a request's Host header.
+    if !downloads.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_[]".contains(&byte)) {
+        return Err(ActionError::Invalid("the Web Admin's address is not a plain URL: start it with --console-url".to_owned()));
+    }
+    let releases = installable(store, now).await?;
+    let offer = |(platform, is_windows): (&str, bool)| {
+        let manifest = &releases.iter().find(|it| it.manifest.platform == platform)?.manifest;
+        let (file, publisher) = (manifest.installer.clone()?, manifest.publisher);
+        let url = format!("{downloads}/{}", file.name);
+        let write = if is_windows { powershell_command } else { shell_command };
+        let command = write(&url, &file.sha256, publisher, connect);
+        Some(OfferedInstaller { is_windows, version: manifest.version.clone(), publisher, file, url, command })
+    };
+    Ok([("x86_64-linux", false), ("x86_64-windows", true)].into_iter().filter_map(offer).collect())
+}
+
+/// For root or a user of sudo. It can be repeated after any failed step.
+fn shell_command(url: &str, sha256: &str, key: PublisherKey, connect: &EnrollmentString) -> String {
+    let steps: [&str; 8] = [
+        r#"s=$([ "$(id -u)" = 0 ] || echo sudo)"#,
+        r#"d=$(mktemp -d) && trap 'rm -rf "$d"' EXIT && chmod 755 "$d" && cd "$d""#,
+        &format!(r#"u='{url}' && if command -v curl >/dev/null; then curl -fsSo quire.deb "$u"; else wget -O quire.deb "$u"; fi"#),
+        &format!("echo '{sha256} *quire.deb' | sha256sum -c"),
+        "$s apt-get install -y ./quire.deb",
+        &format!("$s quire-updater enable --key {key}"),
+        r#"{ $s test -e /var/lib/quire/node.json || $s quire init "$(uname -n)"; }"#,
+        &format!("echo {connect} | $s quire enroll --connect @-"),
+    ];
+    format!("({})", steps.join(" && "))
+}
+
+/// For Windows PowerShell 5.1 and later.
+fn powershell_command(url: &str, sha256: &str, key: PublisherKey, connect: &EnrollmentString) -> String {
+    let prepare = "$ErrorActionPreference = 'Stop'; $ProgressPreference = 'SilentlyContinue'; \
+        [Net.ServicePointManager]::SecurityProtocol = 'Tls12'; \
+        $d = (New-Item -ItemType Directory (Join-Path $env:TEMP ([guid]::NewGuid()))).FullName; \
+        $m = Join-Path $d quire.msi; $c = Join-Path $d connect.txt";
+    let steps: [&str; 6] = [
+        &format!("Invoke-WebRequest -UseBasicParsing '{url}' -OutFile $m"),
+        &format!("if ((Get-FileHash $m).Hash -ne '{sha256}') {{ throw 'The download has a wrong checksum.' }}"),
+        &format!("Set-Content $c '{connect}'"),
+        &format!(r#"$p = Start-Process msiexec -Wait -PassThru -ArgumentList "/i `"$m`" /qn /norestart PUBLISHER={key} ENROLL=`"@$c`"""#),
+        r#"if ($p.ExitCode -notin 0,3010) { throw "Installation failed ($($p.ExitCode)). Run PowerShell as administrator, and see $env:ProgramData\Quire\logs" }"#,
+        "'Quire is installed.'",
+    ];
+    format!("& {{ {prepare}; try {{ {} }} finally {{ Remove-Item -Recurse $d }} }}", steps.join("; "))
+}

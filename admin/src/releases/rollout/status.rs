@@ -1,0 +1,89 @@
+//! The latest roll-out as pages, the API and commands show it.
+
+use quire_proto::id::Millis;
+use quire_proto::input::format_duration_ms;
+use quire_web::columns::Column;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::database::{AdminStoreError, uint};
+use crate::model::format_time;
+use crate::releases::rollout::progress::RolloutSiteState;
+use crate::releases::rollout::record::{RolloutRecord, RolloutState};
+use crate::store::AdminStore;
+
+pub(crate) const ROLLOUT_COLUMNS: &[Column] = &[("SITE", "site"), ("CUSTOMER", "customer"), ("VERSIONS", "versions"), ("WAVE", "wave"), ("STATE", "state"), ("DETAIL", "detail")];
+
+/// The latest roll-out.
+#[serde_with::skip_serializing_none]
+#[derive(Default, Serialize, ToSchema)]
+pub(crate) struct RolloutStatus {
+    pub(crate) state: RolloutState,
+    pub(crate) version: Option<String>,
+    /// Why it stopped.
+    pub(crate) reason: Option<String>,
+    #[schema(format = DateTime)]
+    pub(crate) started_at: Option<String>,
+    pub(crate) wave_size: Option<u64>,
+    pub(crate) observe: Option<String>,
+    pub(crate) wait: Option<String>,
+    /// The caller's sites: failures first, then by wave.
+    pub(crate) sites: Vec<RolloutSiteLine>,
+}
+
+/// A site in a roll-out.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Serialize, ToSchema)]
+pub(crate) struct RolloutSiteLine {
+    pub(crate) site: String,
+    pub(crate) customer: String,
+    /// What its nodes run now.
+    pub(crate) versions: Vec<String>,
+    /// 0 for a canary; absent until a wave takes the site.
+    pub(crate) wave: Option<u32>,
+    pub(crate) state: RolloutSiteState,
+    /// What it waits for, or why it was skipped or failed.
+    pub(crate) detail: Option<String>,
+    /// The ids of the printers that are no longer read.
+    pub(crate) lost_devices: Vec<String>,
+}
+
+pub(crate) async fn rollout_status(store: &AdminStore, now: Millis) -> Result<RolloutStatus, AdminStoreError> {
+    let Some(mut record) = RolloutRecord::load(store).await? else { return Ok(RolloutStatus::default()) };
+    // The site may be revoked, or outside the caller's scope.
+    let mut reason = (record.stopped_by != 0).then(|| "the update failed at a site".to_owned());
+    let mut sites = Vec::new();
+    for site in store.sites(now).await? {
+        let Some(progress) = record.sites.remove(&site.key) else { continue };
+        if site.key == record.stopped_by {
+            reason = Some(format!("{} at {}: {}", progress.state.label().0.to_lowercase(), site.name, progress.detail));
+        }
+        let leader = site.version.filter(|_| site.node_versions.is_empty());
+        sites.push(RolloutSiteLine {
+            site: site.name,
+            customer: site.customer,
+            versions: site.node_versions.into_keys().chain(leader).collect(),
+            wave: progress.wave,
+            state: progress.state,
+            detail: Some(progress.detail).filter(|detail| !detail.is_empty()),
+            lost_devices: progress.printers.into_keys().filter(|_| progress.state == RolloutSiteState::PrintersLost).collect(),
+        });
+    }
+    sites.sort_by_key(|site| (!site.state.is_failure(), site.wave.unwrap_or(u32::MAX)));
+    Ok(RolloutStatus {
+        state: record.state,
+        version: Some(record.version),
+        reason,
+        started_at: Some(format_time(record.started_at_ms)),
+        wave_size: Some(uint(record.wave_size)),
+        observe: Some(format_duration_ms(uint(record.observe_ms))),
+        wait: Some(format_duration_ms(uint(record.wait_ms))),
+        sites,
+    })
+}
+
+/// The version whose roll-out has stopped and waits for an admin.
+pub(crate) async fn stopped_version(store: &AdminStore) -> Result<Option<String>, AdminStoreError> {
+    let version = sqlx::query_scalar("SELECT version FROM rollouts WHERE state = 'stopped'");
+    Ok(version.fetch_optional(&store.read).await?.filter(|_| store.is_unrestricted()))
+}

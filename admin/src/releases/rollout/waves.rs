@@ -1,0 +1,134 @@
+//! The background task that follows the sites, stops the roll-out, and begins each wave.
+
+use std::time::Duration;
+
+use quire_proto::id::Millis;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::clock;
+use crate::database::{AdminStoreError, uint};
+use crate::jobs::commit_and_signal;
+use crate::model::period::DAY_MS;
+use crate::releases::catalog::{audit, stored_releases};
+use crate::releases::rollout::facts;
+use crate::releases::rollout::progress::{RolloutSiteState, RolloutTiming};
+use crate::releases::rollout::record::{RolloutRecord, RolloutState};
+use crate::store::AdminStore;
+
+/// The pause after a step is this multiple of its duration, within the bounds, so many sites take little CPU.
+const PAUSE_FACTOR: u32 = 50;
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(15);
+
+/// Advances the roll-out until `stop`. Every server runs it.
+pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+    let advancing = async {
+        let mut pause = MIN_PAUSE;
+        loop {
+            tokio::time::sleep(pause).await;
+            let started = Instant::now();
+            pause = match advance_rollout(&store, clock::now()).await {
+                Ok(()) => (started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE),
+                Err(error) => {
+                    tracing::warn!(%error, "the roll-out cannot be checked: trying again");
+                    MAX_PAUSE
+                }
+            };
+        }
+    };
+    stop.run_until_cancelled(advancing).await;
+    ("rollout", Ok(()))
+}
+
+/// Takes one step. It writes only if something has changed, and nothing if another writer came first.
+///
+/// # Errors
+/// [`AdminStoreError`] when the store fails.
+pub async fn advance_rollout(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    let Some(before) = RolloutRecord::load(store).await?.filter(|it| it.state != RolloutState::Cancelled) else { return Ok(()) };
+    let (store, mut record) = (&store.acting_as("roll-out"), before.clone());
+    let waiting = follow_sites(store, &mut record, now).await?;
+    begin_due_wave(store, &mut record, &waiting, now).await?;
+    if record == before {
+        return Ok(());
+    }
+    let mut tx = store.begin().await?;
+    if !record.save(store, &mut tx, &before, now).await? {
+        return Ok(());
+    }
+    if record.state == RolloutState::Stopped && before.state != RolloutState::Stopped {
+        let why = record.sites.get(&record.stopped_by).map_or("", |site| site.state.label().0);
+        tracing::warn!(version = record.version, why, "the roll-out has stopped: see the Updates page");
+        store.audit_site_in(&mut tx, record.stopped_by, "rollout.stop", &format!("{}: {why}", record.version)).await?;
+    } else if record.state == RolloutState::Done && before.state != RolloutState::Done {
+        audit(store, &mut tx, "rollout.done", &record.version, "").await?;
+    }
+    Ok(commit_and_signal(store, tx, None).await?)
+}
+
+/// Brings every enrolled site's progress up to date. Returns the waiting sites, smallest first. Those without printers come
+/// last, because they show little about a release.
+pub(super) async fn follow_sites(store: &AdminStore, record: &mut RolloutRecord, now: Millis) -> Result<Vec<i64>, AdminStoreError> {
+    let sites = sqlx::query_scalar(
+        "SELECT key FROM sites WHERE revoked_at_ms IS NULL AND cluster_id IS NOT NULL
+         ORDER BY device_count = 0, device_count, folded",
+    );
+    let mut sites: Vec<i64> = sites.fetch_all(&store.read).await?;
+    let (absent, builds) = (store.absent_sites(now).await?, stored_releases(store, Some(&record.version), now).await?);
+    let timing = RolloutTiming { now, observe_ms: uint(record.observe_ms), wait_ms: uint(record.wait_ms) };
+    let mut resumable = Vec::new();
+    for &site in &sites {
+        let progress = record.sites.entry(site).or_default();
+        if progress.state.is_final() {
+            continue;
+        }
+        let facts = facts::load(store, site, absent.iter().any(|it| it.0 == site), progress, &builds).await?;
+        progress.advance(&facts, timing);
+        // After the canaries, a site that cannot install has a problem of its own, such as a full disk.
+        let is_local = progress.state == RolloutSiteState::Failed && progress.wave != Some(0);
+        if progress.state.is_failure() && !is_local && record.state != RolloutState::Stopped {
+            (record.state, record.stopped_by) = (RolloutState::Stopped, site);
+        }
+        // A new job would hide the outcome of a trial, so the site must first have reported the cancellation.
+        let is_settled = facts.is_offline || facts.update.as_ref().is_none_or(|update| update.state == "cancelled");
+        if progress.state.has_job() && progress.is_withdrawn && is_settled && !facts.is_on_trial() {
+            resumable.push(site);
+        }
+    }
+    for site in resumable.into_iter().filter(|_| record.state.is_active()) {
+        record.sites.entry(site).or_default().begin(now);
+    }
+    sites.retain(|site| record.sites.get(site).is_some_and(|it| it.state == RolloutSiteState::Waiting));
+    Ok(sites)
+}
+
+/// Begins the next wave once the one before has ended. Until a site has been updated, that is one more canary.
+pub(super) async fn begin_due_wave(store: &AdminStore, record: &mut RolloutRecord, waiting: &[i64], now: Millis) -> Result<(), AdminStoreError> {
+    if !record.state.is_active() {
+        return Ok(());
+    }
+    let is_busy = record.sites.values().any(|site| site.state.holds_wave());
+    record.state = if is_busy || !waiting.is_empty() { RolloutState::Running } else { RolloutState::Done };
+    if is_busy {
+        return Ok(());
+    }
+    let last = record.sites.values().filter_map(|site| site.wave).max().unwrap_or(0);
+    let is_proven = record.sites.values().any(|site| site.state == RolloutSiteState::Updated);
+    let (wave, size) = if is_proven { (last + 1, usize::try_from(record.wave_size).unwrap_or(1)) } else { (0, 1) };
+    for site in waiting.iter().take(size) {
+        begin_site(store, record, *site, wave, now).await?;
+    }
+    Ok(())
+}
+
+/// Puts a site into a wave, and notes the printers that it has read within a day of its latest reading.
+pub(super) async fn begin_site(store: &AdminStore, record: &mut RolloutRecord, site: i64, wave: u32, now: Millis) -> Result<(), AdminStoreError> {
+    let printers = facts::printers(store, site).await?;
+    let oldest_ms = printers.values().flatten().max().map_or(0, |latest| now.0.min(*latest).saturating_sub(DAY_MS));
+    let progress = record.sites.entry(site).or_default();
+    progress.printers = printers.into_iter().filter_map(|(id, at)| Some((id, at.filter(|at| *at >= oldest_ms)?))).collect();
+    progress.wave = Some(wave);
+    progress.begin(now);
+    Ok(())
+}

@@ -1,0 +1,140 @@
+//! Install links: a public page from which a customer's IT installs and connects a site.
+//!
+//! The link's secret is the site's one-time code, with a longer life. So opening the page uses nothing up, and whatever ends a
+//! code ends the link. Downloads take the code's hash instead, because their URL appears in process lists.
+//!
+//! Invariant: only a site without a cluster gets a link, so a link never replaces a cluster.
+
+use data_encoding::HEXLOWER;
+use quire_proto::id::Millis;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use crate::database::{AdminStoreError, int, uint};
+use crate::model::ActionError;
+use crate::model::period::DAY_MS;
+use crate::secret;
+use crate::sites::{CODE_CHARS, SiteCode, add_site_to, random_word};
+use crate::store::AdminStore;
+use crate::store::accounts::AdminRole;
+use crate::store::accounts::grantor::holds_sql;
+
+const DEFAULT_DAYS: u64 = 14;
+const MAX_DAYS: u64 = 30;
+
+/// An install link to create.
+#[derive(Debug, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewInstallLink {
+    /// For how many days it is valid: 1 to 30, 14 by default
+    #[arg(long, value_name = "N")]
+    pub(crate) days: Option<u64>,
+    /// An email address to send it to
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) mail: Option<String>,
+}
+
+impl NewInstallLink {
+    pub(crate) fn recipient(&self) -> Option<&str> {
+        self.mail.as_deref().map(str::trim).filter(|address| !address.is_empty())
+    }
+}
+
+/// The URL of a link's page.
+pub(crate) fn page_url(console_url: &str, code: &str) -> String {
+    format!("{console_url}/install/{code}")
+}
+
+pub(crate) fn code_hash(code: &str) -> Vec<u8> {
+    secret::sha256(secret::ungrouped(code).as_bytes())
+}
+
+/// The URL below which a link's packages are served.
+pub(crate) fn downloads_url(console_url: &str, code: &str) -> String {
+    format!("{console_url}/download/{}", HEXLOWER.encode(&code_hash(code)))
+}
+
+/// Creates a site's link, in place of its earlier link or connection string. A revoked site is added again.
+pub(crate) async fn create(store: &AdminStore, name: &str, new: &NewInstallLink, now: Millis) -> Result<SiteCode, ActionError> {
+    let (mut site, days) = (store.site(name, now).await?, new.days.unwrap_or(DEFAULT_DAYS));
+    if !(1..=MAX_DAYS).contains(&days) {
+        return Err(ActionError::Invalid(format!("an install link is valid for 1 to {MAX_DAYS} days")));
+    }
+    if site.state == "revoked" {
+        add_site_to(store, &site.name, Some(&site.customer), now).await?;
+        site = store.site(name, now).await?;
+    }
+    let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(days * DAY_MS)));
+    let mut tx = store.begin().await?;
+    let renew = sqlx::query(
+        "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2, request_sha256 = NULL
+         WHERE key = $3 AND cluster_id IS NULL AND revoked_at_ms IS NULL",
+    );
+    if renew.bind(code_hash(&code)).bind(int(expires_at.0)?).bind(site.key).execute(&mut *tx).await?.rows_affected() == 0 {
+        return Err(ActionError::Conflict(format!("`{}` is connected already: to replace its installation, revoke the site first", site.name)));
+    }
+    store.record_code_grantor(&mut tx, site.key).await?;
+    let link = sqlx::query(
+        "INSERT INTO install_links (site, code_sha256) VALUES ($1, $2)
+         ON CONFLICT (site) DO UPDATE SET code_sha256 = excluded.code_sha256",
+    );
+    link.bind(site.key).bind(code_hash(&code)).execute(&mut *tx).await?;
+    let recipient = new.recipient().map(|address| format!(", for {address}")).unwrap_or_default();
+    store.audit_site_in(&mut tx, site.key, "install-link.create", &format!("until {}{recipient}", expires_at.rfc3339())).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(SiteCode { site: site.name, customer: site.customer, code, expires_at })
+}
+
+/// Ends a site's link, and with it the commands that were copied from its page.
+pub(crate) async fn revoke(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
+    let site = store.site(name, now).await?;
+    let mut tx = store.begin().await?;
+    let end = sqlx::query(
+        "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2 - 1
+         WHERE key = $3 AND cluster_id IS NULL AND code_sha256 IN (SELECT code_sha256 FROM install_links WHERE site = $3)",
+    );
+    let end = end.bind(code_hash(&random_word(CODE_CHARS)?)).bind(int(now.0)?).bind(site.key);
+    if end.execute(&mut *tx).await?.rows_affected() == 0 {
+        return Err(ActionError::Conflict(format!("`{}` has no unused install link", site.name)));
+    }
+    store.audit_site_in(&mut tx, site.key, "install-link.revoke", "").await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
+}
+
+/// Selects the links that are valid at `$1`.
+fn valid_links_sql(condition: &str) -> String {
+    format!(
+        "SELECT s.name, s.code_expires_ms FROM install_links l JOIN sites s ON s.key = l.site AND s.code_sha256 = l.code_sha256
+         WHERE s.cluster_id IS NULL AND s.revoked_at_ms IS NULL AND s.code_expires_ms > $1 AND {condition}"
+    )
+}
+
+/// The site's name and the expiry of the valid link with this hash. `store` must be unrestricted.
+pub(crate) async fn find(store: &AdminStore, hash: &[u8], now: Millis) -> Result<Option<(String, Millis)>, AdminStoreError> {
+    let condition = format!("l.code_sha256 = $2 AND {}", holds_sql("s.code_made_by", AdminRole::Admin, "s.customer"));
+    let row = sqlx::query_as(store.scoped(valid_links_sql(&condition))).bind(int(now.0)?).bind(hash);
+    let row: Option<(String, i64)> = row.fetch_optional(&store.read).await?;
+    Ok(row.map(|(site, expires_ms)| (site, Millis(uint(expires_ms)))))
+}
+
+/// Until when a site's link is valid, if it has one.
+pub(crate) async fn valid_until(store: &AdminStore, site: i64, now: Millis) -> Result<Option<Millis>, AdminStoreError> {
+    let row = sqlx::query_as(store.scoped(valid_links_sql("s.key = $2"))).bind(int(now.0)?).bind(site);
+    let row: Option<(String, i64)> = row.fetch_optional(&store.read).await?;
+    Ok(row.map(|(_, expires_ms)| Millis(uint(expires_ms))))
+}
+
+/// The subject and text of the mail to the customer's IT.
+pub(crate) async fn invitation(store: &AdminStore, link: &SiteCode, url: &str) -> Result<(String, String), AdminStoreError> {
+    let company = store.dealer().await?.company.unwrap_or_else(|| "Your printer dealer".to_owned());
+    let (site, until) = (&link.site, quire_web::exact(&link.expires_at.rfc3339()));
+    let text = format!(
+        "{company} asks you to install Quire at {site}. It reads the meters and supply levels of your printers.\n\n\
+         This page has the download, the ports, and one command for Debian or Windows:\n\n{url}\n\n\
+         The link works for one installation, until {until}. Give it only to the person who installs.\n"
+    );
+    Ok((format!("Install Quire at {site}"), text))
+}

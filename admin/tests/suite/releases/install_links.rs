@@ -1,0 +1,106 @@
+//! Install links: their page, their shell command, and all that ends one.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::enrollment::EnrollmentString;
+
+use super::{dealer, publisher};
+use crate::site::http::ConsoleClient;
+use crate::site::receivers::{MockRelay, RELAY_PASSWORD};
+use crate::site::{MockSiteCluster, database};
+
+/// Creates a link, and returns its secret.
+pub(super) async fn create(client: &ConsoleClient, site: &str, body: &str) -> String {
+    let link = client.expect(201, &format!("POST /api/v1/sites/{site}/install-link"), body).await;
+    link["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
+}
+
+fn between<'t>(text: &'t str, start: &str, end: &str) -> &'t str {
+    text.split_once(start).unwrap_or_else(|| panic!("no {start} in {text}")).1.split_once(end).unwrap().0
+}
+
+/// Runs the page's command, with scripts in place of the programs that change the machine. Returns their calls and input.
+async fn run_command(page: &str, dir: &Path) -> (bool, String) {
+    let escaped = between(page, "id=\"debian\"", "</textarea>").split_once('>').unwrap().1.to_owned();
+    let command = ['"', '\'', '>', '&'].iter().fold(escaped, |text, it| text.replace(&format!("&#{};", u32::from(*it)), &it.to_string()));
+    let log = r#"echo "${0##*/} $*"; cat; [ "$1" != install ] || cat "$3""#;
+    for (name, script) in [("id", "echo 1000"), ("sudo", r#"[ "$1" != test ] && exec "$@""#), ("apt-get", log), ("quire", log), ("quire-updater", log)] {
+        std::fs::write(dir.join(name), format!("#!/bin/sh\n{script}\n")).unwrap();
+        std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let mut shell = tokio::process::Command::new("/bin/sh");
+    shell.args(["-c", &command]).env_clear().env("PATH", format!("{}:/usr/bin:/bin", dir.display()));
+    let output = shell.stdin(std::process::Stdio::null()).output().await.unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[tokio::test]
+async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
+    let (dir, admin, root) = dealer().await;
+    let (visitor, relay) = (ConsoleClient::new(&admin), MockRelay::start().await);
+    admin.add_site("Berlin").await;
+    let (request, mail) = ("POST /api/v1/sites/Berlin/install-link", r#"{"days": 30, "mail": "it@example.com"}"#);
+    root.expect(400, request, r#"{"days": 31}"#).await;
+    assert!(root.expect(201, request, mail).await["mail_error"].as_str().unwrap().contains("relay"));
+    root.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
+    let code = create(&root, "Berlin", mail).await;
+    assert!(relay.mails.wait_for(1).await[0].text().contains(&format!("/install/{code}")));
+    assert!(!root.send("GET /api/v1/audit", "").await.text.contains(&code));
+
+    let open = format!("GET /install/{code}");
+    let page = visitor.send(&open, "").await.text;
+    assert_eq!(visitor.send(&open, "").await.text, page);
+    let (is_ok, calls) = run_command(&page, dir.path()).await;
+    let steps = format!("./quire.deb\npackage 0.4.0\nquire-updater enable --key {}\nquire init ", publisher().public());
+    assert!(is_ok && calls.contains(&steps), "{calls}");
+    let connect: EnrollmentString = between(&calls, "quire enroll --connect @-\n", "\n").parse().unwrap();
+    assert_eq!(connect.upstream, format!("https://{}", admin.listen));
+
+    let package = dir.path().join("releases").join(between(&page, "SHA-256</dt><dd><code>", "<"));
+    std::fs::write(package, "damaged 0.4.0\n").unwrap();
+    let (is_ok, calls) = run_command(&page, dir.path()).await;
+    assert!(!is_ok && calls.contains("FAILED") && !calls.contains("apt-get"), "{calls}");
+
+    let mut cluster = MockSiteCluster::new(1, 1);
+    cluster.enroll_at(admin.listen, &connect.pin_text(), &connect.code).await.unwrap();
+    visitor.expect(404, &open, "").await;
+    assert!(MockSiteCluster::new(2, 1).try_enroll(&admin, &code).await.is_err());
+    root.expect(409, request, "{}").await;
+    cluster.welcomed(admin.listen, 1, 5).await;
+
+    root.expect(200, "POST /api/v1/sites/Berlin/revoke", "").await;
+    MockSiteCluster::new(2, 1).enroll(&admin, &create(&root, "Berlin", "{}").await).await;
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn page_download_and_code_end_together() {
+    let (dir, admin, root) = dealer().await;
+    let visitor = ConsoleClient::new(&admin);
+    admin.add_user("boss@example.com", AdminRole::Admin, &[]).await;
+    admin.add_user("clerk@example.com", AdminRole::Admin, &[]).await;
+    let clerk = visitor.log_in("clerk@example.com").await;
+    for (site, request, body) in [
+        ("a", "DELETE /api/v1/sites/a/install-link", ""),
+        ("b", "POST /api/v1/sites/b/revoke", ""),
+        ("c", "PATCH /api/v1/sites/c", r#"{"customer": "Other"}"#),
+        ("d", "", ""),
+        ("e", "PATCH /api/v1/users/clerk@example.com", r#"{"role": "operator"}"#),
+    ] {
+        admin.add_site(site).await;
+        let code = create(&clerk, site, "{}").await;
+        let open = format!("GET /install/{code}");
+        let download = format!("GET /download/{}.deb", between(&visitor.send(&open, "").await.text, "/download/", ".deb"));
+        visitor.expect(200, &download, "").await;
+        match request {
+            "" => database::execute(dir.path(), "UPDATE sites SET code_expires_ms = code_expires_ms - 14 * 86400000 WHERE name = 'd'").await,
+            _ => assert!(root.send(request, body).await.status < 300, "{request}"),
+        }
+        assert_eq!((visitor.send(&open, "").await.status, visitor.send(&download, "").await.status), (404, 404), "{site}");
+        let refused = MockSiteCluster::new(1, 1).try_enroll(&admin, &code).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{site}");
+    }
+    admin.stop().await;
+}

@@ -1,0 +1,232 @@
+//! Roll-outs to mock sites on real links. Time passes by a step with a later clock.
+
+use prost::Message as _;
+use quire_admin::releases::add_release;
+use quire_admin::releases::rollout::advance_rollout;
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::convert;
+use quire_proto::id::Millis;
+use quire_proto::reading::{Reading, Status};
+use quire_proto::store::{OutboxEntry, ReadingRow};
+use quire_proto::upstream::{JobSupport, ReportedNode, ReportedNodeUpdate, ReportedUpdate, SiteReport, StatusUpdate, from_site, job};
+use quire_release::SignedManifest;
+use serde_json::{Value, json};
+
+use super::{DAY_MS, PLATFORM, dealer, install_links, release_directory};
+use crate::site::http::ConsoleClient;
+use crate::site::receivers::eventually;
+use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, database, entry, now, reading, received};
+use crate::suite::site_jobs::next_job;
+
+const EPOCH: u64 = 5;
+
+/// A site with one node and one printer.
+struct UpdatingSite {
+    link: MockSiteLink,
+    seq: u64,
+    job: String,
+    version: &'static str,
+    is_enabled: bool,
+    denied: Vec<String>,
+}
+
+impl UpdatingSite {
+    async fn read(&mut self, status: Status) {
+        self.seq += 1;
+        let read = OutboxEntry::decode(&entry(self.seq)[..]).unwrap();
+        let reading = convert::encode(&Reading { status: Some(status), ..reading(1) });
+        let row = read.row.map(|row| ReadingRow { device: "d1".to_owned(), reading, ..row });
+        let batch = vec![OutboxEntry { row, ..read }.encode_to_vec()];
+        assert_eq!(received(self.link.batch(EPOCH, self.seq, batch).await), self.seq);
+    }
+
+    async fn report(&mut self, state: &str) {
+        if state == "updated" {
+            self.version = "0.4.0";
+        }
+        let (name, version, state) = ("n1".to_owned(), self.version.to_owned(), state.to_owned());
+        let nodes = vec![ReportedNode { name: name.clone(), version: version.clone(), ..ReportedNode::default() }];
+        let node = ReportedNodeUpdate { name, enabled: self.is_enabled, platform: PLATFORM.to_owned(), version, state: state.clone(), detail: String::new() };
+        let update = ReportedUpdate { job: self.job.clone(), state, detail: "<b>its words".to_owned(), nodes: vec![node], ..ReportedUpdate::default() };
+        let jobs = JobSupport { kinds: vec!["update".to_owned()], denied: self.denied.clone(), ..JobSupport::default() };
+        let report = SiteReport { nodes, update: Some(update), ..SiteReport::default() };
+        self.link.send(EPOCH, from_site::What::Status(StatusUpdate { jobs: Some(jobs), report: Some(report) })).await;
+    }
+
+    /// Takes an update job, and reports this state.
+    async fn update(&mut self, state: &str) {
+        let sent = next_job(&mut self.link).await;
+        let Some(job::What::Update(update)) = sent.what else { panic!("{sent:?}") };
+        let signed = SignedManifest { manifest: update.manifests[0].manifest.to_vec(), signature: update.manifests[0].signature.to_vec() };
+        assert_eq!((update.cancel, signed.parse().unwrap().version.to_string()), (false, update.version));
+        self.job = sent.id;
+        self.report(state).await;
+    }
+
+    async fn cancel(&mut self) {
+        assert!(matches!(next_job(&mut self.link).await.what, Some(job::What::Update(update)) if update.cancel));
+        self.report("cancelled").await;
+    }
+}
+
+struct RolloutWorld {
+    dir: tempfile::TempDir,
+    admin: AdminFixture,
+    root: ConsoleClient,
+}
+
+impl RolloutWorld {
+    async fn new() -> Self {
+        let (dir, admin, root) = dealer().await;
+        RolloutWorld { dir, admin, root }
+    }
+
+    /// A site of the first release.
+    async fn old_site(&self, name: &str) -> UpdatingSite {
+        let mut cluster = MockSiteCluster::new(name.as_bytes()[0], 1);
+        cluster.enroll(&self.admin, &self.admin.add_site(name).await).await;
+        let (link, _) = cluster.welcomed(self.admin.listen, 1, EPOCH).await;
+        UpdatingSite { link, seq: 0, job: String::new(), version: "0.3.0", is_enabled: true, denied: Vec::new() }
+    }
+
+    async fn site_with(&self, name: &str, change: fn(&mut UpdatingSite)) -> UpdatingSite {
+        let mut site = self.old_site(name).await;
+        change(&mut site);
+        site.report("none").await;
+        site.read(Status::Idle).await;
+        site
+    }
+
+    async fn site(&self, name: &str) -> UpdatingSite {
+        self.site_with(name, |_| ()).await
+    }
+
+    async fn start(&self, canaries: &[&str]) {
+        let body = json!({"version": "0.4.0", "canaries": canaries, "wave_size": 2});
+        self.root.expect(201, "POST /api/v1/rollout", &body.to_string()).await;
+    }
+
+    async fn act(&self, status: u16, action: &str) {
+        self.root.expect(status, "POST /api/v1/rollout/actions", &json!({"action": action}).to_string()).await;
+    }
+
+    /// Steps with a clock that is `days` ahead, until the states of the roll-out and of its sites, by name, are these.
+    async fn reach(&self, days: u64, wanted: &str) -> Value {
+        eventually(wanted, async || {
+            advance_rollout(&self.admin.store, Millis(now().0 + days * DAY_MS)).await.unwrap();
+            let mut status = self.root.expect(200, "GET /api/v1/rollout", "").await;
+            let sites = status["sites"].as_array_mut().unwrap();
+            sites.sort_by_key(|site| site["site"].to_string());
+            let states = sites.iter().map(|site| site["state"].as_str().unwrap()).collect::<Vec<_>>().join(" ");
+            (format!("{}: {states}", status["state"].as_str().unwrap()) == wanted).then_some(status)
+        })
+        .await
+    }
+}
+
+#[tokio::test]
+async fn waves_follow_the_canary_and_a_roll_back_stops_them() {
+    let world = RolloutWorld::new().await;
+    let (admin, root) = (&world.admin, &world.root);
+    add_release(&admin.store, release_directory("0.3.0", b"earlier").path(), now()).await.unwrap();
+    let [mut a, mut b, mut c, mut d] = [world.site("a").await, world.site("b").await, world.site("c").await, world.site("d").await];
+    admin.add_site("new").await;
+    let install = format!("GET /install/{}", install_links::create(root, "new", "{}").await);
+    assert!(root.send(&install, "").await.text.contains("quire_0.4.0.deb"));
+    world.start(&["d"]).await;
+    root.expect(409, "POST /api/v1/rollout", r#"{"version": "0.4.0"}"#).await;
+    d.update("updated").await;
+    for days in [0, 1] {
+        world.reach(days, "running: waiting waiting waiting observing").await;
+    }
+    d.read(Status::Idle).await;
+    world.reach(0, "running: waiting waiting waiting observing").await;
+    world.reach(1, "running: updating updating waiting updated").await;
+    b.update("waiting").await;
+    a.update("rolled-back").await;
+    let status = world.reach(0, "stopped: rolled-back updating waiting updated").await;
+    assert_eq!(status["reason"], "rolled back at a: <b>its words");
+    b.cancel().await;
+
+    assert!(root.send(&install, "").await.text.contains("quire_0.3.0.deb"));
+    assert!(root.send("GET /", "").await.text.contains("roll-out of 0.4.0 has stopped"));
+    let page = root.send("GET /updates", "").await.text;
+    assert!(page.contains("its words") && !page.contains("<b>"), "{page}");
+    let other = ConsoleClient::new(admin).with_token(&admin.add_token("other", AdminRole::Admin, &["Other"]).await);
+    let seen = other.expect(200, "GET /api/v1/rollout", "").await;
+    assert_eq!((&seen["reason"], &seen["sites"]), (&json!("the update failed at a site"), &json!([])));
+    other.expect(403, "POST /updates/actions", "action=resume").await;
+
+    world.act(200, "resume").await;
+    b.update("failed").await;
+    c.update("downloading").await;
+    assert_eq!(world.reach(0, "running: rolled-back failed updating updated").await["sites"][2]["wave"], 2);
+    world.act(200, "pause").await;
+    c.cancel().await;
+    world.act(200, "cancel").await;
+    world.reach(0, "cancelled: rolled-back failed cancelled updated").await;
+    world.act(409, "resume").await;
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn lost_printers_a_lost_site_and_a_failed_canary_each_stop_it() {
+    let world = RolloutWorld::new().await;
+    let [mut a, mut b, mut c, mut d] = [world.site("a").await, world.site("b").await, world.site("c").await, world.site("d").await];
+    world.start(&[]).await;
+    a.update("updated").await;
+    world.reach(0, "running: observing waiting waiting waiting").await;
+    a.read(Status::Idle).await;
+    a.read(Status::Offline).await;
+    let status = world.reach(1, "stopped: printers-lost waiting waiting waiting").await;
+    assert_eq!(status["sites"][0]["lost_devices"], json!(["d1"]));
+
+    world.act(200, "resume").await;
+    b.update("updated").await;
+    world.reach(0, "running: printers-lost observing waiting waiting").await;
+    let status = world.reach(4, "stopped: printers-lost printers-lost waiting waiting").await;
+    assert_eq!(status["sites"][1]["detail"], "1 printer not read since the update");
+
+    world.start(&["d"]).await;
+    d.update("installing").await;
+    d.read(Status::Idle).await;
+    drop(d);
+    eventually("the end of the link", async || world.admin.store.links(Some("d")).await.unwrap().is_empty().then_some(())).await;
+    world.reach(4, "stopped: current current waiting printers-lost").await;
+    world.act(200, "resume").await;
+    c.update("failed").await;
+    world.reach(0, "stopped: current current failed printers-lost").await;
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn sites_that_cannot_update_are_shown_block_nothing_and_follow_later() {
+    let world = RolloutWorld::new().await;
+    let _old = world.old_site("a").await;
+    let _denying = world.site_with("b", |site| site.denied.push("update".to_owned())).await;
+    let mut opted_out = world.site_with("c", |site| site.is_enabled = false).await;
+    let _too_old = world.site_with("d", |site| site.version = "0.2.9").await;
+    drop(world.site("e").await);
+    eventually("the end of the link", async || world.admin.store.links(Some("e")).await.unwrap().is_empty().then_some(())).await;
+    database::execute(world.dir.path(), "UPDATE sites SET last_message_ms = 1 WHERE name = 'e'").await;
+    let mut slow = world.site("f").await;
+    world.root.expect(409, "POST /api/v1/rollout", r#"{"version": "0.4.0", "canaries": ["c"]}"#).await;
+    world.start(&[]).await;
+    slow.update("waiting").await;
+    // Switched off before the installation, so it is not expected afterwards.
+    slow.read(Status::Offline).await;
+    let status = world.reach(4, "done: skipped skipped skipped skipped skipped late").await;
+    for (at, why) in ["by hand", "deny", "not opted in", "roll out 0.3.0 first", "offline"].into_iter().enumerate() {
+        assert!(status["sites"][at]["detail"].as_str().unwrap().contains(why), "{status}");
+    }
+    assert_eq!(world.root.expect(200, "GET /api/v1/jobs", "").await.as_array().unwrap().len(), 1);
+
+    slow.report("updated").await;
+    opted_out.is_enabled = true;
+    world.reach(0, "running: skipped skipped skipped skipped skipped observing").await;
+    world.reach(1, "done: skipped skipped skipped skipped skipped updated").await;
+    opted_out.report("none").await;
+    opted_out.update("downloading").await;
+    world.reach(0, "running: skipped skipped updating skipped skipped updated").await;
+    world.admin.stop().await;
+}
