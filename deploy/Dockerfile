@@ -17,6 +17,7 @@ RUN useradd --system --uid 931 --user-group --no-create-home --home-dir /var/lib
 
 ENV QUIRE_DATA_DIR=/var/lib/quire \
     QUIRE_CONSOLE=0.0.0.0:7480 \
+    QUIRE_LOGIN=1 \
     QUIRE_SETUP=1 \
     MALLOC_ARENA_MAX=2 \
     MALLOC_MMAP_THRESHOLD_=131072

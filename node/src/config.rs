@@ -26,6 +26,8 @@ pub(crate) struct NodeOptions {
     pub advertise: Option<String>,
     /// Console and API.
     pub console: Option<SocketAddr>,
+    /// The console needs a login on a loopback address, too.
+    pub login: bool,
     /// Make a cluster of this name.
     pub init: Option<String>,
     /// Join the cluster of this member with this token.
@@ -46,7 +48,7 @@ impl NodeOptions {
 
     /// The options of a start that recovers. The data directory remembers all others.
     pub(crate) fn for_recovery(&self) -> NodeOptions {
-        NodeOptions { data_dir: self.data_dir.clone(), recover: true, ..NodeOptions::default() }
+        NodeOptions { data_dir: self.data_dir.clone(), recover: true, login: self.login, ..NodeOptions::default() }
     }
 
     /// The options that the cluster needs.
@@ -78,6 +80,8 @@ pub(crate) struct ConfigFile {
     pub(crate) console: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) setup: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) login: Option<bool>,
 }
 
 /// Where the console listens unless told otherwise: this machine only.

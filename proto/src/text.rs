@@ -1,11 +1,28 @@
 //! Cleaning of untrusted text.
 
+use std::borrow::Cow;
+
 /// Characters that are kept: enough for a sentence or two.
 const MAX_CHARS: usize = 300;
 
 /// Makes text from the Web Admin or a script safe to log, store and show: one line of bounded length.
 pub fn sanitize(text: &str) -> String {
-    text.chars().take(MAX_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    let kept = text.chars().take(MAX_CHARS).filter(|c| !is_bidi_control(*c));
+    kept.map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Whether a character is a bidirectional embedding, override or isolate, which reorders the text that follows it.
+/// Arabic and Hebrew are displayed correctly without them.
+pub fn is_bidi_control(c: char) -> bool {
+    matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// A text without the characters of [`is_bidi_control`].
+pub fn strip_bidi(text: &str) -> Cow<'_, str> {
+    if !text.is_ascii() && text.contains(is_bidi_control) {
+        return Cow::Owned(text.replace(is_bidi_control, ""));
+    }
+    Cow::Borrowed(text)
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub const SECURITY_HEADERS: [(&str, &str); 4] = [
 /// Whether a reverse proxy forwarded the request.
 ///
 /// Such a request can name this machine as its host, as a local user's does, so a console that needs no
-/// token from local users must still demand one here. Some proxies add no header by default; of these,
-/// nginx speaks HTTP/1.0, which no browser does.
+/// token from local users must still demand one here. A proxy that speaks HTTP/1.1 and adds no header, as
+/// nginx 1.30 does by default, cannot be recognised: only `--login` protects a console behind it.
 pub fn is_proxied<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>) -> bool {
     let added =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
@@ -40,9 +40,10 @@ pub fn is_loopback_host(host: &str) -> bool {
 }
 
 /// The cookie of a login. Where a proxy says (`X-Forwarded-Proto`) that it was spoken to over TLS, it never travels in clear.
+/// `Lax` lets a link in a mail open a page; `csrf` refuses cross-site forms.
 pub fn login_cookie(name: &str, token: &str, forwarded_proto: Option<&str>) -> String {
     let secure = if forwarded_proto == Some("https") { "; Secure" } else { "" };
-    format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}")
+    format!("{name}={token}; Path=/; HttpOnly; SameSite=Lax{secure}")
 }
 
 #[cfg(test)]
@@ -72,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_login_over_tls_stays_there() {
-        assert_eq!(login_cookie("quire", "t", None), "quire=t; Path=/; HttpOnly; SameSite=Strict");
+        assert_eq!(login_cookie("quire", "t", None), "quire=t; Path=/; HttpOnly; SameSite=Lax");
         assert!(login_cookie("quire", "t", Some("https")).ends_with("; Secure"));
     }
 }

@@ -13,6 +13,8 @@
 //! - `notice`: the result of an action, shown once after a redirect.
 //! - `settings_form`: the settings editor, from forms to the reviewed change.
 //! - `conn_limit`: the limit on unauthenticated connections.
+//! - `server`: the HTTP server, with its timeouts for slow clients.
+//! - `escape`: the escaping of text in pages.
 //! - `input_file`: the reader for text files that users name.
 //! - `outgoing`: the sending of one mail or one webhook request.
 //! - `options`: environment variables that stand in for command-line options.
@@ -26,6 +28,7 @@ mod chart;
 pub mod columns;
 mod conn_limit;
 pub mod csrf;
+mod escape;
 mod expiring;
 mod http_security;
 pub mod input_file;
@@ -35,14 +38,18 @@ pub mod outgoing;
 pub mod packaging;
 mod row;
 pub mod search;
+mod server;
 pub mod settings_form;
+pub mod stream_limit;
 
 pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
 pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
+pub use escape::PageEscaper;
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use notice::Notice;
 pub use options::with_environment;
 pub use row::{JsonRow, MeterView};
+pub use server::serve;
 
 use quire_proto::id::Millis;
 

@@ -1,4 +1,4 @@
-//! The commands `user`, `api-token` and `audit`.
+//! The commands `user`, `sso`, `api-token` and `audit`.
 
 use std::io;
 
@@ -9,9 +9,12 @@ use clap::{Args, Subcommand};
 use crate::cli::sites::with_hint;
 use crate::cli::{StoreLocation, buffered, delivery, print};
 use crate::clock;
+use crate::delivery::invitation::send_user_link;
 use crate::list::columns::{AUDIT, TOKENS, USERS};
 use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::model::ActionError;
+use crate::sso::CALLBACK_PATH;
+use crate::sso::settings::{SsoSettings, remove_provider, set_provider, sso_status};
 use crate::store::AdminStore;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, parse_ttl};
 use crate::store::accounts::users::UserLine;
@@ -76,6 +79,16 @@ pub(super) enum UserCommand {
         #[arg(long)]
         remove_totp: bool,
     },
+    /// Keep a user from logging in, and end the user's sessions and links
+    Disable {
+        /// The login name
+        email: String,
+    },
+    /// Let a disabled user log in again
+    Enable {
+        /// The login name
+        email: String,
+    },
     /// End all sessions of a user
     Logout {
         /// The login name
@@ -89,6 +102,16 @@ pub(super) enum UserCommand {
         #[arg(long)]
         force: bool,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum SsoCommand {
+    /// Set the OpenID Connect provider
+    Set(SsoSettings),
+    /// Print the settings as JSON, without the client secret
+    Show,
+    /// Turn single sign-on off, and log its users out
+    Remove,
 }
 
 #[derive(Debug, Subcommand)]
@@ -110,6 +133,11 @@ pub(super) enum AdminTokenCommand {
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
+    /// Make a token independent of the user who owns it, which ends a suspension
+    TakeOver {
+        /// As `api-token list` prints it
+        id: String,
+    },
     /// Revoke a token, and every login with it
     Revoke {
         /// As `api-token list` prints it
@@ -129,6 +157,12 @@ pub(super) struct AuditOptions {
 
 fn check_ttl(text: &str) -> Result<String, ActionError> {
     parse_ttl(text).map(|_| text.to_owned())
+}
+
+/// Parses one value of `--trusted-proxy`.
+pub(super) fn parse_proxy(text: &str) -> Result<ipnet::IpNet, &'static str> {
+    let address = text.trim().parse::<std::net::IpAddr>().map(Into::into);
+    address.or_else(|_| text.trim().parse()).map_err(|_| "write an address or a network, such as 127.0.0.1 or 10.1.0.0/24")
 }
 
 /// Parses `--console-url`. The console cannot be served below a path.
@@ -172,6 +206,11 @@ pub(super) async fn run_user(place: StoreLocation<'_>, command: &UserCommand) ->
             }
             print_link(&store, &user).await?;
         }
+        UserCommand::Disable { email } | UserCommand::Enable { email } => {
+            let disabled = matches!(command, UserCommand::Disable { .. });
+            let user = place.open().await?.set_user_disabled(email, disabled, clock::now()).await.map_err(hint)?;
+            print_line(io::stderr(), &format!("{} is {}", user.email, user.state));
+        }
         UserCommand::Logout { email } => {
             let store = place.open().await?;
             store.end_sessions(&store.user(email).await.map_err(hint)?, None, "session.revoke").await?;
@@ -209,13 +248,35 @@ async fn add_user(
 }
 
 async fn print_link(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
-    let link = store.create_password_link(user, clock::now()).await?;
-    let until = quire_web::exact(&link.expires_at.rfc3339());
+    let link = send_user_link(store, user, &store.console_url().await?).await?;
+    let until = quire_web::exact(&link.expires_at);
     print_line(
         io::stderr(),
         &format!("with this link, {} sets a password, once and until {until}", user.email),
     );
-    print_line(io::stdout(), &format!("{}{}", store.console_url().await?, link.path));
+    if let Some(why) = &link.mail_error {
+        print_line(io::stderr(), &format!("the link was not mailed: {why}"));
+    } else if link.mailed {
+        print_line(io::stderr(), "the link was also mailed to the user");
+    }
+    print_line(io::stdout(), &link.link);
+    Ok(())
+}
+
+pub(super) async fn run_sso(store: &AdminStore, command: &SsoCommand) -> anyhow::Result<()> {
+    match command {
+        SsoCommand::Set(settings) => {
+            let client_secret = delivery::read_secret_option("client-secret", settings.client_secret.as_deref())?;
+            set_provider(store, &SsoSettings { client_secret, ..settings.clone() }).await?;
+            let url = store.console_url().await?;
+            print_line(io::stderr(), &format!("single sign-on is on; its redirect URI is {url}{CALLBACK_PATH}"));
+        }
+        SsoCommand::Show => print_line(io::stdout(), &serde_json::to_string(&sso_status(store).await?)?),
+        SsoCommand::Remove => {
+            remove_provider(store).await?;
+            print_line(io::stderr(), "single sign-on is off");
+        }
+    }
     Ok(())
 }
 
@@ -231,6 +292,10 @@ pub(super) async fn run_token(store: &AdminStore, command: &AdminTokenCommand) -
             }
         }
         AdminTokenCommand::List { format } => print(*format, TOKENS, &store.api_tokens(now).await?)?,
+        AdminTokenCommand::TakeOver { id } => {
+            store.take_over_api_token(id, now).await.map_err(hint)?;
+            print_line(io::stderr(), &format!("{id} no longer depends on a user"));
+        }
         AdminTokenCommand::Revoke { id } => {
             store.revoke_api_token(id, now).await.map_err(hint)?;
             print_line(io::stderr(), &format!("revoked {id}"));

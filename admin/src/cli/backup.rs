@@ -57,7 +57,7 @@ pub(super) fn server_settings(matches: &ArgMatches) -> String {
     let Some(given) = matches.subcommand_matches("serve") else { return String::new() };
     let line = |option: &clap::Arg| {
         let id = option.get_id().as_str();
-        let value = given.get_raw(id)?.next()?.to_string_lossy();
+        let value = given.get_raw(id)?.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(",");
         Some(format!("QUIRE_{}={value}\n", option.get_long()?.replace('-', "_").to_uppercase()))
     };
     Cli::command()

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use clap::{ArgAction, Args, Subcommand};
+use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::RelaySecurity;
 
 use crate::cli::sites::with_hint;
@@ -13,10 +14,11 @@ use crate::delivery;
 use crate::delivery::destinations::{
     DESTINATION_COLUMNS, DeliveryTopic, DestinationChange, destinations, remove_destination, save_destination,
 };
+use crate::delivery::feed::{FeedChange, send_feed_now};
 use crate::delivery::log::{
     DELIVERY_COLUMNS, DeliveryFilter, DeliveryState, deliveries, retry_deliveries, test_destination,
 };
-use crate::delivery::relay::{RelayChange, mail_relay, remove_mail_relay, set_mail_relay};
+use crate::delivery::relay::{RelayChange, RelayOAuth, mail_relay, remove_mail_relay, set_mail_relay};
 use crate::export::{CsvDelimiter, ExportFormat};
 use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::model::ActionError;
@@ -43,11 +45,29 @@ pub(super) enum RelayCommand {
         /// A file that holds the password, or @- for standard input
         #[arg(long, value_name = "@FILE", requires = "user")]
         password: Option<String>,
+        #[command(flatten)]
+        oauth: Box<OAuthOptions>,
     },
     /// Print the relay as JSON, without its password
     Show,
     /// Remove the relay; mail then waits in the queue
     Remove,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct OAuthOptions {
+    /// Log in by OAuth as this application; the mailbox is --user, or else --from
+    #[arg(long, value_name = "ID", requires = "token_url", conflicts_with = "password")]
+    client_id: Option<String>,
+    /// A file that holds the application's secret, or @- for standard input
+    #[arg(long, value_name = "@FILE", requires = "client_id")]
+    client_secret: Option<String>,
+    /// The token endpoint, or the ID of a Microsoft 365 tenant
+    #[arg(long, visible_alias = "tenant", value_name = "URL", requires = "client_id")]
+    token_url: Option<String>,
+    /// The token's scope [default: that of Microsoft 365]
+    #[arg(long, requires = "client_id")]
+    scope: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -61,6 +81,14 @@ pub(super) struct DestinationOptions {
     /// A file that holds the webhook's signing secret, of at least 16 characters
     #[arg(long, value_name = "@FILE")]
     secret: Option<String>,
+    /// Write meters into this folder of the server's --feed-dir
+    #[arg(long, value_name = "NAME")]
+    folder: Option<String>,
+    #[command(flatten)]
+    feed: FeedChange,
+    /// What the webhook expects; Slack and Teams need no secret [default: by its URL]
+    #[arg(long, value_enum, ignore_case = true)]
+    payload: Option<WebhookPayload>,
     /// Only for this customer; may be repeated
     #[arg(long, value_name = "NAME")]
     customer: Vec<String>,
@@ -89,7 +117,7 @@ pub(super) struct DestinationOptions {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DestinationCommand {
-    /// Add a mailbox or a webhook that receives alerts or bills
+    /// Add a mailbox, a webhook or a folder that receives alerts, bills, meters or statements
     Add {
         /// What to call it
         name: String,
@@ -117,6 +145,11 @@ pub(super) enum DestinationCommand {
     },
     /// Have the running server send a test message; exit 1 if it is not accepted
     Test {
+        /// Its name or id
+        destination: String,
+    },
+    /// Have the running server send a meter feed now
+    Send {
         /// Its name or id
         destination: String,
     },
@@ -160,7 +193,7 @@ pub(super) fn read_secret_option(option: &str, value: Option<&str>) -> anyhow::R
 
 pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> anyhow::Result<()> {
     match command {
-        RelayCommand::Set { host, port, security, from, user, password } => {
+        RelayCommand::Set { host, port, security, from, user, password, oauth } => {
             let change = RelayChange {
                 host: host.clone(),
                 port: *port,
@@ -168,6 +201,8 @@ pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> any
                 from: from.clone(),
                 user: user.clone(),
                 password: read_secret_option("password", password.as_deref())?,
+                oauth: oauth.token_url.clone().zip(oauth.client_id.clone()).map(|(token_url, client_id)| RelayOAuth { token_url, client_id, scope: oauth.scope.clone() }),
+                client_secret: read_secret_option("client-secret", oauth.client_secret.as_deref())?,
             };
             set_mail_relay(store, &change).await?;
             print_line(io::stderr(), "set the mail relay: `destination test` tries it");
@@ -186,10 +221,13 @@ impl DestinationOptions {
         let given = |values: &Vec<String>| Some(values.clone()).filter(|values| !values.is_empty());
         Ok(DestinationChange {
             mail: given(&self.mail),
+            folder: self.folder.clone(),
+            feed: self.feed.clone(),
             url: read_secret_option("url", self.url.as_deref())?,
             secret: read_secret_option("secret", self.secret.as_deref())?,
             customers: given(&self.customer),
             all_customers: self.all_customers.then_some(true),
+            payload: self.payload,
             cleared: self.cleared,
             digest: self.at_once.then_some(false),
             digest_hour: self.digest,
@@ -237,6 +275,9 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
                     )
                 }
             }
+        }
+        DestinationCommand::Send { destination } => {
+            format!("queued the meters for {}", send_feed_now(store, destination).await.map_err(explain)?)
         }
         DestinationCommand::Retry { destination, delivery } => {
             let count = retry_deliveries(store, destination, *delivery).await.map_err(explain)?;

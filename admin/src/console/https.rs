@@ -34,7 +34,7 @@ pub struct ConsoleTlsFiles {
 }
 
 impl ConsoleTlsFiles {
-    fn load(&self) -> anyhow::Result<CertifiedKey> {
+    pub(super) fn load(&self) -> anyhow::Result<CertifiedKey> {
         let read = |path: &Path| std::fs::read(path).with_context(|| format!("read {}", path.display()));
         let (chain_pem, key_pem) = (read(&self.certificate)?, read(&self.key)?);
         let (certificate, key_file) = (self.certificate.display(), self.key.display());
@@ -148,8 +148,12 @@ impl Listener for HttpsListener {
 /// How browsers reach the console.
 #[derive(Clone, Debug, Default)]
 pub struct ConsoleOptions {
+    /// The reverse proxies whose `X-Forwarded-For` names the client.
+    pub trusted_proxies: Vec<ipnet::IpNet>,
     /// Scheme, host and port for invitation and reset links.
     pub url: Option<String>,
     /// Serves HTTPS instead of HTTP.
     pub tls: Option<ConsoleTlsFiles>,
+    /// Serves HTTPS with a certificate that the server orders itself.
+    pub acme: Option<super::acme::AcmeOptions>,
 }

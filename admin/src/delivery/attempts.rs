@@ -1,7 +1,7 @@
 //! The state of the queue: leases, the times of digests and retries, results, and the bounds.
 //!
 //! Any failure pauses its destination. A message that was refused also moves behind the others, so that it does
-//! not block them.
+//! not block them. A webhook that answers 410 stays paused until an admin saves, tests or retries it.
 
 use jiff::ToSpan as _;
 use jiff::tz::TimeZone;
@@ -27,6 +27,8 @@ const GIVE_UP_MS: i64 = 72 * 3_600_000;
 const GIVE_UP_FAILURES: i64 = 10;
 /// Waiting messages of one destination. Beyond it, the oldest fail. The log keeps as many finished ones.
 const MAX_ROWS_PER_DESTINATION: i64 = 10_000;
+/// The end of the pause of a webhook that is gone: the year 9000.
+pub(super) const STOPPED_UNTIL_MS: i64 = 221_845_392_000_000;
 const MAX_ERROR_BYTES: usize = 500;
 
 fn backoff_ms(failures: i64) -> i64 {
@@ -55,7 +57,7 @@ pub(super) async fn schedule_digests(store: &AdminStore, now_ms: i64) -> Result<
     .fetch_all(&store.read)
     .await?;
     for (id, hour) in waiting {
-        let due_ms = hour.and_then(|hour| next_digest_ms(now_ms, hour, &store.zone)).unwrap_or(now_ms);
+        let due_ms = hour.and_then(|hour| next_digest_ms(now_ms, hour, &store.zone())).unwrap_or(now_ms);
         let update = "UPDATE deliveries SET due_ms = $1 WHERE destination = $2 AND state = 'pending' AND due_ms IS NULL";
         store.execute(sqlx::query(update).bind(due_ms).bind(id)).await?;
     }
@@ -141,12 +143,18 @@ pub(super) async fn record_attempt(
             (backoff_ms(failures).min(SHORT_PAUSE_MS), Some(now_ms + backoff_ms(attempts)))
         }
         Err(SendFailure::Unreachable(_)) => (backoff_ms(failures), None),
+        Err(SendFailure::Throttled(_, pause)) => {
+            let asked_ms = i64::try_from(pause.as_millis()).unwrap_or(LONGEST_RETRY_MS);
+            (if failures < GIVE_UP_FAILURES { asked_ms } else { asked_ms.max(SHORT_PAUSE_MS) }, None)
+        }
+        Err(SendFailure::Gone(_)) => (STOPPED_UNTIL_MS - now_ms, None),
     };
     let why = result.as_ref().err().map(SendFailure::reason);
     let why = why.map(|why| strip_nul(&why[..why.floor_char_boundary(MAX_ERROR_BYTES)]));
     let state = match result {
         Ok(()) => "sent",
         Err(_) if rows.iter().any(|row| row.kind == "test") => "failed",
+        Err(SendFailure::Gone(_)) => "failed",
         Err(_) => "pending",
     };
     let mut tx = store.begin().await?;
@@ -195,8 +203,16 @@ pub(super) async fn record_attempt(
     Ok(pause_ms == 0 && held.rows_affected() == 1)
 }
 
-/// Cuts each destination's queue and log back to their bound.
+/// Cuts each destination's queue and log back to their bound, and gives up what has waited too long for a webhook that is gone.
 pub(super) async fn trim_deliveries(store: &AdminStore, now_ms: i64) -> Result<(), AdminStoreError> {
+    let stopped = sqlx::query_scalar::<_, String>("SELECT id FROM destinations WHERE not_before_ms = $1");
+    for id in stopped.bind(STOPPED_UNTIL_MS).fetch_all(&store.read).await? {
+        let give_up = sqlx::query(
+            "UPDATE deliveries SET state = 'failed', last_error = 'the webhook is gone', closed_at_ms = $1
+             WHERE destination = $2 AND state = 'pending' AND queued_at_ms < $3",
+        );
+        store.execute(give_up.bind(now_ms).bind(id).bind(now_ms - GIVE_UP_MS)).await?;
+    }
     let full = "SELECT destination FROM deliveries GROUP BY destination HAVING count(*) > $1";
     let full: Vec<String> =
         sqlx::query_scalar(full).bind(MAX_ROWS_PER_DESTINATION).fetch_all(&store.read).await?;

@@ -1,18 +1,21 @@
-//! Destinations: the mailboxes and webhooks that receive the alerts or the bills of some or all customers.
+//! Destinations: the mailboxes, webhooks and folders that receive the alerts, bills, meters or statements of some or all customers.
 //!
 //! A handle sees a destination only if all its customers are in the handle's scope.
 
 use clap::ValueEnum;
 use quire_web::columns::Column;
+use quire_web::outgoing::chat::WebhookPayload;
 use serde::{Deserialize, Serialize};
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, uint};
+use crate::delivery::feed::{FeedChange, FeedSettings, write_feed};
+use crate::delivery::folder::checked_folder;
 use crate::delivery::relay::checked_mailbox;
 use crate::delivery::webhook_url;
 use crate::export::layouts::{self, pick_by_id_or_name};
-use crate::export::{CsvDelimiter, ExportFormat};
+use crate::export::{CsvDelimiter, ExportFormat, ExportStyle};
 use crate::jobs::encrypt_to_server;
 use crate::model::choice::{parse_choice, word_of};
 use crate::model::{ActionError, format_time};
@@ -23,7 +26,7 @@ use crate::store::audit::AuditEvent;
 use crate::store::customers::checked_name;
 use crate::store::scope::CustomerScope;
 
-/// A handle that sees this many destinations adds no more.
+/// A handle that sees this many destinations of one topic adds no more.
 const MAX_DESTINATIONS: usize = 1000;
 const MAX_RECIPIENTS: usize = 20;
 const DEFAULT_DIGEST_HOUR: u8 = 7;
@@ -49,6 +52,7 @@ pub(crate) enum DestinationKind {
     #[default]
     Mail,
     Webhook,
+    Folder,
 }
 
 /// What a destination receives.
@@ -60,6 +64,10 @@ pub(crate) enum DeliveryTopic {
     Alerts,
     /// A customer's usage as a file, when its period becomes final
     Bills,
+    /// The lifetime meters of all machines in one file, on a schedule
+    Meters,
+    /// A mail for the customer under the dealer's name, when its period becomes final
+    Statements,
 }
 
 /// A destination, without its URL and secret.
@@ -68,8 +76,11 @@ pub(crate) struct DestinationLine {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) kind: DestinationKind,
-    /// The recipients, or the host of the webhook.
+    /// The recipients, the host of the webhook, or the folder.
     pub(crate) address: String,
+    /// Of a webhook.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) payload: Option<WebhookPayload>,
     #[serde(flatten)]
     pub(crate) granted: GrantedCustomers,
     pub(crate) sends: DeliveryTopic,
@@ -86,6 +97,13 @@ pub(crate) struct DestinationLine {
     /// Left out if the layout's delimiter is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delimiter: Option<CsvDelimiter>,
+    /// Of a meter feed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) feed: Option<FeedSettings>,
+    /// When the meter feed is due next, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub(crate) next_feed_at: Option<String>,
     /// Messages in its queue.
     pub(crate) pending: u64,
     /// RFC 3339.
@@ -120,10 +138,18 @@ impl DestinationLine {
     /// What it receives and when, in words.
     pub(crate) fn summary(&self) -> String {
         match (self.sends, self.digest_hour) {
+            (DeliveryTopic::Meters, _) => self.feed.clone().unwrap_or_default().summary(),
+            (DeliveryTopic::Statements, _) => "Statements of final periods".to_owned(),
             (DeliveryTopic::Bills, _) => format!("Final bills as {}", word_of(&self.format)),
             (DeliveryTopic::Alerts, None) => "Alerts at once".to_owned(),
             (DeliveryTopic::Alerts, Some(hour)) => format!("Alerts daily at {hour:02}:00"),
         }
+    }
+
+    /// How its files are written.
+    pub(super) async fn style(&self, store: &AdminStore) -> Result<ExportStyle, ActionError> {
+        let style = layouts::export_style(store, self.format, self.layout.as_deref(), self.delimiter).await?;
+        Ok(ExportStyle { byte_order_mark: self.kind == DestinationKind::Mail, ..style })
     }
 
     /// What the encrypted value of `field` is bound to.
@@ -137,12 +163,18 @@ impl DestinationLine {
 #[serde(deny_unknown_fields)]
 pub(crate) struct DestinationChange {
     pub(crate) name: Option<String>,
-    /// Recipients. A new destination needs either these or `url`.
+    /// Recipients. A new destination needs these, `url` or `folder`.
     pub(crate) mail: Option<Vec<String>>,
     /// The webhook's URL. It is never returned.
     pub(crate) url: Option<String>,
     /// The webhook's signing secret, of at least 16 characters. It is never returned.
     pub(crate) secret: Option<String>,
+    /// What the webhook expects; by default its URL tells. `slack` and `teams` take only alerts, and need no secret.
+    pub(crate) payload: Option<WebhookPayload>,
+    /// For meters: the name of a folder in the server's feed directory. It needs an admin of all customers.
+    pub(crate) folder: Option<String>,
+    #[serde(default)]
+    pub(crate) feed: FeedChange,
     /// Customer names. A new destination needs either these or `all_customers`.
     pub(crate) customers: Option<Vec<String>>,
     pub(crate) all_customers: Option<bool>,
@@ -169,6 +201,7 @@ struct DestinationRow {
     url: Option<Vec<u8>>,
     secret: Option<Vec<u8>>,
     allow_internal: i64,
+    payload: Option<String>,
     all_customers: i64,
     sends: String,
     send_cleared: i64,
@@ -180,6 +213,14 @@ struct DestinationRow {
     last_error: Option<String>,
     last_sent_ms: Option<i64>,
     pending: i64,
+    feed: Option<String>,
+    feed_after_ms: Option<i64>,
+}
+
+impl DestinationRow {
+    fn feed(&self) -> Option<FeedSettings> {
+        serde_json::from_str(self.feed.as_deref()?).ok()
+    }
 }
 
 fn invalid<T>(why: &str) -> Result<T, ActionError> {
@@ -210,7 +251,7 @@ pub(crate) async fn destinations(
     let rows: Vec<DestinationRow> = sqlx::query_as(store.scoped(
         "SELECT d.id, d.name, d.kind, d.address, d.url, d.secret, d.allow_internal, d.all_customers, d.sends,
                 d.send_cleared, d.digest_hour, d.format, d.layout, d.delimiter, d.failures, d.last_error,
-                d.last_sent_ms,
+                d.last_sent_ms, d.payload, d.feed, d.feed_after_ms,
                 (SELECT count(*) FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending') AS pending
          FROM destinations d WHERE $1 IS NULL OR d.id = $1",
     ))
@@ -219,11 +260,14 @@ pub(crate) async fn destinations(
     .await?;
     let mut grants = store.grants("destination_customers", id).await?;
     let line = |row: DestinationRow| DestinationLine {
+        feed: row.feed(),
+        next_feed_at: row.feed().and_then(|feed| feed.next_ms(row.feed_after_ms?, &store.zone())).map(format_time),
         granted: take_grant(&mut grants, &row.id, row.all_customers),
         id: row.id,
         name: row.name,
         kind: stored_choice(&row.kind).unwrap_or_default(),
         address: row.address,
+        payload: row.payload.as_deref().and_then(stored_choice),
         sends: stored_choice(&row.sends).unwrap_or_default(),
         cleared: row.send_cleared != 0,
         digest_hour: row.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
@@ -260,7 +304,7 @@ pub(crate) async fn save_destination(
         Some(wanted) => destination(store, wanted).await?,
         None => DestinationLine {
             id: secret::random_word(12).map_err(AdminStoreError::Random)?,
-            kind: if change.url.is_some() { DestinationKind::Webhook } else { DestinationKind::Mail },
+            kind: if change.url.is_some() { DestinationKind::Webhook } else if change.folder.is_some() { DestinationKind::Folder } else { DestinationKind::Mail },
             ..DestinationLine::empty(change.sends.unwrap_or_default())
         },
     };
@@ -271,7 +315,7 @@ pub(crate) async fn save_destination(
     apply_content(store, &mut line, change).await?;
     let mut others = destinations(store, None).await?;
     others.retain(|other| other.id != line.id);
-    if existing.is_none() && others.len() >= MAX_DESTINATIONS {
+    if existing.is_none() && others.iter().filter(|other| other.sends == line.sends).count() >= MAX_DESTINATIONS {
         return Err(ActionError::Conflict(format!(
             "there are {MAX_DESTINATIONS} destinations: remove one first"
         )));
@@ -285,6 +329,7 @@ pub(crate) async fn save_destination(
     }
     let mut tx = store.begin().await?;
     write_destination(&mut tx, &line).await?;
+    write_feed(&mut tx, &line).await?;
     if line.digest_hour != hour_before {
         let reschedule = sqlx::query(
             "UPDATE deliveries SET due_ms = NULL WHERE destination = $1 AND state = 'pending' AND kind <> 'test'",
@@ -325,7 +370,15 @@ async fn apply_address(
     line: &mut DestinationLine,
     change: &DestinationChange,
 ) -> Result<(), ActionError> {
-    let has_webhook_fields = change.url.is_some() || change.secret.is_some();
+    let has_webhook_fields = change.url.is_some() || change.secret.is_some() || change.payload.is_some();
+    if line.kind == DestinationKind::Folder || change.folder.is_some() {
+        store.require_all_customers("send files into a folder of the server")?;
+        if line.kind != DestinationKind::Folder || has_webhook_fields || change.mail.is_some() {
+            return invalid("a destination has mail addresses, a URL or a folder, and only one of them");
+        }
+        line.address = checked_folder(change.folder.as_ref().unwrap_or(&line.address))?;
+        return Ok(());
+    }
     if if line.kind == DestinationKind::Mail { has_webhook_fields } else { change.mail.is_some() } {
         return invalid("a destination has either mail addresses, or a URL and a secret");
     }
@@ -336,11 +389,18 @@ async fn apply_address(
     }
     if let Some(url) = &change.url {
         let url = webhook_url::checked(url, store.is_unrestricted())?;
+        if url.host_str() != Some(&line.address) && line.sends == DeliveryTopic::Alerts {
+            line.payload = Some(WebhookPayload::of_url(url.as_str()));
+        }
         line.address = url.host_str().unwrap_or_default().to_owned();
         line.webhook.url = Some(encrypt_to_server(store, &line.context("url"), url.as_str()).await?);
         line.webhook.allow_internal = store.is_unrestricted();
     }
-    if change.secret.is_some() || line.webhook.secret.is_none() {
+    let is_chat = *line.payload.insert(change.payload.or(line.payload).unwrap_or_default()) != WebhookPayload::Json;
+    if is_chat && line.sends != DeliveryTopic::Alerts {
+        return invalid("the webhooks of Slack and Teams take no files: send them alerts, or choose mail");
+    }
+    if change.secret.is_some() || line.webhook.secret.is_none() && !is_chat {
         let secret = change.secret.as_deref().unwrap_or_default().trim();
         webhook_url::signing_key(secret)?;
         line.webhook.secret = Some(encrypt_to_server(store, &line.context("secret"), secret).await?);
@@ -354,7 +414,7 @@ async fn apply_content(
     change: &DestinationChange,
 ) -> Result<(), ActionError> {
     if change.sends.is_some_and(|sends| sends != line.sends) {
-        return invalid("a destination receives either alerts or bills: add another destination");
+        return invalid("what a destination receives cannot be changed: add another destination");
     }
     line.cleared = change.cleared.unwrap_or(line.cleared);
     line.digest_hour = match (change.digest, change.digest_hour) {
@@ -370,10 +430,17 @@ async fn apply_content(
     let has_file_options = change.format.is_some() || change.layout.is_some() || change.delimiter.is_some();
     match line.sends {
         DeliveryTopic::Alerts if has_file_options => {
-            return invalid("format, layout and delimiter are for bills");
+            return invalid("format, layout and delimiter are for bills, meters and statements");
         }
-        DeliveryTopic::Bills if line.digest_hour.is_some() => return invalid("a digest is for alerts"),
-        DeliveryTopic::Alerts | DeliveryTopic::Bills => {}
+        sends if sends != DeliveryTopic::Alerts && line.digest_hour.is_some() => return invalid("a digest is for alerts"),
+        DeliveryTopic::Meters => line.feed = Some(line.feed.take().unwrap_or_default().with(&change.feed)?),
+        _ if line.kind == DestinationKind::Folder => return invalid("a folder receives only meters"),
+        _ if change.feed != FeedChange::default() => return invalid("a schedule and an age limit are for meters"),
+        DeliveryTopic::Statements if line.kind != DestinationKind::Mail => return invalid("statements are sent by mail"),
+        DeliveryTopic::Statements if line.granted.all_customers => {
+            return invalid("choose the customer whose statements these addresses get");
+        }
+        DeliveryTopic::Alerts | DeliveryTopic::Bills | DeliveryTopic::Statements => {}
     }
     line.format = change.format.unwrap_or(line.format);
     line.delimiter = change.delimiter.or(line.delimiter.filter(|_| change.layout.is_none()));
@@ -412,17 +479,17 @@ pub(super) async fn audit_destination_in(
         .await
 }
 
-async fn write_destination(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {
+pub(super) async fn write_destination(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {
     let scope = line.granted.scope();
     sqlx::query(
         "INSERT INTO destinations (id, name, kind, address, url, secret, allow_internal, all_customers, sends,
-                                   send_cleared, digest_hour, format, layout, delimiter)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)
+                                   send_cleared, digest_hour, format, layout, delimiter, payload)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)
          ON CONFLICT (id) DO UPDATE SET name = excluded.name, address = excluded.address, url = excluded.url,
              secret = excluded.secret, allow_internal = excluded.allow_internal,
              all_customers = excluded.all_customers, send_cleared = excluded.send_cleared,
              digest_hour = excluded.digest_hour, format = excluded.format, layout = excluded.layout,
-             delimiter = excluded.delimiter, not_before_ms = 0",
+             delimiter = excluded.delimiter, payload = excluded.payload, not_before_ms = 0",
     )
     .bind(&line.id)
     .bind(&line.name)
@@ -438,6 +505,7 @@ async fn write_destination(tx: &mut Transaction<'_, Any>, line: &DestinationLine
     .bind(word_of(&line.format))
     .bind(line.layout.clone())
     .bind(line.delimiter.as_ref().map(word_of))
+    .bind(line.payload.as_ref().map(word_of))
     .execute(&mut **tx)
     .await?;
     sqlx::query("DELETE FROM destination_customers WHERE owner = $1")

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, uint};
+use crate::delivery::attempts::STOPPED_UNTIL_MS;
 use crate::delivery::destinations::{self, DestinationKind, DestinationLine, audit_destination_in};
 use crate::delivery::message::period_words;
 use crate::delivery::relay::stored_relay;
@@ -55,7 +56,7 @@ pub(crate) struct DeliveryLine {
     /// The destination's name.
     pub(crate) destination: String,
     pub(crate) destination_id: String,
-    /// `open` or `cleared` for an alert, `bill` or `test`.
+    /// `open` or `cleared` for an alert, `bill`, `statement`, `meters` or `test`.
     pub(crate) kind: String,
     /// The subject in words.
     pub(crate) about: String,
@@ -138,15 +139,16 @@ pub(crate) async fn deliveries(
 fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
     let (title, parts) = match row.kind.as_str() {
         "test" => ("Test message", [None, None, None]),
-        "bill" => {
-            ("Bill", [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &store.zone)), None])
+        "meters" => ("Meters", [None, None, None]),
+        kind @ ("bill" | "statement") => {
+            (if kind == "bill" { "Bill" } else { "Statement" }, [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &store.zone())), None])
         }
         "open" => ("Alert opened", [row.rule, row.site, row.serial]),
         _ => ("Alert cleared", [row.rule, row.site, row.serial]),
     };
     let parts = parts.into_iter().flatten().collect::<Vec<_>>().join(", ");
     let state = parse_choice("state", &row.state).ok().flatten().unwrap_or_default();
-    let next_ms = row.due_ms.filter(|_| state == DeliveryState::Pending);
+    let next_ms = row.due_ms.filter(|_| state == DeliveryState::Pending && row.not_before_ms != STOPPED_UNTIL_MS);
     DeliveryLine {
         id: row.key,
         destination: row.name,

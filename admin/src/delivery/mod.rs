@@ -3,6 +3,8 @@
 //! `relay` and `destinations` keep what admins configure. `store::delivery_queue` adds messages in the transaction
 //! of their cause, `sender` is the task that works off the queue, `attempts` records the results, and `log` lists them.
 //! `message` writes a message, `transport` sends it, and `webhook_url` decides where a webhook may lead.
+//! `feed` schedules meter feeds, `folder` writes them to disk, and `statement` and `meter_requests` are mail for customers.
+//! `direct` sends single mails without the queue.
 //!
 //! Invariant: the queue holds references and no text. A message is written when it is sent, and not while its
 //! site's masked fields are being forgotten, so it honours a mask that was set after it was queued.
@@ -14,9 +16,17 @@
 
 mod attempts;
 pub(crate) mod destinations;
+mod direct;
+pub(crate) mod invitation;
+pub(crate) mod feed;
+mod folder;
 pub(crate) mod log;
 mod message;
+pub(crate) mod meter_requests;
 pub(crate) mod relay;
 pub(crate) mod sender;
+pub(crate) mod statement;
 mod transport;
 mod webhook_url;
+
+pub(crate) use self::direct::{has_relay, mail_now};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::database::AdminStoreError;
+use crate::delivery::webhook_url;
 use crate::jobs::encrypt_to_server;
 use crate::model::ActionError;
 use crate::model::choice::{parse_choice, word_of};
@@ -30,9 +31,41 @@ pub(crate) struct RelayLine {
     /// The login name, if the relay needs a login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<String>,
-    /// Encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) oauth: Option<RelayOAuth>,
+    /// The password or the client secret, encrypted.
     #[serde(skip)]
     pub(super) password: Option<Vec<u8>>,
+}
+
+/// A login by OAuth (XOAUTH2), with a token from the client credentials grant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RelayOAuth {
+    /// The token endpoint. The ID or domain of a Microsoft 365 tenant stands for that tenant's endpoint.
+    pub(crate) token_url: String,
+    pub(crate) client_id: String,
+    /// By default that of Microsoft 365.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<String>,
+}
+
+impl RelayOAuth {
+    fn checked(&self) -> Result<RelayOAuth, ActionError> {
+        let invalid = |why: &str| ActionError::Invalid(why.to_owned());
+        let typed = self.token_url.trim();
+        let is_tenant = !typed.is_empty() && typed.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
+        let url = if is_tenant { &format!("https://login.microsoftonline.com/{typed}/oauth2/v2.0/token") } else { typed };
+        let url = webhook_url::checked(url, true).ok().filter(|url| url.password().is_none());
+        let url = url.ok_or_else(|| invalid("enter a Microsoft 365 tenant ID, or a token URL that begins with https://"))?;
+        let (client_id, scope) = (self.client_id.trim(), self.scope.as_deref().unwrap_or_default().trim());
+        let is_line = |text: &str| text.len() <= MAX_FIELD_BYTES && !text.contains(char::is_control);
+        if client_id.is_empty() || !is_line(client_id) || !is_line(scope) {
+            return Err(invalid("enter the client ID; it and the scope are each one line of at most 254 characters"));
+        }
+        let scope = (!scope.is_empty()).then(|| scope.to_owned());
+        Ok(RelayOAuth { token_url: url.into(), client_id: client_id.to_owned(), scope })
+    }
 }
 
 /// Whether mail can be sent.
@@ -57,6 +90,10 @@ pub(crate) struct RelayChange {
     pub(crate) user: Option<String>,
     /// May be left out while host, port, security and user stay the same.
     pub(crate) password: Option<String>,
+    /// Logs in by OAuth instead of a password. `user` is then the mailbox, by default the sender.
+    pub(crate) oauth: Option<RelayOAuth>,
+    /// For `oauth`. It is never returned, and may be left out while only `from` changes.
+    pub(crate) client_secret: Option<String>,
 }
 
 /// Checks a mail address, which may have a display name.
@@ -88,6 +125,9 @@ impl RelayChange {
             (None, RelaySecurity::None) => 25,
         };
         let user = self.user.as_deref().map(str::trim).filter(|user| !user.is_empty());
+        let oauth = self.oauth.as_ref().map(RelayOAuth::checked).transpose()?;
+        let sender = checked_mailbox(&self.from)?.email.to_string();
+        let user = user.or(oauth.is_some().then_some(sender.as_str()));
         if user.is_some_and(|user| user.len() > MAX_FIELD_BYTES || user.contains(char::is_control)) {
             return invalid("the user name is one line of at most 254 characters");
         }
@@ -97,18 +137,28 @@ impl RelayChange {
                 "a password is never sent unencrypted: choose STARTTLS or TLS, or remove the user name",
             );
         }
-        checked_mailbox(&self.from)?;
         let (from, user) = (self.from.trim().to_owned(), user.map(str::to_owned));
-        Ok(RelayLine { host, port, security: self.security, from, user, password: None })
+        Ok(RelayLine { host, port, security: self.security, from, user, oauth, password: None })
+    }
+
+    /// The password or the client secret, if one was entered.
+    fn secret(&self) -> Result<Option<&str>, ActionError> {
+        let [password, client_secret] = [&self.password, &self.client_secret].map(|it| it.as_deref().filter(|it| !it.is_empty()));
+        match (&self.oauth, password, client_secret) {
+            (None, secret, None) => Ok(secret),
+            (Some(_), None, secret) => Ok(secret.map(str::trim).filter(|secret| !secret.is_empty())),
+            _ => Err(ActionError::Invalid("enter either a password, or a client ID with its client secret".to_owned())),
+        }
     }
 }
 
 pub(super) async fn stored_relay(store: &AdminStore) -> Result<Option<RelayLine>, AdminStoreError> {
-    type Row = (String, i64, String, String, Option<String>, Option<Vec<u8>>);
-    let row = sqlx::query_as("SELECT host, port, security, sender, login, password FROM mail_relay");
-    Ok(row.fetch_optional(&store.read).await?.map(|(host, port, security, from, user, password): Row| {
+    type Row = (String, i64, String, String, Option<String>, Option<Vec<u8>>, Option<String>);
+    let row = sqlx::query_as("SELECT host, port, security, sender, login, password, oauth FROM mail_relay");
+    Ok(row.fetch_optional(&store.read).await?.map(|(host, port, security, from, user, password, oauth): Row| {
+        let oauth = oauth.map(|json| serde_json::from_str(&json).unwrap_or_default());
         let security = parse_choice("security", &security).ok().flatten().unwrap_or_default();
-        RelayLine { host, port: u16::try_from(port).unwrap_or_default(), security, from, user, password }
+        RelayLine { host, port: u16::try_from(port).unwrap_or_default(), security, from, user, oauth, password }
     }))
 }
 
@@ -121,24 +171,28 @@ pub(crate) async fn mail_relay(store: &AdminStore) -> Result<RelayStatus, AdminS
 pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> Result<(), ActionError> {
     store.require_all_customers("set the mail relay")?;
     let line = change.checked()?;
-    let password = match (&line.user, change.password.as_deref().filter(|password| !password.is_empty())) {
+    let password = match (&line.user, change.secret()?) {
         (None, None) => None,
         (None, Some(_)) => return Err(ActionError::Invalid("a password needs a user name".to_owned())),
         (Some(_), Some(password)) => Some(encrypt_to_server(store, PASSWORD_CONTEXT, password).await?),
         // Otherwise an admin could learn the stored password by sending it to another server.
         (Some(_), None) => {
             let login =
-                |relay: &RelayLine| (relay.host.clone(), relay.port, relay.security, relay.user.clone());
+                |relay: &RelayLine| (relay.host.clone(), relay.port, relay.security, relay.user.clone(), relay.oauth.clone());
             let kept = stored_relay(store).await?.filter(|old| login(old) == login(&line));
-            let why = "enter the password: a stored one is kept only for the same server, port, encryption and user";
+            let why = match line.oauth {
+                Some(_) => "enter the client secret: a stored one is kept only for the same server, user and application",
+                None => "enter the password: a stored one is kept only for the same server, port, encryption and user",
+            };
             Some(kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(why.to_owned()))?)
         }
     };
     let mut tx = store.begin().await?;
     sqlx::query(
-        "INSERT INTO mail_relay (one, host, port, security, sender, login, password) VALUES (1, $1, $2, $3, $4, $5, $6)
+        "INSERT INTO mail_relay (one, host, port, security, sender, login, password, oauth)
+         VALUES (1, $1, $2, $3, $4, $5, $6, $7)
          ON CONFLICT (one) DO UPDATE SET host = excluded.host, port = excluded.port, security = excluded.security,
-             sender = excluded.sender, login = excluded.login, password = excluded.password",
+             sender = excluded.sender, login = excluded.login, password = excluded.password, oauth = excluded.oauth",
     )
     .bind(&line.host)
     .bind(i64::from(line.port))
@@ -146,12 +200,14 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
     .bind(&line.from)
     .bind(line.user.clone())
     .bind(password)
+    .bind(line.oauth.as_ref().map(|oauth| serde_json::json!(oauth).to_string()))
     .execute(&mut *tx)
     .await?;
     let resume =
         sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE kind = 'mail' AND failures > 0");
     resume.execute(&mut *tx).await?;
-    let detail = &format!("port {}, {}, from {}", line.port, word_of(&line.security), line.from);
+    let login = line.oauth.as_ref().map(|oauth| format!(", OAuth client {}", oauth.client_id)).unwrap_or_default();
+    let detail = &format!("port {}, {}, from {}{login}", line.port, word_of(&line.security), line.from);
     let event = AuditEvent { action: "relay.set", target: &line.host, detail, concerns: &CustomerScope::All };
     store.audit_in(&mut tx, event).await?;
     Ok(tx.commit().await?)

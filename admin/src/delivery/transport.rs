@@ -6,6 +6,8 @@ use std::io::{self, Read as _, Seek as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quire_web::outgoing::chat::WebhookPayload;
+use quire_web::outgoing::oauth::ClientCredentials;
 use quire_web::outgoing::mail::{MailAttachment, OutgoingMail, SmtpRelay};
 use quire_web::outgoing::{SendFailure, root_cause, webhook};
 use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
@@ -48,41 +50,79 @@ pub(super) async fn send_mail(
     message: OutgoingMessage,
 ) -> Result<(), SendFailure> {
     let relay = relay.ok_or_else(|| SendFailure::Unreachable(NO_RELAY.to_owned()))?;
-    let password =
-        relay.user.as_ref().map(|_| decrypt(key, PASSWORD_CONTEXT, relay.password.as_deref(), "password"));
-    let password = password.transpose()?;
-    let unknown =
-        |error| SendFailure::Unreachable(format!("the name of the mail relay cannot be resolved: {error}"));
-    let addresses: Vec<SocketAddr> =
-        tokio::net::lookup_host((relay.host.as_str(), relay.port)).await.map_err(unknown)?.collect();
     let mut attachment = None;
     if let Some(mut bill) = message.file {
         let mut bytes = Vec::new();
         bill.export.file.read_to_end(&mut bytes).map_err(unreadable)?;
         attachment = Some(MailAttachment { name: bill.name, content_type: bill.content_type, bytes });
     }
+    let mail =
+        OutgoingMail { to: to.to_owned(), id: message.id, subject: message.subject, text: message.text };
+    send_through_relay(key, &relay, mail, attachment, TRANSFER_TIMEOUT).await
+}
+
+pub(super) async fn send_through_relay(
+    key: &ServerJobKey,
+    relay: &RelayLine,
+    mail: OutgoingMail,
+    attachment: Option<MailAttachment>,
+    timeout: Duration,
+) -> Result<(), SendFailure> {
+    let password = login_secret(key, relay).await?;
+    let unknown =
+        |error| SendFailure::Unreachable(format!("the name of the mail relay cannot be resolved: {error}"));
+    let addresses: Vec<SocketAddr> =
+        tokio::net::lookup_host((relay.host.as_str(), relay.port)).await.map_err(unknown)?.collect();
     let smtp = SmtpRelay {
         host: &relay.host,
         addresses: &addresses,
         security: relay.security,
         from: &relay.from,
         login: relay.user.as_deref().zip(password.as_deref()),
-        timeout: TRANSFER_TIMEOUT,
+        is_oauth: relay.oauth.is_some(),
+        timeout,
     };
-    let mail =
-        OutgoingMail { to: to.to_owned(), id: message.id, subject: message.subject, text: message.text };
-    smtp.send(mail, attachment).await.map_err(|failure| match failure {
-        SendFailure::Refused(why) => SendFailure::Refused(format!("the mail relay refused the mail: {why}")),
-        SendFailure::Unreachable(why) => {
-            SendFailure::Unreachable(format!("the mail relay cannot be used: {why}"))
+    let sent = smtp.send(mail, attachment).await;
+    sent.map_err(|failure| failure.explained("the mail relay refused the mail: ", "the mail relay cannot be used: "))
+}
+
+/// The relay's password or an access token; `None` without a login.
+async fn login_secret(key: &ServerJobKey, relay: &RelayLine) -> Result<Option<String>, SendFailure> {
+    let stored = |what| decrypt(key, PASSWORD_CONTEXT, relay.password.as_deref(), what);
+    let Some(oauth) = &relay.oauth else { return relay.user.as_ref().map(|_| stored("password")).transpose() };
+    let url = Url::parse(&oauth.token_url).map_err(|error| SendFailure::Unreachable(format!("the token URL: {error}")))?;
+    let client = http_client(&url, true).await?;
+    let credentials = ClientCredentials {
+        token_url: &oauth.token_url,
+        client_id: &oauth.client_id,
+        client_secret: &stored("client secret")?,
+        scope: oauth.scope.as_deref(),
+    };
+    Ok(Some(credentials.access_token(&client).await?.to_string()))
+}
+
+async fn http_client(url: &Url, allow_internal: bool) -> Result<Client, SendFailure> {
+        let mut client = webhook::client_builder();
+        if !allow_internal {
+            let addresses = webhook_url::public_addresses(url).await.map_err(SendFailure::Unreachable)?;
+            client = client.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
         }
-    })
+        if webhook_url::is_loopback(url) {
+            client = client.no_proxy();
+        }
+        if url.scheme() == "http" {
+            // Saves loading the system's certificates.
+            client = client.tls_certs_only([]);
+        }
+    client.build().map_err(|error| SendFailure::Unreachable(root_cause(&error)))
 }
 
 /// A webhook with its secrets decrypted.
 pub(super) struct WebhookTarget {
     url: Url,
-    key: hmac::Key,
+    /// Slack and Teams check no signature.
+    key: Option<hmac::Key>,
+    payload: WebhookPayload,
     client: Client,
 }
 
@@ -92,34 +132,27 @@ impl WebhookTarget {
         let failed = |error: &dyn std::error::Error| SendFailure::Unreachable(root_cause(error));
         let url = decrypt(key, &destination.context("url"), stored.url.as_deref(), "URL")?;
         let url = webhook_url::checked(&url, stored.allow_internal).map_err(|error| failed(&error))?;
-        let secret = decrypt(key, &destination.context("secret"), stored.secret.as_deref(), "secret")?;
-        let secret = webhook_url::signing_key(&secret).map_err(|error| failed(&error))?;
-        let mut client = webhook::client_builder();
-        if !stored.allow_internal {
-            let addresses = webhook_url::public_addresses(&url).await.map_err(SendFailure::Unreachable)?;
-            client = client.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
+        let mut signing = None;
+        if let Some(secret) = &stored.secret {
+            let secret = decrypt(key, &destination.context("secret"), Some(secret), "secret")?;
+            let secret = webhook_url::signing_key(&secret).map_err(|error| failed(&error))?;
+            signing = Some(hmac::Key::new(hmac::HMAC_SHA256, &secret));
         }
-        if webhook_url::is_loopback(&url) {
-            client = client.no_proxy();
-        }
-        if url.scheme() == "http" {
-            // Saves loading the system's certificates.
-            client = client.tls_certs_only([]);
-        }
-        let client = client.build().map_err(|error| failed(&error))?;
-        Ok(WebhookTarget { url, key: hmac::Key::new(hmac::HMAC_SHA256, &secret), client })
+        let client = http_client(&url, stored.allow_internal).await?;
+        Ok(WebhookTarget { url, key: signing, payload: destination.payload.unwrap_or_default(), client })
     }
 
     pub(super) async fn post(&self, message: OutgoingMessage) -> Result<(), SendFailure> {
         let timestamp = now_ms() / 1000;
-        let mut signature = hmac::Context::with_key(&self.key);
-        signature.update(format!("{}.{timestamp}.", message.id).as_bytes());
+        let mut signature = self.key.as_ref().map(hmac::Context::with_key);
+        let mut sign = |bytes: &[u8]| signature.iter_mut().for_each(|context| context.update(bytes));
+        sign(format!("{}.{timestamp}.", message.id).as_bytes());
         let mut request = self.client.post(self.url.clone());
         if let Some(bill) = message.file {
             let mut file = bill.export.file;
             let mut piece = vec![0; 64 << 10];
             while let length @ 1.. = file.read(&mut piece).map_err(unreadable)? {
-                signature.update(&piece[..length]);
+                sign(&piece[..length]);
             }
             file.rewind().map_err(unreadable)?;
             for (name, value) in bill.headers {
@@ -132,23 +165,23 @@ impl WebhookTarget {
                 .timeout(TRANSFER_TIMEOUT)
                 .body(Body::wrap_stream(stream_file(file)));
         } else {
-            let body = message.json.to_string();
-            signature.update(body.as_bytes());
+            // The text of one alert begins with its subject, and every text ends with the signature of a mail.
+            let text = message.text.rsplit_once("\n-- \n").map_or(message.text.as_str(), |(text, _)| text);
+            let text = text.split_once('\n').filter(|_| message.event == "alert").map_or(text, |(_, rest)| rest);
+            let chat = self.payload.chat_body(&message.subject, text, message.json["link"].as_str());
+            let body = chat.unwrap_or(message.json).to_string();
+            sign(body.as_bytes());
             request = request.header(CONTENT_TYPE, "application/json").body(body);
+        }
+        if let Some(signature) = signature {
+            let signature = data_encoding::BASE64.encode(signature.sign().as_ref());
+            request = request.header("webhook-signature", format!("v1,{signature}"));
         }
         let request = request
             .header("quire-event", message.event)
             .header("webhook-id", &message.id)
-            .header("webhook-timestamp", timestamp)
-            .header(
-                "webhook-signature",
-                format!("v1,{}", data_encoding::BASE64.encode(signature.sign().as_ref())),
-            );
-        webhook::post(request, &message.id).await.map_err(|failure| match failure {
-            SendFailure::Refused(why) => SendFailure::Refused(format!("the receiver answered {why}")),
-            SendFailure::Unreachable(why) => {
-                SendFailure::Unreachable(format!("the receiver cannot be reached: {why}"))
-            }
-        })
+            .header("webhook-timestamp", timestamp);
+        let sent = webhook::post(request, &message.id).await;
+        sent.map_err(|failure| failure.explained("the receiver answered ", "the receiver cannot be reached: "))
     }
 }

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use quire_web::outgoing::is_public;
 use reqwest::Url;
 
 use crate::model::ActionError;
@@ -48,28 +49,6 @@ pub(super) async fn public_addresses(url: &Url) -> Result<Vec<SocketAddr>, Strin
         ));
     }
     Ok(addresses)
-}
-
-/// Whether an address is routed on the internet, by IANA's special-purpose registries.
-fn is_public(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => {
-            let is_reserved = matches!(
-                v4.octets(),
-                [0 | 224.., ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]
-            );
-            !(is_reserved
-                || v4.is_private()
-                || v4.is_loopback()
-                || v4.is_link_local()
-                || v4.is_documentation())
-        }
-        // Global unicast, without the ranges that embed an IPv4 address (Teredo, 6to4) or serve as examples.
-        IpAddr::V6(v6) => match v6.segments() {
-            [0x2001, 0..0x200 | 0xdb8, ..] | [0x2002, ..] => false,
-            [first, ..] => (0x2000..0x3fff).contains(&first),
-        },
-    }
 }
 
 /// The HMAC key of a secret: its bytes or, after the prefix `whsec_`, what it encodes in Base64.

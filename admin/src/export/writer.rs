@@ -11,6 +11,7 @@ use quire_proto::input::csv_text;
 use rust_xlsxwriter::{Format, Workbook, Worksheet};
 use serde_json::Value;
 
+use crate::export::cells::DatePattern;
 use crate::export::columns::{self, CellSource};
 use crate::export::{ExportFormat, ExportStyle};
 use crate::list::writer::{UTF8_BOM, cell};
@@ -33,6 +34,9 @@ enum Cell<'v> {
 struct CellReader {
     /// Each source with the steps of its path.
     sources: Vec<(CellSource, Vec<&'static str>)>,
+    /// The text of each column, which only constants have.
+    constants: Vec<Value>,
+    dates: Option<DatePattern>,
 }
 
 impl CellReader {
@@ -40,23 +44,29 @@ impl CellReader {
         let sources = style.columns.iter().map(|column| {
             let source = columns::find(&column.column).map_or(CellSource::Empty, |(_, source)| source);
             let path = match source {
-                CellSource::Value(path) | CellSource::Time(path) => path,
-                CellSource::FirstDay => "from",
+                CellSource::Value(path) | CellSource::Time(path) | CellSource::Day(path) => path,
                 CellSource::LastDay => "to",
-                CellSource::Empty => "",
+                CellSource::Empty | CellSource::Constant => "",
             };
             (source, path.split('.').collect())
         });
-        CellReader { sources: sources.collect() }
+        CellReader {
+            sources: sources.collect(),
+            constants: style.columns.iter().map(|column| column.value.as_str().into()).collect(),
+            dates: style.cells.date_pattern.as_deref().and_then(|text| DatePattern::parse(text).ok()),
+        }
     }
 
-    fn cells<'v>(&self, line: &'v Value, zone: &TimeZone) -> impl Iterator<Item = Option<Cell<'v>>> {
-        self.sources.iter().map(move |(source, path)| {
-            let value = path.iter().try_fold(line, |value, step| value.get(step))?;
+    fn cells<'v>(&'v self, line: &'v Value, zone: &TimeZone) -> impl Iterator<Item = Option<Cell<'v>>> {
+        self.sources.iter().zip(&self.constants).map(move |((source, path), constant)| {
+            let value = match source {
+                CellSource::Constant => constant,
+                _ => path.iter().try_fold(line, |value, step| value.get(step)).filter(|value| !value.is_null())?,
+            };
             Some(match source {
-                CellSource::Value(_) | CellSource::Empty => Cell::Value(value),
+                CellSource::Value(_) | CellSource::Empty | CellSource::Constant => Cell::Value(value),
                 CellSource::Time(_) => Cell::Time(value.as_str()?),
-                CellSource::FirstDay => Cell::Day(local(value.as_str()?, zone)?.date()),
+                CellSource::Day(_) => Cell::Day(local(value.as_str()?, zone)?.date()),
                 // A period that ends at midnight does not include the day that begins then.
                 CellSource::LastDay => Cell::Day(
                     local(value.as_str()?, zone)?.saturating_sub(SignedDuration::from_millis(1)).date(),
@@ -105,15 +115,19 @@ fn write_csv(
         .buffer_capacity(64 << 10)
         .from_writer(file);
     out.write_record(style.columns.iter().map(|column| csv_text(&column.header).into_owned()))?;
+    let fraction = style.cells.fraction();
+    let in_pattern = |at: DateTime| reader.dates.as_ref().map(|dates| at.strftime(&dates.strftime).to_string());
     for (line, zone) in lines {
         for content in reader.cells(&line, &zone) {
             let text = match content {
                 None => String::new(),
-                Some(Cell::Value(value)) => cell(value),
-                Some(Cell::Time(time)) => time.to_owned(),
-                Some(Cell::Day(day)) => day.to_string(),
+                Some(Cell::Value(Value::Number(number))) => format!("{number}{fraction}"),
+                Some(Cell::Value(value)) => csv_text(&cell(value)).into_owned(),
+                Some(Cell::Time(time)) if reader.dates.is_none() => time.to_owned(),
+                Some(Cell::Time(time)) => local(time, &zone).and_then(in_pattern).unwrap_or_default(),
+                Some(Cell::Day(day)) => in_pattern(day.into()).unwrap_or_else(|| day.to_string()),
             };
-            out.write_field(csv_text(&text).as_bytes())?;
+            out.write_field(text)?;
         }
         out.write_record(None::<&[u8]>)?;
     }
@@ -127,8 +141,8 @@ fn fill_workbook(
     lines: impl Iterator<Item = (Value, TimeZone)>,
     lines_per_sheet: u32,
 ) -> anyhow::Result<()> {
-    let time_format = Format::new().set_num_format("yyyy-mm-dd hh:mm");
-    let day_format = Format::new().set_num_format("yyyy-mm-dd");
+    let [time_format, day_format] = ["yyyy-mm-dd hh:mm", "yyyy-mm-dd"]
+        .map(|usual| Format::new().set_num_format(reader.dates.as_ref().map_or(usual, |dates| dates.excel.as_str())));
     let serial = |at: DateTime| at.duration_since(EXCEL_EPOCH).as_secs() as f64 / 86_400.0;
     let mut lines = lines.peekable();
     for number in 1.. {
@@ -147,7 +161,7 @@ fn fill_workbook(
                     Some(Cell::Value(value)) => {
                         let mut text = cell(value);
                         text.truncate(text.floor_char_boundary(MAX_CELL_BYTES));
-                        sheet.write_string(row, column, text)?
+                        sheet.write_string(row, column, quire_proto::text::strip_bidi(&text))?
                     }
                     Some(Cell::Time(time)) => match local(time, &zone) {
                         Some(at) => sheet.write_number_with_format(row, column, serial(at), &time_format)?,
@@ -173,6 +187,7 @@ fn write_header(sheet: &mut Worksheet, style: &ExportStyle, reader: &CellReader)
     for (at, (column, (source, _))) in (0..).zip(style.columns.iter().zip(&reader.sources)) {
         // A spreadsheet shows `###` for a date or a number that does not fit.
         let content = match source {
+            CellSource::Time(_) | CellSource::Day(_) | CellSource::LastDay if reader.dates.is_some() => 20,
             CellSource::Time(_) => 17,
             CellSource::Value("customer" | "site" | "serial" | "model" | "name" | "location") => 24,
             _ => 12,
@@ -198,10 +213,10 @@ mod tests {
 
     #[test]
     fn a_workbook_has_local_dates_and_continues_on_further_sheets() {
-        let column = |name: &str| LayoutColumn { column: name.to_owned(), header: name.to_owned() };
         let style = ExportStyle {
             format: ExportFormat::Xlsx,
-            columns: ["total", "first day", "last day", "end", "name"].map(column).into(),
+            columns: ["total", "first day", "last day", "end", "name"].map(LayoutColumn::named).into(),
+            cells: Default::default(),
             delimiter: CsvDelimiter::Comma,
             byte_order_mark: false,
         };

@@ -1,4 +1,4 @@
-//! An SMTP relay and a webhook receiver on loopback, which keep what they accept.
+//! An SMTP relay, its token endpoint and a webhook receiver on loopback, which keep what they accept.
 
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,6 +17,8 @@ pub const WEBHOOK_SECRET: &str = "signing-secret-of-the-test";
 /// The path of the receiver's URL.
 pub const WEBHOOK_TOKEN: &str = "token-in-the-url";
 pub const RELAY_PASSWORD: &str = "password-of-the-relay";
+pub const CLIENT_SECRET: &str = "client+secret&of=the~test";
+pub const ACCESS_TOKEN: &str = "access-token-of-the-test";
 
 /// Polls until `look` finds something.
 pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
@@ -89,7 +91,8 @@ impl WebhookReceiver {
             let status = StatusCode::from_u16(answer.load(Ordering::SeqCst)).unwrap();
             inbox.0.lock().unwrap().push(ReceivedRequest { headers, body });
             drop(open.read().await);
-            (status, [("location", "/moved")], "body of the response")
+            let header = if status == 429 { ("retry-after", "7200") } else { ("location", "/moved") };
+            (status, [header], "body of the response")
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/{WEBHOOK_TOKEN}", listener.local_addr().unwrap());
@@ -129,7 +132,34 @@ impl ReceivedMail {
     }
 }
 
-/// Demands a login with [`RELAY_PASSWORD`], and refuses the recipient `unknown@example.com`.
+/// Grants [`ACCESS_TOKEN`] to the client `app` with [`CLIENT_SECRET`]. Its refusal repeats the wrong secret.
+pub struct MockTokenEndpoint {
+    pub url: String,
+    /// The scope of each token.
+    pub granted: Inbox<String>,
+}
+
+impl MockTokenEndpoint {
+    pub async fn start() -> Self {
+        let granted = Inbox(Arc::default());
+        let inbox: Inbox<String> = granted.clone();
+        let grant = move |axum::Form(form): axum::Form<std::collections::BTreeMap<String, String>>| async move {
+            let given = ["grant_type", "client_id", "client_secret"].map(|key| form[key].as_str());
+            if given != ["client_credentials", "app", CLIENT_SECRET] {
+                let why = format!(r#"{{"error": "invalid_client", "error_description": "{} has expired"}}"#, given[2]);
+                return (StatusCode::UNAUTHORIZED, why);
+            }
+            inbox.0.lock().unwrap().push(form["scope"].clone());
+            (StatusCode::OK, format!(r#"{{"token_type": "Bearer", "expires_in": 3599, "access_token": "{ACCESS_TOKEN}"}}"#))
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/token", listener.local_addr().unwrap());
+        tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(grant)).await });
+        MockTokenEndpoint { url, granted }
+    }
+}
+
+/// Demands a login with [`RELAY_PASSWORD`] or [`ACCESS_TOKEN`], and refuses the recipient `unknown@example.com`.
 pub struct MockRelay {
     pub port: u16,
     pub mails: Inbox<ReceivedMail>,
@@ -162,12 +192,14 @@ async fn smtp_session(stream: TcpStream, mails: Inbox<ReceivedMail>) -> std::io:
     let (read, mut write) = stream.into_split();
     let (mut lines, mut mail) = (BufReader::new(read).lines(), ReceivedMail::default());
     let login = format!("AUTH PLAIN {}", BASE64.encode(format!("\0quire\0{RELAY_PASSWORD}").as_bytes()));
+    let bearer = format!("user=quire@example.com\x01auth=Bearer {ACCESS_TOKEN}\x01\x01");
+    let oauth_login = format!("AUTH XOAUTH2 {}", BASE64.encode(bearer.as_bytes()));
     let mut logged_in = false;
     write.write_all(b"220 relay\r\n").await?;
     while let Some(line) = lines.next_line().await? {
-        logged_in |= line == login;
+        logged_in |= line == login || line == oauth_login;
         let answer = match line.split(' ').next().unwrap_or_default() {
-            "EHLO" => "250-relay\r\n250 AUTH PLAIN",
+            "EHLO" => "250-relay\r\n250 AUTH PLAIN XOAUTH2",
             "QUIT" => "221 bye",
             _ if !logged_in => "535 wrong login",
             "AUTH" => "235 welcome",

@@ -148,7 +148,7 @@ fn add_targets(row: &mut AlertRow, targets: &[String]) {
 }
 
 /// Whether the alert is about a device or unit that `hide` covers.
-fn is_in_hidden_segment(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> Result<bool, TableError> {
+pub(crate) fn is_in_hidden_segment(tables: &impl TableRead, meta: &Meta, alert: &AlertRow) -> Result<bool, TableError> {
     if !alert.device.is_empty() {
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
         // Who is gone stays as hidden as it was.
@@ -164,7 +164,7 @@ fn is_in_hidden_segment(tables: &Overlay<'_>, meta: &Meta, alert: &AlertRow) -> 
     Ok(if prefix.is_some() { meta.hide.iter().any(within) } else { alert.hidden })
 }
 
-fn to_news(row: &AlertRow) -> AlertNews {
+pub(crate) fn to_news(row: &AlertRow) -> AlertNews {
     AlertNews {
         id: row.id.clone(),
         rule: row.rule.clone(),

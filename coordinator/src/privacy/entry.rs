@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 use quire_proto::reading::Facts;
-use quire_proto::store::{AlertNews, DeviceNews, DeviceRow, FaceAnchor, Meta, OutboxEntry, ReadingRow};
+use quire_proto::store::{AlertNews, AlertRow, DeviceNews, DeviceRow, FaceAnchor, Meta, OutboxEntry, ReadingRow};
 use quire_proto::{convert, origin, reading_wire};
 
 use super::text::MaskedValues;
@@ -68,6 +68,20 @@ pub fn mask_outgoing(
         news.faces.iter_mut().chain(news.anchors.iter_mut().map(|it| &mut it.face)).for_each(pseudonym);
     }
     Ok(entry)
+}
+
+/// An alert for a webhook or mailbox that the Web Admin added; `None` if it is about something hidden.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn mask_alert_row(tables: &impl TableRead, meta: &Meta, row: &AlertRow) -> Result<Option<AlertRow>, TableError> {
+    if alert::is_in_hidden_segment(tables, meta, row)? {
+        return Ok(None);
+    }
+    let entry = OutboxEntry { alert: Some(alert::to_news(row)), ..OutboxEntry::default() };
+    // Only faces are hashed, and an alert has none.
+    let masked = mask_outgoing(tables, meta, &|_| String::new(), entry)?.alert;
+    Ok(masked.map(|AlertNews { subject, what, why, .. }| AlertRow { subject, what, why, ..row.clone() }))
 }
 
 /// The entries that describe a device now, before masking: its latest reading, its update and its open alerts.

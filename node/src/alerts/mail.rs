@@ -2,37 +2,61 @@
 //!
 //! The notifier combines the notifications that are due for one mailbox into one mail.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use quire_coordinator::settings::{MailSettings, MailTls};
 pub(super) use quire_web::outgoing::mail::OutgoingMail;
 use quire_web::outgoing::mail::{RelaySecurity, SmtpRelay};
+use quire_web::outgoing::oauth::ClientCredentials;
+use zeroize::Zeroizing;
 
+use super::webhook::{WebhookClient, resolve};
 use crate::net::dns;
 
 /// Timeout for a whole mail.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How the relay and its token endpoint are reached.
+pub(super) struct RelayRoute {
+    /// The client for the token endpoint, or why there is none.
+    pub(super) http: Result<WebhookClient, String>,
+    /// The Web Admin named the relay, so it must have a public address.
+    pub(super) public_only: bool,
+}
+
 /// Hands a mail to the relay, and answers once that has taken it.
 ///
 /// # Errors
 /// Says why in words without user and password.
-pub(super) async fn send(mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
-    send_within(SEND_TIMEOUT, mail, letter).await
+pub(super) async fn send(route: &RelayRoute, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
+    send_within(SEND_TIMEOUT, route, mail, letter).await
 }
 
-async fn send_within(timeout: Duration, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
+/// The password, or an access token.
+async fn login_secret(route: &RelayRoute, mail: &MailSettings) -> Result<Zeroizing<String>, String> {
+    let secret = mail.login.as_ref().map_or("", |(_, secret)| secret.expose());
+    let Some(oauth) = &mail.oauth else { return Ok(Zeroizing::new(secret.to_owned())) };
+    let client = route.http.as_ref()?.client_for(&oauth.token_url).await?;
+    let credentials = ClientCredentials {
+        token_url: &oauth.token_url,
+        client_id: &oauth.client_id,
+        client_secret: secret,
+        scope: oauth.scope.as_deref(),
+    };
+    credentials.access_token(&client).await.map_err(|failure| failure.reason().to_owned())
+}
+
+async fn send_within(timeout: Duration, route: &RelayRoute, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
     let host = mail.host.trim_matches(['[', ']']);
-    let addresses = dns::resolve(host).await.map_err(|error| error.to_string())?;
-    let addresses: Vec<SocketAddr> = addresses.into_iter().map(|ip| SocketAddr::new(ip, mail.port)).collect();
+    let addresses = resolve(host, mail.port, route.public_only).await?;
+    let secret = login_secret(route, mail).await?;
     let security = match mail.tls {
         MailTls::Implicit => RelaySecurity::Tls,
         MailTls::StartTls => RelaySecurity::Starttls,
         MailTls::Plain => RelaySecurity::None,
     };
-    let login = mail.login.as_ref().map(|(user, password)| (user.as_str(), password.expose()));
-    let relay = SmtpRelay { host, addresses: &addresses, security, from: &mail.from, login, timeout };
+    let login = mail.login.as_ref().map(|(user, _)| (user.as_str(), secret.as_str()));
+    let relay = SmtpRelay { host, addresses: &addresses, security, from: &mail.from, login, is_oauth: mail.oauth.is_some(), timeout };
     relay.send(letter, None).await.map_err(|failure| {
         dns::report_failure(host);
         failure.reason().to_owned()
@@ -48,7 +72,11 @@ mod tests {
 
     fn relay(port: u16, tls: MailTls) -> MailSettings {
         let login = Some(("quire".to_owned(), Secret::new("hush")));
-        MailSettings { host: "127.0.0.1".into(), port, tls, from: "quire@example.org".into(), login }
+        MailSettings { host: "127.0.0.1".into(), port, tls, from: "quire@example.org".into(), login, oauth: None }
+    }
+
+    fn route() -> RelayRoute {
+        RelayRoute { http: Err("no OAuth".to_owned()), public_only: false }
     }
 
     fn letter() -> OutgoingMail {
@@ -90,7 +118,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let heard = tokio::spawn(one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
-        send(&relay(port, MailTls::Plain), letter()).await.unwrap();
+        send(&route(), &relay(port, MailTls::Plain), letter()).await.unwrap();
         let heard = heard.await.unwrap();
         let has = |start: &str| heard.iter().any(|line| line.starts_with(start));
         for start in [
@@ -111,7 +139,7 @@ mod tests {
     async fn a_relay_that_says_nothing_is_not_waited_for() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let sent = send_within(Duration::from_millis(10), &relay(port, MailTls::Plain), letter()).await;
+        let sent = send_within(Duration::from_millis(10), &route(), &relay(port, MailTls::Plain), letter()).await;
         assert!(sent.unwrap_err().contains("did not take it"));
     }
 
@@ -121,7 +149,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let heard = tokio::spawn(one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
-        let why = send(&relay(port, MailTls::StartTls), letter()).await.unwrap_err();
+        let why = send(&route(), &relay(port, MailTls::StartTls), letter()).await.unwrap_err();
         assert!(!why.contains("hush"), "{why}");
         let heard = heard.await.unwrap();
         assert!(!heard.iter().any(|line| line.starts_with("AUTH") || line.starts_with("MAIL")), "{heard:?}");
@@ -130,7 +158,7 @@ mod tests {
     #[tokio::test]
     async fn a_relay_that_cannot_prove_who_it_is_gets_nothing() {
         let (at, heard) = crate::alerts::tests::untrusted_tls_server().await;
-        let why = send(&relay(at.port(), MailTls::Implicit), letter()).await.unwrap_err();
+        let why = send(&route(), &relay(at.port(), MailTls::Implicit), letter()).await.unwrap_err();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("hush"), "{why}");
         assert!(!heard.await.unwrap());
     }

@@ -10,6 +10,9 @@
 //!
 //! A failing target is retried with exponential backoff. Notifications that it refused move to the end of its
 //! queue. Those that it has not accepted within [`GIVE_UP_MS`] are dropped and listed as failed.
+//! `Retry-After` lengthens the pause. After a 410, this leader sends a webhook nothing until the settings change.
+//!
+//! Invariant: a target that the Web Admin added gets masked text, and nothing about what is hidden.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,17 +21,20 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use quire_coordinator::alert::notification_id;
+use quire_coordinator::privacy::entry::mask_alert_row;
 use quire_coordinator::schedule::backoff::Backoff;
 use quire_coordinator::settings::{MailSettings, NotifyTarget, Secret, Settings};
-use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{AlertDelivery, AlertRow, AlertTold, AlertsTold};
+use quire_web::outgoing::chat::WebhookPayload;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use super::COMMIT_TIMEOUT;
-use super::mail::{self, OutgoingMail};
+use super::mail::{self, OutgoingMail, RelayRoute};
 use super::webhook::{WebhookClient, WebhookError};
 use crate::clock;
 use crate::cluster::{AlertTargets, ChangeSet, Cluster};
@@ -62,6 +68,8 @@ struct TargetRetryState {
     backoff: Backoff,
     /// Not before.
     next: Millis,
+    /// Why no request is sent any more.
+    gone: Option<String>,
 }
 
 /// Delivers notifications under one claim.
@@ -70,7 +78,7 @@ pub(super) struct Notifier {
     claim: Epoch,
     settings: Option<Arc<Settings>>,
     targets: AlertTargets,
-    hooks: Arc<Result<WebhookClient, String>>,
+    hooks: Result<WebhookClient, String>,
     /// [`MAX_CONCURRENT_TARGETS`] permits for webhooks, and as many for mailboxes.
     permits: [Arc<Semaphore>; 2],
     /// Targets that are being told.
@@ -92,7 +100,7 @@ impl Notifier {
             claim,
             settings: None,
             targets: AlertTargets::default(),
-            hooks: Arc::new(WebhookClient::new()),
+            hooks: WebhookClient::new(),
             permits: [MAX_CONCURRENT_TARGETS; 2].map(|most| Arc::new(Semaphore::new(most))),
             busy: BTreeSet::new(),
             retry_state: BTreeMap::new(),
@@ -191,19 +199,31 @@ impl Notifier {
         rows: Vec<AlertRow>,
     ) -> Option<impl Future<Output = (String, DeliveryResult)> + use<>> {
         let notify = self.targets.get(&name)?.clone();
-        let mail = self.settings.as_ref().and_then(|settings| settings.mail.clone());
+        let settings = self.settings.clone()?;
         let is_mail = matches!(notify, NotifyTarget::Mail(_));
-        let (hooks, places) = (Arc::clone(&self.hooks), Arc::clone(&self.permits[usize::from(is_mail)]));
-        let cluster = self.cluster.me().cluster_name.clone();
+        let places = Arc::clone(&self.permits[usize::from(is_mail)]);
+        let public_only = settings.needs_public_address(&notify);
+        let http = self.hooks.clone().map(|hooks| hooks.restricted(public_only));
+        let gone = self.retry_state.get(&name).and_then(|state| state.gone.clone());
+        let cluster = self.cluster.clone();
         self.busy.insert(name.clone());
         Some(async move {
             // The semaphore is never closed.
             let _place = places.acquire().await;
-            let told = match &notify {
-                NotifyTarget::Webhook { url, .. } => post_to_webhook(&hooks, &cluster, url, rows).await,
-                NotifyTarget::Mail(to) => send_mail(mail.as_ref(), &cluster, to, rows).await,
-                NotifyTarget::Upstream => DeliveryResult::default(),
+            let (alerts, hidden) = match outgoing_alerts(&cluster, &rows, settings.masks_for(&notify)) {
+                Ok(prepared) => prepared,
+                Err(error) => return (name, DeliveryResult::failure(rows, &error.to_string())),
             };
+            let cluster = &cluster.me().cluster_name;
+            let mut told = match (&notify, gone) {
+                (_, Some(why)) => return (name, DeliveryResult { is_gone: true, ..DeliveryResult::failure(rows, &why) }),
+                (NotifyTarget::Webhook { url, .. }, _) => post_to_webhook(&http, cluster, url, alerts).await,
+                (NotifyTarget::Mail(to), _) => {
+                    send_mail(&RelayRoute { http, public_only }, settings.mail.as_ref(), cluster, to, alerts).await
+                }
+                (NotifyTarget::Upstream, _) => DeliveryResult::default(),
+            };
+            told.hidden = hidden;
             (name, told)
         })
     }
@@ -220,6 +240,7 @@ impl Notifier {
         let fresh = || TargetRetryState {
             backoff: Backoff::new(RETRY_BACKOFF_MS.0, RETRY_BACKOFF_MS.1),
             next: Millis::default(),
+            gone: None,
         };
         let standing = self.retry_state.entry(name.clone()).or_insert_with(fresh);
         if !told.accepted.is_empty() {
@@ -229,9 +250,10 @@ impl Notifier {
             self.refused.clear();
         }
         self.refused.extend(told.failed.iter().map(|(row, _)| (name.clone(), notification_id(row))));
-        match told.failed.first() {
+        match told.failed.last() {
             Some((_, why)) => {
-                standing.next = Millis(now + standing.backoff.next_ms(rand::random()));
+                standing.next = Millis(now + standing.backoff.next_ms(rand::random()).max(told.pause_ms));
+                standing.gone = told.is_gone.then(|| why.clone());
                 if standing.backoff.failures() == 1 {
                     tracing::warn!(to = %name, %why, "an alert is not told yet");
                 }
@@ -250,39 +272,94 @@ struct DeliveryResult {
     accepted: Vec<AlertRow>,
     /// Those that were not, and why.
     failed: Vec<(AlertRow, String)>,
+    /// Those that were withheld, because the site has hidden their subject since they were raised.
+    hidden: Vec<AlertRow>,
+    /// The pause that the target asked for.
+    pause_ms: u64,
+    /// The target no longer exists, so what failed is given up.
+    is_gone: bool,
+}
+
+impl DeliveryResult {
+    fn failure(rows: Vec<AlertRow>, why: &str) -> Self {
+        DeliveryResult { failed: rows.into_iter().map(|row| (row, why.to_owned())).collect(), ..Self::default() }
+    }
+}
+
+/// An alert as it is stored, and as its target may read it.
+struct OutgoingAlert {
+    stored: AlertRow,
+    shown: AlertRow,
+}
+
+/// The alerts that a target may get under the present mask, and those that are hidden from it.
+fn outgoing_alerts(
+    cluster: &Cluster,
+    due: &[AlertRow],
+    is_masked: bool,
+) -> Result<(Vec<OutgoingAlert>, Vec<AlertRow>), TableError> {
+    let tables = cluster.view();
+    let meta = rows::meta(&tables)?;
+    let (mut alerts, mut hidden) = (Vec::new(), Vec::new());
+    for stored in due.iter().cloned() {
+        let shown = if is_masked { mask_alert_row(&tables, &meta, &stored)? } else { Some(stored.clone()) };
+        match shown {
+            Some(shown) => alerts.push(OutgoingAlert { stored, shown }),
+            None => hidden.push(stored),
+        }
+    }
+    Ok((alerts, hidden))
 }
 
 async fn post_to_webhook(
     hooks: &Result<WebhookClient, String>,
     cluster: &str,
     url: &Secret,
-    rows: Vec<AlertRow>,
+    alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
-    let mut told = DeliveryResult::default();
-    for row in rows.into_iter().take(WEBHOOK_BATCH) {
+    let (mut told, payload) = (DeliveryResult::default(), WebhookPayload::of_url(url.expose()));
+    for OutgoingAlert { stored, shown } in alerts.into_iter().take(WEBHOOK_BATCH) {
         let posted = match hooks {
-            Ok(hooks) => hooks.post(url, &notification_id(&row), &webhook_body(cluster, &row)).await,
+            Ok(hooks) => hooks.post(url, &notification_id(&shown), &request_body(payload, cluster, &shown)).await,
             Err(why) => Err(WebhookError::Unreachable(why.clone())),
         };
-        match posted {
-            Ok(()) => told.accepted.push(row),
-            Err(WebhookError::Refused(why)) => told.failed.push((row, why)),
-            Err(WebhookError::Unreachable(why)) => {
-                told.failed.push((row, why));
-                break;
-            }
+        let Err(failure) = posted else {
+            told.accepted.push(stored);
+            continue;
+        };
+        told.failed.push((stored, failure.reason().to_owned()));
+        match failure {
+            WebhookError::Refused(_) => continue,
+            WebhookError::Throttled(_, pause) => told.pause_ms = pause.as_secs() * 1000,
+            WebhookError::Gone(_) => told.is_gone = true,
+            WebhookError::Unreachable(_) => {}
         }
+        break;
     }
     told
 }
 
+/// The body that a webhook expects.
+fn request_body(payload: WebhookPayload, cluster: &str, row: &AlertRow) -> Value {
+    let (fields, text) = (webhook_body(cluster, row), mail_paragraph(row));
+    let (title, details) = text.split_once('\n').unwrap_or_default();
+    match (payload.chat_body(&format!("[Quire {cluster}] {title}"), details, None), fields) {
+        // The hosts of Teams also run other workflows, which read the alert's fields.
+        (Some(Value::Object(card)), Value::Object(fields)) if payload == WebhookPayload::Teams => {
+            card.into_iter().chain(fields).collect()
+        }
+        (chat, fields) => chat.unwrap_or(fields),
+    }
+}
+
 async fn send_mail(
+    route: &RelayRoute,
     mail: Option<&MailSettings>,
     cluster: &str,
     to: &str,
-    mut rows: Vec<AlertRow>,
+    alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
-    rows.truncate(MAX_ALERTS_PER_MAIL);
+    let (stored, rows): (Vec<_>, Vec<_>) = alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
     let (Some(mail), Some(first)) = (mail, rows.first()) else { return DeliveryResult::default() };
     let subject = match rows.len() {
         1 => format!("[Quire {cluster}] {}: {}", state(first), first.rule),
@@ -291,12 +368,9 @@ async fn send_mail(
     let text: Vec<String> = rows.iter().map(mail_paragraph).collect();
     let letter =
         OutgoingMail { to: to.to_owned(), id: mail_message_id(to, &rows), subject, text: text.join("\n") };
-    match mail::send(mail, letter).await {
-        Ok(()) => DeliveryResult { accepted: rows, failed: Vec::new() },
-        Err(why) => DeliveryResult {
-            accepted: Vec::new(),
-            failed: rows.into_iter().map(|row| (row, why.clone())).collect(),
-        },
+    match mail::send(route, mail, letter).await {
+        Ok(()) => DeliveryResult { accepted: stored, ..DeliveryResult::default() },
+        Err(why) => DeliveryResult::failure(stored, &why),
     }
 }
 
@@ -394,9 +468,10 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &DeliveryRe
     };
     count("told", told.accepted.len());
     let mut all: Vec<AlertTold> = told.accepted.iter().map(|row| one(row, "")).collect();
+    all.extend(told.hidden.iter().map(|row| one(row, "hidden from targets that the Web Admin added")));
     for (row, why) in &told.failed {
         count("failed", 1);
-        if now.saturating_sub(failing_since(row, target, now)) > GIVE_UP_MS {
+        if told.is_gone || now.saturating_sub(failing_since(row, target, now)) > GIVE_UP_MS {
             tracing::warn!(to = %target, alert = %row.id, %why, "an alert could not be told and is given up");
             count("given_up", 1);
             all.push(one(row, why));
@@ -470,7 +545,7 @@ mod tests {
             let failed = vec![(AlertRow::default(), "refused".to_owned())];
             teller.update_retry_state(
                 "mailto:it@example.org".to_owned(),
-                &DeliveryResult { accepted: Vec::new(), failed },
+                &DeliveryResult { failed, ..DeliveryResult::default() },
                 true,
             );
             assert_eq!(teller.retry_state.len(), 1);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quire_coordinator::settings::Secret;
 pub(super) use quire_web::outgoing::SendFailure as WebhookError;
-use quire_web::outgoing::{root_cause, webhook};
+use quire_web::outgoing::{is_public, root_cause, webhook};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Url};
 use serde_json::Value;
@@ -16,18 +16,43 @@ use crate::net::{dns, proxy};
 
 /// Posts to webhooks: directly to this machine, and to other hosts through the proxy named in the
 /// environment.
+#[derive(Clone)]
 pub(super) struct WebhookClient {
     direct: Client,
     proxied: Client,
+    /// For servers that the Web Admin named.
+    public_only: bool,
 }
 
 impl WebhookClient {
     /// # Errors
     /// When this machine has no certificates to check others by.
     pub(super) fn new() -> Result<WebhookClient, String> {
-        let client = || webhook::client_builder().dns_resolver(Arc::new(CachedResolver));
-        let build = |client: reqwest::ClientBuilder| client.build().map_err(|error| root_cause(&error));
-        Ok(WebhookClient { direct: build(client().no_proxy())?, proxied: build(client())? })
+        let (direct, proxied) = (build(builder().no_proxy())?, build(builder())?);
+        Ok(WebhookClient { direct, proxied, public_only: false })
+    }
+
+    /// The same client, which with `public_only` refuses private addresses.
+    pub(super) fn restricted(self, public_only: bool) -> WebhookClient {
+        WebhookClient { public_only, ..self }
+    }
+
+    /// The HTTP client for a URL.
+    pub(super) async fn client_for(&self, url: &str) -> Result<Client, String> {
+        let url: Url = url.parse().map_err(|_| "the address is no URL".to_owned())?;
+        let client = if self.public_only {
+            // The request goes to the checked addresses, whatever a second lookup would return.
+            let host = url.host_str().unwrap_or_default();
+            let addresses = resolve(host, 0, true).await?;
+            build(builder().resolve_to_addrs(host, &addresses))?
+        } else if url.scheme() == "http" {
+            self.direct.clone()
+        } else {
+            self.proxied.clone()
+        };
+        // Before the request, whose timeouts would include a first lookup.
+        dns::resolve(&proxy::first_hop(url.as_str()).unwrap_or_default()).await.map_err(|error| error.to_string())?;
+        Ok(client)
     }
 
     /// Posts, and answers once the receiver has said yes. `id` is the same whenever the same is said again.
@@ -35,20 +60,33 @@ impl WebhookClient {
     /// # Errors
     /// Says why in words without the address.
     pub(super) async fn post(&self, url: &Secret, id: &str, body: &Value) -> Result<(), WebhookError> {
-        let url: Url = url
-            .expose()
-            .parse()
-            .map_err(|_| WebhookError::Unreachable("the address is no URL".to_owned()))?;
-        let client = if url.scheme() == "http" { &self.direct } else { &self.proxied };
-        // Before the request, whose timeouts would include a first lookup.
-        let host = proxy::first_hop(url.as_str()).unwrap_or_default();
-        dns::resolve(&host).await.map_err(|error| WebhookError::Unreachable(error.to_string()))?;
-        let posted = webhook::post(client.post(url).json(body), id).await;
+        let client = self.client_for(url.expose()).await.map_err(WebhookError::Unreachable)?;
+        let posted = webhook::post(client.post(url.expose()).json(body), id).await;
         if matches!(posted, Err(WebhookError::Unreachable(_))) {
-            dns::report_failure(&host);
+            dns::report_failure(&proxy::first_hop(url.expose()).unwrap_or_default());
         }
         posted
     }
+}
+
+/// The addresses of a host. With `public_only`, an unknown name gets the same answer as a private one, so that the
+/// Web Admin does not learn which names exist.
+pub(super) async fn resolve(host: &str, port: u16, public_only: bool) -> Result<Vec<SocketAddr>, String> {
+    let found = dns::resolve(host).await.map_err(|error| error.to_string());
+    if public_only && !found.as_ref().is_ok_and(|all| all.iter().copied().all(is_public)) {
+        return Err("the Web Admin named this server, and it does not resolve to a public address: the site can \
+                    allow that with [remote] private_targets = true"
+            .to_owned());
+    }
+    Ok(found?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+}
+
+fn builder() -> reqwest::ClientBuilder {
+    webhook::client_builder().dns_resolver(Arc::new(CachedResolver))
+}
+
+fn build(client: reqwest::ClientBuilder) -> Result<Client, String> {
+    client.build().map_err(|error| root_cause(&error))
 }
 
 /// The node's DNS cache as `reqwest`'s resolver.
@@ -111,7 +149,7 @@ mod tests {
         let (at, heard) = crate::alerts::tests::untrusted_tls_server().await;
         let url = Secret::new(format!("https://{at}/secret"));
         let why = WebhookClient::new().unwrap().post(&url, "a-7", &json!({})).await.unwrap_err();
-        let (WebhookError::Refused(why) | WebhookError::Unreachable(why)) = why;
+        let why = why.reason();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("secret"), "{why}");
         assert!(!heard.await.unwrap());
     }

@@ -41,7 +41,7 @@ pub(crate) struct Interrupted {
 #[derive(Debug, Parser)]
 #[command(name = "quire", version, propagate_version = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
-    #[arg(long, global = true, value_name = "DIR", help = format!(
+    #[arg(long, global = true, value_name = "DIR", value_parser = data_dir_parser(), help = format!(
         "The node's directory; on other commands, of the running node that they speak to [installed: {SERVICE_DATA_DIR}]"
     ))]
     pub(crate) data_dir: Option<PathBuf>,
@@ -450,7 +450,10 @@ pub(crate) struct NodeArgs {
     /// Console and HTTP API [default: 127.0.0.1:7480]
     #[arg(long, value_name = "ADDR:PORT")]
     console: Option<SocketAddr>,
-    /// The options of this command as TOML: name, zone, listen, advertise, console, setup
+    /// Ask for a login on a loopback address, too: for a console behind a proxy
+    #[arg(long)]
+    login: bool,
+    /// The options of this command as TOML: name, zone, listen, advertise, console, login, setup
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// If the data directory holds no node yet, print a link to a page that creates or joins a cluster
@@ -480,6 +483,16 @@ impl NodeArgs {
     }
 }
 
+/// Refuses a path that begins with `%NAME%`. PowerShell passes that on unchanged, and it would name a new folder.
+fn data_dir_parser() -> impl clap::builder::TypedValueParser<Value = PathBuf> {
+    clap::builder::TypedValueParser::try_map(clap::builder::PathBufValueParser::new(), |path: PathBuf| {
+        match path.to_str().and_then(|text| text.strip_prefix('%')?.split_once('%')) {
+            Some((name, rest)) => Err(format!("the shell has not replaced %{name}%; in PowerShell, write $env:{name}{rest}")),
+            None => Ok(path),
+        }
+    })
+}
+
 /// Returns the data directory, which most commands need, or a usage error.
 pub(super) fn require_data_dir<D>(data_dir: Option<D>) -> Result<D, UsageError> {
     data_dir.ok_or_else(|| {
@@ -500,6 +513,7 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
         listen: node.listen.or(file.listen),
         advertise: node.advertise.or(file.advertise),
         console: node.console.or(file.console),
+        login: node.login || file.login == Some(true),
         setup: node.setup || file.setup == Some(true),
         init: node.init,
         join: node.join.zip(node.token.map(SecretText::into_inner)),

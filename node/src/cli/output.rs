@@ -183,7 +183,7 @@ pub(crate) fn cell(row: &Value, path: &str) -> String {
 
 /// Replaces control characters with spaces: text from a device may contain terminal escapes.
 pub(super) fn strip_control_chars(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    quire_proto::text::strip_bidi(text).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Prints one object: as it is, as `text`, or as rows of name and value.

@@ -33,7 +33,7 @@ pub(super) fn run_node(mut options: NodeOptions, log_format: LogFormat) -> anyho
         if runtime.block_on(recover_and_run(options))? == AfterStop::Exit {
             return Ok(());
         }
-        execute_again(&again.data_dir, log_format)?;
+        execute_again(&again, log_format)?;
         // The system cannot do that. Ending all tasks closes the database and the ports, too.
         runtime.shutdown_timeout(RECOVERY_TIMEOUT);
         options = again;
@@ -50,12 +50,13 @@ async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
 }
 
 /// Replaces this process with `quire node --recover`, where the system can.
-fn execute_again(data_dir: &Path, log_format: LogFormat) -> anyhow::Result<()> {
+fn execute_again(options: &NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("find this program")?;
     let format = log_format.to_possible_value();
     let format = format.as_ref().map_or("text", |value| value.get_name());
     let mut again = std::process::Command::new(program);
-    again.arg("--data-dir").arg(data_dir).args(["--log-format", format, "node", "--recover"]);
+    again.arg("--data-dir").arg(&options.data_dir).args(["--log-format", format, "node", "--recover"]);
+    again.args(options.login.then_some("--login"));
     // What was said of the first start must not be said of this one.
     for option in ["INIT", "JOIN", "TOKEN"] {
         again.env_remove(format!("QUIRE_{option}"));

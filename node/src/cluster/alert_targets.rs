@@ -2,7 +2,7 @@
 //!
 //! A webhook's address may contain a secret, so its name is its host and a hash of the address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_coordinator::alert;
 use quire_coordinator::settings::{NotifyTarget, Settings};
@@ -17,6 +17,8 @@ use super::Cluster;
 pub(crate) struct AlertTargets {
     by_rule: BTreeMap<String, Vec<String>>,
     by_name: BTreeMap<String, NotifyTarget>,
+    /// Those that get masked text and nothing of hidden devices.
+    masked: BTreeSet<String>,
     /// Whether the settings name a mail relay.
     has_relay: bool,
 }
@@ -30,6 +32,8 @@ impl AlertTargets {
             targets.by_name.extend(named.iter().map(|(name, notify)| (name.clone(), (*notify).clone())));
             targets.by_rule.insert(rule.name.clone(), named.into_iter().map(|(name, _)| name).collect());
         }
+        let masked = targets.by_name.iter().filter(|(_, target)| settings.masks_for(target));
+        targets.masked = masked.map(|(name, _)| name.clone()).collect();
         targets
     }
 
@@ -54,7 +58,7 @@ impl AlertTargets {
 
     /// The targets that have not received the alert's current state, each with its due time.
     pub(crate) fn pending<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
-        let known = self.recipients(row).filter(move |name| self.get(name).is_some());
+        let known = self.recipients(row).filter(move |name| self.get(name).is_some() && !(row.hidden && self.masked.contains(*name)));
         known.filter_map(move |name| Some((name, alert::notification_due_at(row, name)?)))
     }
 

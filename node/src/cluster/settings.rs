@@ -104,9 +104,25 @@ impl Cluster {
             return Ok(Some(Arc::clone(settings)));
         }
         let stored = history::version_in_force(&self.view(), meta)?.unwrap_or_default();
-        let settings = Arc::new(parse_stored(&open_text(self.keys(), &stored.toml)?, &stored)?);
+        let settings = Arc::new(self.parse_version(meta, &stored)?);
         *latest = Some((meta.settings_index, Arc::clone(&settings)));
         Ok(Some(settings))
+    }
+
+    /// Parses a stored version. If it does not record who added its webhooks and mailboxes, the history tells that.
+    fn parse_version(&self, meta: &Meta, stored: &SettingsVersion) -> Result<Settings, SettingsError> {
+        let parse = |row: &SettingsVersion| Ok::<_, SettingsError>(parse_stored(&open_text(self.keys(), &row.toml)?, row)?);
+        let settings = parse(stored)?;
+        if !settings.lacks_target_origins() {
+            return Ok(settings);
+        }
+        let mut previous = Settings::default();
+        for row in history::earlier_versions(&self.view(), meta)?.iter().filter(|row| row.version < stored.version) {
+            if let Ok(next) = parse(row) {
+                previous = next.with_target_origins(&previous, &row.by);
+            }
+        }
+        Ok(settings.with_target_origins(&previous, &stored.by))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Authentication of console requests: roles, API tokens, sessions and the loopback check.
 //!
-//! Pages can be viewed without a login only if the console listens on loopback; there, a request that names another
-//! host is refused. Acting needs an operator's login everywhere, and the API always needs a login.
+//! Pages can be viewed without a login only if the console listens on loopback without `--login`; there, a request that
+//! names another host is refused. Acting needs an operator's login everywhere, and the API always needs a login.
 
 pub(super) mod sessions;
 

@@ -63,8 +63,8 @@ pub(crate) struct ConsoleState {
     pub(crate) sessions: ConsoleSessions,
     /// What the doctor's checks inspect.
     pub(crate) doctor: CheckContext,
-    /// True where the console listens on loopback only, so that viewing pages needs no login.
-    pub(crate) loopback_only: bool,
+    /// True where the console listens on loopback without `--login`, so that viewing pages needs no login.
+    pub(crate) is_open: bool,
     pub(crate) stop: CancellationToken,
     /// Cancelled when an operator wants this node to go on alone.
     pub(crate) recover: CancellationToken,
@@ -106,10 +106,13 @@ pub(crate) async fn serve(
     };
     tracing::info!(%address, "console");
     let stop = site.stop.clone();
-    axum::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(site))
-        .with_graceful_shutdown(async move { stop.cancelled().await })
-        .await
-        .context("serve the console")
+    if site.is_open {
+        tracing::warn!(
+            "the console can be read without a login by local users and through a reverse proxy: start with --login"
+        );
+    }
+    quire_web::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(site), stop).await;
+    Ok(())
 }
 
 /// Serves the control socket in the data directory until told to stop.

@@ -144,20 +144,17 @@ impl SetupServer {
             self.listener.try_clone().and_then(TcpListener::from_std).context("share the console's socket")
         };
         let finished = self.state.finished.clone();
-        let serving = axum::serve(
-            LimitedListener::new(share()?, MAX_CONSOLE_CONNECTIONS),
-            router(Arc::clone(&self.state)),
-        )
-        .with_graceful_shutdown(finished.clone().cancelled_owned());
+        let listener = LimitedListener::new(share()?, MAX_CONSOLE_CONNECTIONS);
+        let serving = quire_web::serve(listener, router(Arc::clone(&self.state)), finished.clone());
         let commands = axum::serve(self.socket, socket::router(Arc::clone(&self.state)))
             .with_graceful_shutdown(finished.clone().cancelled_owned());
-        let serving = futures::future::try_join(serving.into_future(), commands.into_future());
+        let serving = futures::future::join(serving, commands.into_future());
         let overdue = async {
             finished.cancelled().await;
             tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
         };
         tokio::select! {
-            served = serving => served.map(drop).context("serve the set-up page")?,
+            ((), served) = serving => served.context("serve the set-up page")?,
             () = overdue => {}
         }
         let outcome = self.state.progress.lock().await.outcome.take();

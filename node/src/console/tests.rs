@@ -43,7 +43,7 @@ async fn console_state(dir: &TempDir, open: bool) -> Arc<ConsoleState> {
         metrics: PrometheusBuilder::new().build_recorder().handle(),
         enroll: Box::new(|_| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
         doctor: patient,
-        loopback_only: open,
+        is_open: open,
         stop: CancellationToken::new(),
         recover: CancellationToken::new(),
     })
@@ -285,11 +285,11 @@ async fn pages_that_watch_are_bounded() {
         router.clone().oneshot(request).await.unwrap()
     };
     let mut watching = Vec::new();
-    while watching.len() < pages::MAX_EVENT_STREAMS {
+    while watching.len() < quire_web::stream_limit::MAX_EVENT_STREAMS_PER_VIEWER {
         watching.push(watch().await);
         assert_eq!(watching.last().unwrap().status(), StatusCode::OK, "{}", watching.len());
     }
-    assert_eq!(watch().await.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(watch().await.status(), StatusCode::TOO_MANY_REQUESTS);
     watching.pop();
     assert_eq!(watch().await.status(), StatusCode::OK);
     drop(watching);

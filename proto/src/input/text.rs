@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use unicode_normalization::UnicodeNormalization as _;
 
+use crate::text::{is_bidi_control, strip_bidi};
+
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 /// The end-of-file mark that `copy` on Windows appends.
 const CTRL_Z: &[u8] = b"\x1a";
@@ -100,10 +102,7 @@ pub fn decode_secret(bytes: &[u8]) -> Result<String, BadText> {
 
 /// Whether a character has no width and no meaning in typed input. Web pages and word processors insert these.
 pub fn is_invisible(c: char) -> bool {
-    matches!(
-        c,
-        '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}'
-    )
+    is_bidi_control(c) || matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
 fn trim(text: &str) -> &str {
@@ -139,14 +138,40 @@ pub fn fold_word(word: &str) -> String {
     word.nfkd().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// A CSV cell that spreadsheets do not evaluate: text that could start a formula gets a leading `'`. Negative
-/// numbers are unchanged.
-pub fn csv_text(cell: &str) -> Cow<'_, str> {
+/// Where a spreadsheet may begin a new cell. Excel splits at the separator of its locale, whichever the file has, and
+/// then does not recognise the file's quotes.
+const CELL_BREAKS: [char; 5] = [',', ';', '\t', '\r', '\n'];
+
+/// Whether a spreadsheet may evaluate this part of a cell. Some trim and unquote it first.
+fn is_formula(part: &str) -> bool {
+    let part = part.trim_end_matches(CELL_BREAKS).trim_start_matches(|c: char| c.is_whitespace() || c == '"');
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let is_number = cell.strip_prefix('-').is_some_and(|digits| digits.splitn(2, '.').all(is_digits));
-    // Some spreadsheets trim a cell on import.
-    let is_formula = cell.starts_with(['\t', '\r']) || cell.trim_start().starts_with(['=', '+', '-', '@']);
-    if is_formula && !is_number { Cow::Owned(format!("'{cell}")) } else { Cow::Borrowed(cell) }
+    let is_number = part.strip_prefix('-').is_some_and(|digits| digits.splitn(2, '.').all(is_digits));
+    part.starts_with(['=', '+', '-', '@']) && !is_number
+}
+
+/// A CSV cell that spreadsheets do not evaluate: text that could start a formula gets a leading `'`, at the start of the
+/// cell and after each separator in it. Negative numbers are unchanged, and bidirectional controls are removed.
+pub fn csv_text(cell: &str) -> Cow<'_, str> {
+    let cell = strip_bidi(cell);
+    let guards_start = cell.starts_with(['\t', '\r']) || is_formula(&cell);
+    if !guards_start && !cell.split(CELL_BREAKS).any(is_formula) {
+        return cell;
+    }
+    let mut guarded = String::new();
+    for part in cell.split_inclusive(CELL_BREAKS) {
+        if is_formula(part) || guarded.is_empty() && guards_start {
+            guarded.push('\'');
+        }
+        guarded.push_str(part);
+    }
+    Cow::Owned(guarded)
+}
+
+/// A cell without the apostrophes that [`csv_text`] puts before formulas.
+pub fn csv_unguarded(cell: &str) -> String {
+    let parts = cell.split_inclusive(CELL_BREAKS);
+    parts.map(|part| part.strip_prefix('\'').filter(|rest| is_formula(rest)).unwrap_or(part)).collect()
 }
 
 #[cfg(test)]
@@ -192,6 +217,21 @@ mod tests {
     fn names_are_equal_in_both_normal_forms() {
         assert_eq!(normalize_name(" A\u{30a}rhus\u{a0}A/S\u{200b}"), "Århus A/S");
         assert!(same_name("MU\u{308}LLER", "müller") && !same_name("Muller", "Müller"));
+    }
+
+    #[test]
+    fn no_separator_begins_a_formula() {
+        for (cell, guarded) in [
+            ("a;=1+1;b", "a;'=1+1;b"),
+            ("a, @x\t+y\n-z", "a,' @x\t'+y\n'-z"),
+            ("=a;\"=1", "'=a;'\"=1"),
+            ("Hall 2; -1; left", "Hall 2; -1; left"),
+        ] {
+            assert_eq!(csv_text(cell), guarded);
+            assert_eq!(csv_unguarded(guarded), cell);
+        }
+        assert_eq!(csv_text("-1,5+A1"), "'-1,5+A1");
+        assert_eq!(csv_text("\u{202e}=1;\u{2067}=2"), "'=1;'=2");
     }
 
     #[test]

@@ -7,12 +7,13 @@ use lettre::Message;
 use lettre::message::header::{self, ContentType, HeaderName, HeaderValue};
 use lettre::message::{Attachment, Mailbox, Mailboxes, MultiPart, SinglePart};
 use lettre::transport::smtp::Error as SmtpError;
-use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
+use quire_proto::text::strip_bidi;
 use serde::{Deserialize, Serialize};
 
-use super::{SendFailure, fqdn};
+use super::{SendFailure, fqdn, oauth};
 
 /// Timeout for connecting to one of the relay's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,6 +46,8 @@ pub struct SmtpRelay<'a> {
     pub from: &'a str,
     /// User and password.
     pub login: Option<(&'a str, &'a str)>,
+    /// The password is an OAuth access token, for XOAUTH2.
+    pub is_oauth: bool,
     /// For the whole mail. `lettre` has no timeout of its own for replies.
     pub timeout: Duration,
 }
@@ -118,7 +121,11 @@ impl SmtpRelay<'_> {
             relay.starttls(tls()?, &hello).await?;
         }
         if let Some((user, password)) = self.login {
-            relay.auth(DEFAULT_MECHANISMS, &Credentials::new(user.to_owned(), password.to_owned())).await?;
+            let mechanisms = if self.is_oauth { &[Mechanism::Xoauth2] } else { DEFAULT_MECHANISMS };
+            if let Err(error) = relay.auth(mechanisms, &Credentials::new(user.to_owned(), password.to_owned())).await {
+                oauth::forget_token().await;
+                return Err(error);
+            }
         }
         Ok(relay)
     }
@@ -135,9 +142,9 @@ impl SmtpRelay<'_> {
             .from(from)
             .mailbox(header::To::from(to))
             .message_id(Some(format!("<{}@quire>", mail.id)))
-            .subject(mail.subject.chars().map(plain).collect::<String>())
+            .subject(strip_bidi(&mail.subject).chars().map(plain).collect::<String>())
             .raw_header(HeaderValue::new(submitted, "auto-generated".to_owned()));
-        let text = SinglePart::plain(mail.text);
+        let text = SinglePart::plain(strip_bidi(&mail.text).into_owned());
         let message = match file {
             None => builder.singlepart(text),
             Some(file) => {

@@ -2,9 +2,14 @@
 //!
 //! Invariant: no error contains a password or a webhook's URL.
 
+pub mod chat;
 mod fqdn;
 pub mod mail;
+pub mod oauth;
 pub mod webhook;
+
+use std::net::IpAddr;
+use std::time::Duration;
 
 /// Why a receiver did not accept a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,13 +18,27 @@ pub enum SendFailure {
     Refused(String),
     /// It accepts no message at present, so the rest of a batch need not be tried.
     Unreachable(String),
+    /// It wants no request for this long.
+    Throttled(String, Duration),
+    /// It was removed for good (HTTP 410).
+    Gone(String),
 }
 
 impl SendFailure {
     /// The reason in words.
     pub fn reason(&self) -> &str {
-        let (SendFailure::Refused(why) | SendFailure::Unreachable(why)) = self;
+        let (Self::Refused(why) | Self::Unreachable(why) | Self::Throttled(why, _) | Self::Gone(why)) = self;
         why
+    }
+
+    /// Puts `unreachable` or `answered` before the reason.
+    #[must_use]
+    pub fn explained(mut self, answered: &str, unreachable: &str) -> Self {
+        match &mut self {
+            Self::Unreachable(why) => why.insert_str(0, unreachable),
+            Self::Refused(why) | Self::Throttled(why, _) | Self::Gone(why) => why.insert_str(0, answered),
+        }
+        self
     }
 }
 
@@ -30,4 +49,26 @@ pub fn root_cause(error: &dyn std::error::Error) -> String {
         cause = inner;
     }
     cause.to_string()
+}
+
+/// Whether an address is routed on the internet, by IANA's special-purpose registries.
+pub fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => {
+            let is_reserved = matches!(
+                v4.octets(),
+                [0 | 224.., ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]
+            );
+            !(is_reserved
+                || v4.is_private()
+                || v4.is_loopback()
+                || v4.is_link_local()
+                || v4.is_documentation())
+        }
+        // Global unicast, without the ranges that embed an IPv4 address (Teredo, 6to4) or serve as examples.
+        IpAddr::V6(v6) => match v6.segments() {
+            [0x2001, 0..0x200 | 0xdb8, ..] | [0x2002, ..] => false,
+            [first, ..] => (0x2000..0x3fff).contains(&first),
+        },
+    }
 }

@@ -3,14 +3,20 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, RequestBuilder};
+use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode};
 
 use super::{SendFailure, root_cause};
 
 /// Timeouts for connecting and for the whole request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a 429 that names none, and the longest that a receiver can ask for.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(60);
+const MAX_PAUSE_S: u64 = 6 * 3600;
 
 /// A client for webhooks. It uses the proxy that the environment names.
 pub fn client_builder() -> ClientBuilder {
@@ -27,11 +33,48 @@ pub fn client_builder() -> ClientBuilder {
 /// [`SendFailure::Refused`] begins with the HTTP status.
 pub async fn post(request: RequestBuilder, id: &str) -> Result<(), SendFailure> {
     let answer = request.header("idempotency-key", id).send().await;
-    match answer.map_err(|error| SendFailure::Unreachable(root_cause(&error.without_url())))?.status() {
-        status if status.is_success() => Ok(()),
-        status if status.is_redirection() => {
-            Err(SendFailure::Refused(format!("{status}: redirects are not followed")))
+    let answer = answer.map_err(|error| SendFailure::Unreachable(root_cause(&error.without_url())))?;
+    let status = answer.status();
+    let pause = retry_after(answer.headers()).or((status == StatusCode::TOO_MANY_REQUESTS).then_some(DEFAULT_PAUSE));
+    Err(match pause {
+        _ if status.is_success() => return Ok(()),
+        _ if status.is_redirection() => SendFailure::Refused(format!("{status}: redirects are not followed")),
+        _ if status == StatusCode::GONE => {
+            SendFailure::Gone(format!("{status}: nothing more is sent to this webhook, so enter a new URL"))
         }
-        status => Err(SendFailure::Refused(status.to_string())),
+        Some(pause) => SendFailure::Throttled(format!("{status}: sending pauses, and then goes on"), pause),
+        None => SendFailure::Refused(status.to_string()),
+    })
+}
+
+/// `Retry-After` in seconds or as a date. A date counts from the response's own, because the clocks may differ.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let parser = DateTimeParser::new();
+    let seconds = text.parse::<u64>().ok().or_else(|| {
+        let now = headers.get(DATE).and_then(|date| parser.parse_timestamp(date).ok()).unwrap_or_else(Timestamp::now);
+        Some(u64::try_from(parser.parse_timestamp(text).ok()?.as_second() - now.as_second()).unwrap_or(0))
+    })?;
+    Some(Duration::from_secs(seconds.clamp(1, MAX_PAUSE_S)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_within_bounds() {
+        for (text, seconds) in [
+            ("120", Some(120)),
+            ("0", Some(1)),
+            ("99999999999", Some(MAX_PAUSE_S)),
+            ("Sun, 27 Dec 2026 10:05:00 GMT", Some(300)),
+            ("Sun, 27 Dec 2026 09:00:00 GMT", Some(1)),
+            ("soon", None),
+        ] {
+            let headers = [(RETRY_AFTER, text), (DATE, "Sun, 27 Dec 2026 10:00:00 GMT")];
+            let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, value.parse().unwrap())));
+            assert_eq!(retry_after(&headers), seconds.map(Duration::from_secs), "{text}");
+        }
     }
 }

@@ -9,6 +9,8 @@ use super::secrets;
 
 /// Unchanged lines shown around a change.
 const CONTEXT_LINES: usize = 2;
+/// A table's header is repeated above each of its changes, up to this length.
+const MAX_HEADER_BYTES: usize = 200;
 /// After this long, the diff is finished with a coarser result.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
 
@@ -36,6 +38,7 @@ fn hunks(old: &str, new: &str) -> Vec<Vec<(ChangeTag, String)>> {
         [old, new].map(|text| secrets::mask_all(text).lines().map(str::to_owned).collect::<Vec<_>>());
     let [old, new] = [&old, &new].map(|lines| lines.iter().map(String::as_str).collect::<Vec<_>>());
     let diff = TextDiff::configure().timeout(TIME_LIMIT).diff_slices(&old, &new);
+    let headers: Vec<usize> = (0..old.len()).filter(|line| old[*line].starts_with('[')).collect();
     let mut hunks = Vec::new();
     for group in diff.grouped_ops(CONTEXT_LINES) {
         let changes = group.iter().flat_map(|operation| diff.iter_changes(operation));
@@ -46,13 +49,13 @@ fn hunks(old: &str, new: &str) -> Vec<Vec<(ChangeTag, String)>> {
             group.first().and_then(|operation| old.get(..operation.old_range().start)).unwrap_or_default();
         let first = lines.iter().map(|(_, line)| line.trim()).find(|line| !line.is_empty());
         if let (Some(header), false) = (
-            above.iter().rfind(|line| line.starts_with('[')),
+            headers[..headers.partition_point(|line| *line < above.len())].last().map(|line| &old[*line]),
             first.is_some_and(|line| line.starts_with('[')),
         ) {
             let gap = (above.last() != Some(header)).then_some("⋮");
             lines.splice(
                 0..0,
-                [*header].into_iter().chain(gap).map(|line| (ChangeTag::Equal, line.to_owned())),
+                [&header[..header.floor_char_boundary(MAX_HEADER_BYTES)]].into_iter().chain(gap).map(|line| (ChangeTag::Equal, line.to_owned())),
             );
         }
         hunks.push(lines);

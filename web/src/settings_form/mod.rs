@@ -8,6 +8,7 @@
 
 mod diff;
 mod edit;
+mod limits;
 mod schema;
 mod secrets;
 mod values;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use askama::Template;
 use axum::http::StatusCode;
 use data_encoding::BASE64URL_NOPAD;
+use quire_proto::input::toml_size;
 use serde::Deserialize;
 use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
@@ -27,6 +29,7 @@ use zeroize::Zeroizing;
 use crate::expiring::ExpiringStore;
 pub use diff::{diff, unified_diff};
 use edit::FormChange;
+pub use limits::limit_work;
 use schema::{NETWORKS, SECTIONS, SNMP};
 use secrets::TypedSecrets;
 use values::FormValues;
@@ -35,6 +38,8 @@ use view::{CardSource, CardView, FieldControl, ProblemView};
 /// Size limit of a posted form. Settings have at most 1 MiB, and a form carries them encoded, before and after.
 pub const MAX_FORM_BYTES: usize = 5 << 20;
 const MAX_DRAFTS_PER_LOGIN: usize = 8;
+/// Problems that a page lists.
+const MAX_SHOWN_PROBLEMS: usize = 100;
 const SECRETS_EXPIRED: &str = "The passwords that you typed earlier are no longer held. Enter them again.";
 
 static DRAFTS: ExpiringStore<Arc<FormState>> = ExpiringStore::new(128, Duration::from_secs(30 * 60));
@@ -216,6 +221,9 @@ impl SettingsEditor<'_> {
         if self.read_only {
             return self.start_again(StatusCode::FORBIDDEN, "These settings cannot be changed from here.");
         }
+        if let Err(why) = limits::check_posted(&posted) {
+            return self.start_again(StatusCode::PAYLOAD_TOO_LARGE, &format!("That is too large: {why}."));
+        }
         let is_own = |state: &Arc<FormState>| state.owner == self.owner && state.action == self.action;
         // A draft is saved only once.
         let held = match field("step") {
@@ -229,7 +237,7 @@ impl SettingsEditor<'_> {
                 StatusCode::CONFLICT,
                 "That change was already submitted, or it expired after 30 minutes. Check whether it is in effect.",
             ),
-            (_, held) => self.edit(&posted, held.map(|state| state.typed)),
+            (_, held) => self.edit(&posted, held.map(|state| state.typed).filter(TypedSecrets::has_room)),
         }
     }
 
@@ -242,6 +250,7 @@ impl SettingsEditor<'_> {
 
     /// The editor with what was typed, and why it was refused.
     pub fn reject(&self, draft: SettingsDraft, problems: &[FormProblem]) -> String {
+        let problems = &problems[..problems.len().min(MAX_SHOWN_PROBLEMS)];
         self.render(draft.state, &PageExtras { problems, ..PageExtras::default() })
     }
 
@@ -275,6 +284,7 @@ impl SettingsEditor<'_> {
         };
         // The posted base serves only to show what was changed meanwhile.
         let earlier = || String::from_utf8(BASE64URL_NOPAD.decode(field("base").as_bytes()).ok()?).ok();
+        let earlier = || earlier().filter(|text| toml_size::check(text).is_ok());
         let base =
             if version == self.version { self.current.to_owned() } else { earlier().unwrap_or_default() };
         let mut state = self.begin(&base, version, posted.contains_key("text"));

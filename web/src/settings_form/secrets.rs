@@ -14,11 +14,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quire_proto::input::toml_size;
 use toml_edit::Value;
 use zeroize::Zeroizing;
 
 pub(super) const MASK: &str = "…";
 pub(super) const WEBHOOK: &str = "webhook:";
+/// The part of a key that is examined for each of its values.
+const MAX_KEY_BYTES: usize = 64;
 const STORED: &str = "…@";
 const TYPED: &str = "…new-";
 
@@ -57,6 +60,11 @@ impl TypedSecrets {
         self.0.is_empty()
     }
 
+    /// False once a series of forms has typed more than any settings can hold.
+    pub(super) fn has_room(&self) -> bool {
+        self.0.iter().map(|(name, secret)| name.len() + secret.len()).sum::<usize>() <= toml_size::MAX_BYTES
+    }
+
     pub(super) fn holds(&self, placeholder: &str) -> bool {
         self.0.contains_key(placeholder)
     }
@@ -66,7 +74,7 @@ impl TypedSecrets {
         let mut lost = Vec::new();
         let restored = rewrite(text, |token| {
             let secret = self.0.get(&token.content);
-            if secret.is_none() && token.content.contains(TYPED) {
+            if secret.is_none() && token.content.contains(TYPED) && lost.len() < super::MAX_SHOWN_PROBLEMS {
                 lost.push(text[..token.span.start].matches('\n').count() + 1);
             }
             secret.map(|secret| secret.to_string())
@@ -160,11 +168,11 @@ fn rewrite(text: &str, mut replace: impl FnMut(&ValueToken<'_>) -> Option<String
     let mut expects_secret = false;
     while let Some(c) = text[at..].chars().next() {
         let rest = &text[at..];
-        let line = rest.find('\n').unwrap_or(rest.len());
+        let line = || rest.find('\n').unwrap_or(rest.len());
         let is_string = matches!(c, '"' | '\'');
         let mut length = c.len_utf8();
         if is_string || (expects_secret && !c.is_whitespace()) {
-            length = if is_string { string_length(rest) } else { line };
+            length = if is_string { string_length(rest) } else { line() };
             let after = rest[length..].trim_start_matches([' ', '\t']);
             // A quote inside a secret ends the string early: the rest of the line belongs to the secret, too.
             if expects_secret && !after.is_empty() && !after.starts_with(['\n', '\r', '#', ',', '}']) {
@@ -183,9 +191,9 @@ fn rewrite(text: &str, mut replace: impl FnMut(&ValueToken<'_>) -> Option<String
             }
             expects_secret = false;
         } else if c == '#' {
-            length = line;
+            length = line();
         } else if c == '=' || c == ':' {
-            key = word.to_lowercase();
+            key = word[..word.floor_char_boundary(MAX_KEY_BYTES)].to_lowercase();
             expects_secret = is_secret_key(&key);
         } else if c == '\n' {
             expects_secret = false;

@@ -227,7 +227,7 @@ fn version_class(field: &FieldSpec) -> &'static str {
     match field.needs {
         FieldCondition::Community => " snmp-community",
         FieldCondition::Usm | FieldCondition::UsmAndFilled(_) => " snmp-usm",
-        FieldCondition::Always | FieldCondition::Filled(_) => "",
+        FieldCondition::Always | FieldCondition::Filled(_) | FieldCondition::FilledWithout(..) => "",
     }
 }
 

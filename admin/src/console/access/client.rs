@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
+use ipnet::IpNet;
 
 use crate::console::access::AdminConsoleState;
 
@@ -22,9 +23,18 @@ pub(super) struct HttpClient {
     pub(super) console_url: String,
     pub(super) path: String,
     is_https: bool,
+    /// The console can be read without a login.
+    is_console_open: bool,
 }
 
 impl HttpClient {
+    /// The warning on the pages where admins manage access.
+    pub(super) fn open_console_warning(&self) -> Option<String> {
+        let text = "All customers can be read without a login by every user of the server, and through a reverse proxy on it. \
+                    To require a login, start the Web Admin with --login or QUIRE_LOGIN=1.";
+        (self.is_console_open && matches!(self.path.as_str(), "/users" | "/tokens")).then(|| text.to_owned())
+    }
+
     /// A `Set-Cookie` value. Over HTTPS the cookie is `Secure`.
     pub(super) fn cookie(&self, name: &str, value: &str, seconds: u64) -> String {
         format!(
@@ -47,21 +57,32 @@ impl FromRequestParts<AdminConsoleState> for HttpClient {
             || console.options.url.as_ref().is_some_and(is_named);
         let own_url = || format!("{}://{host}", if is_https { "https" } else { "http" });
         Ok(HttpClient {
-            address: client_address(peer.unwrap_or(Ipv4Addr::LOCALHOST.into()), &parts.headers),
+            address: client_address(peer.unwrap_or(Ipv4Addr::LOCALHOST.into()), &parts.headers, &console.options.trusted_proxies),
             browser: text("user-agent").unwrap_or_default().to_owned(),
             console_url: console.options.url.clone().unwrap_or_else(own_url),
             path: parts.uri.path().to_owned(),
             is_https,
+            is_console_open: console.open,
         })
     }
 }
 
-/// The peer's address or, if the peer is a proxy on this machine, the address that the proxy appended to
-/// `X-Forwarded-For`. Earlier entries, and the header of any other peer, can be forged.
-fn client_address(peer: IpAddr, headers: &HeaderMap) -> IpAddr {
-    let forwarded = headers.get_all("x-forwarded-for").iter().next_back().filter(|_| peer.is_loopback());
-    let last = forwarded.and_then(|list| list.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
-    last.map_or(peer, |address: IpAddr| address.to_canonical())
+/// The first address that is not a trusted proxy's, from the peer backwards through `X-Forwarded-For`. The client
+/// can forge all entries before that one.
+fn client_address(peer: IpAddr, headers: &HeaderMap, trusted: &[IpNet]) -> IpAddr {
+    let lines = headers.get_all("x-forwarded-for").iter().rev();
+    let mut hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')).map_while(|hop| {
+        let hop = std::str::from_utf8(hop).ok()?.trim();
+        // IIS appends the port.
+        hop.parse().or_else(|_| hop.parse::<SocketAddr>().map(|at| at.ip())).ok()
+    });
+    let mut client = peer;
+    while trusted.iter().any(|proxy| proxy.contains(&client))
+        && let Some(hop) = hops.next()
+    {
+        client = hop.to_canonical();
+    }
+    client
 }
 
 /// A cookie's value, unless it is empty. HTTP/2 clients send one header for each cookie.
@@ -105,9 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_local_proxy_names_the_client() {
-        let forwarded = headers(&[("x-forwarded-for", "198.51.100.1, 192.0.2.7")]);
-        let address = |peer: &str| client_address(peer.parse().unwrap(), &forwarded).to_string();
-        assert_eq!([address("127.0.0.1"), address("203.0.113.9")], ["192.0.2.7", "203.0.113.9"]);
+    fn only_a_trusted_proxy_names_the_client() {
+        let forwarded = headers(&[("x-forwarded-for", "198.51.100.1, 192.0.2.7:4711, 10.1.0.2")]);
+        let trusted = ["10.1.0.0/24".parse().unwrap()];
+        let address = |peer: &str| client_address(peer.parse().unwrap(), &forwarded, &trusted).to_string();
+        assert_eq!([address("10.1.0.1"), address("127.0.0.1")], ["192.0.2.7", "127.0.0.1"]);
     }
 }

@@ -135,6 +135,14 @@ impl RouteTable {
         self
     }
 
+    /// Gives the route that was added last the limits for posted settings.
+    pub(crate) fn takes_settings(mut self) -> Self {
+        if let Some(entry) = self.entries.last_mut() {
+            entry.handler = std::mem::take(&mut entry.handler).route_layer(from_fn(quire_web::settings_form::limit_work));
+        }
+        self.body_limit(quire_web::settings_form::MAX_FORM_BYTES)
+    }
+
     pub(crate) fn merge(mut self, other: RouteTable) -> Self {
         self.entries.extend(other.entries);
         self.document.merge(other.document);

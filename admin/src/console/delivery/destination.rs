@@ -14,7 +14,9 @@ use crate::delivery::destinations::{
     DeliveryTopic, DestinationChange, DestinationKind, DestinationLine, destination, remove_destination,
     save_destination,
 };
+use crate::delivery::feed::{FeedChange, FeedSettings};
 use crate::delivery::log::{DeliveryState, retry_deliveries, test_destination};
+use crate::export::feed::parse_max_age;
 use crate::export::{CsvDelimiter, ExportFormat, layouts};
 use crate::model::ActionError;
 use crate::model::choice::{parse_choice, word_of};
@@ -45,8 +47,9 @@ struct DestinationPage {
 }
 
 impl DestinationPage {
-    const KINDS: [(&str, &str); 2] = [("mail", "Mail"), ("webhook", "Webhook")];
-    const TOPICS: [(&str, &str); 2] = [("alerts", "Alerts"), ("bills", "Bills, when a period becomes final")];
+    const KINDS: [(&str, &str); 3] = [("mail", "Mail"), ("webhook", "Webhook"), ("folder", "Folder on the server (only meters)")];
+    const PAYLOADS: [(&str, &str); 4] = [("", "Recognise it by the URL"), ("slack", "Slack"), ("teams", "Microsoft Teams"), ("json", "Another program (signed JSON or file)")];
+    const TOPICS: [(&str, &str); 4] = [("alerts", "Alerts"), ("bills", "Bills, when a period becomes final"), ("meters", "Meters, on a schedule"), ("statements", "Statements, for a customer")];
 
     async fn new(
         caller: &AdminCaller,
@@ -61,9 +64,13 @@ impl DestinationPage {
             fields,
             layouts: layout_choices(&layouts::layouts(&caller.store).await?),
             times: [(String::new(), "At once".to_owned())].into_iter().chain(daily).collect(),
-            zone: caller.store.zone.iana_name().unwrap_or("the server's time zone").to_owned(),
+            zone: caller.store.zone().iana_name().unwrap_or("the server's time zone").to_owned(),
             problem: String::new(),
         })
+    }
+
+    fn hours(&self) -> Vec<(u8, String)> {
+        (0..24).map(|hour| (hour, format!("{hour:02}:00"))).collect()
     }
 
     fn value(&self, name: &str) -> &str {
@@ -84,10 +91,18 @@ impl DestinationPage {
             ..DestinationChange::default()
         };
         match parse_choice("kind", self.value("kind"))?.unwrap_or_default() {
+            DestinationKind::Folder => change.folder = Some(text("folder")),
             DestinationKind::Mail => change.mail = Some(vec![text("mail")]),
-            DestinationKind::Webhook => (change.url, change.secret) = (secret("url"), secret("secret")),
+            DestinationKind::Webhook => {
+                (change.url, change.secret) = (secret("url"), secret("secret").filter(|text| !text.is_empty()));
+                change.payload = parse_choice("payload", self.value("payload"))?;
+            }
         }
-        if change.sends == Some(DeliveryTopic::Bills) {
+        if change.sends == Some(DeliveryTopic::Meters) {
+            let max_age_days = Some(parse_max_age(self.value("max_age_days"))?);
+            change.feed = FeedChange { day: Some(text("day")), hour: self.value("hour").parse().ok(), max_age_days };
+        }
+        if change.sends.unwrap_or_default() != DeliveryTopic::Alerts {
             change.format = parse_choice("format", self.value("format"))?;
             change.delimiter = parse_choice("delimiter", self.value("delimiter"))?;
             change.layout = Some(text("layout"));
@@ -118,9 +133,15 @@ impl DestinationPage {
 /// A destination as its form posts it.
 fn fields_of(line: &DestinationLine) -> PostedFields {
     let flag = |is_set: bool| if is_set { "true".to_owned() } else { String::new() };
+    let feed = line.feed.clone().unwrap_or_default();
     let fields = [
+        ("day", feed.day),
+        ("hour", feed.hour.to_string()),
+        ("max_age_days", feed.max_age_days.to_string()),
+        ("folder", line.address.clone()),
         ("name", line.name.clone()),
         ("kind", word_of(&line.kind)),
+        ("payload", line.payload.as_ref().map(word_of).unwrap_or_default()),
         ("mail", line.address.clone()),
         ("sends", word_of(&line.sends)),
         ("cleared", flag(line.cleared)),
@@ -143,8 +164,10 @@ struct NewQuery {
 async fn show_new(caller: AdminCaller, Query(asked): Query<NewQuery>) -> FormResult {
     let sends = parse_choice("sends", &asked.sends)?.unwrap_or_default();
     let mut line = DestinationLine::empty(sends);
-    line.format = ExportFormat::Xlsx;
-    if let [only] = caller.store.customers().await?.as_slice() {
+    line.format = if sends == DeliveryTopic::Meters { ExportFormat::Csv } else { ExportFormat::Xlsx };
+    if sends == DeliveryTopic::Meters && caller.store.is_unrestricted() {
+        line.granted.all_customers = true;
+    } else if let [only] = caller.store.customers().await?.as_slice() {
         line.granted.customers.push(only.name.clone());
     }
     render(&DestinationPage::new(&caller, None, fields_of(&line)).await?)

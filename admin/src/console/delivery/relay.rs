@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::console::pages::{FormResult, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, delivery};
-use crate::delivery::relay::{RelayChange, RelayLine, mail_relay, remove_mail_relay, set_mail_relay};
+use crate::delivery::relay::{RelayChange, RelayLine, RelayOAuth, mail_relay, remove_mail_relay, set_mail_relay};
 use crate::model::ActionError;
 use crate::model::choice::{parse_choice, word_of};
 
@@ -17,6 +17,7 @@ const SECURITIES: [(&str, &str); 3] = [
     ("tls", "TLS (port 465)"),
     ("none", "None (port 25, without a login)"),
 ];
+const LOGINS: [(&str, &str); 2] = [("password", "Password, or none"), ("oauth", "OAuth (Microsoft 365)")];
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default().get(HREF, RouteAccess::Admin, show).post(HREF, RouteAccess::Admin, save).post(
@@ -35,21 +36,29 @@ struct RelayForm {
     from: String,
     user: String,
     password: String,
+    login: String,
+    token_url: String,
+    client_id: String,
+    client_secret: String,
+    scope: String,
 }
 
 impl RelayForm {
     fn showing(relay: RelayLine) -> Self {
+        let login = if relay.oauth.is_some() { "oauth" } else { "password" }.to_owned();
+        let RelayOAuth { token_url, client_id, scope } = relay.oauth.unwrap_or_default();
         RelayForm {
             host: relay.host,
             port: relay.port.to_string(),
             security: word_of(&relay.security),
             from: relay.from,
             user: relay.user.unwrap_or_default(),
-            password: String::new(),
+            login, token_url, client_id, scope: scope.unwrap_or_default(), ..RelayForm::default()
         }
     }
 
     fn change(&self) -> Result<RelayChange, ActionError> {
+        let is_oauth = self.login == "oauth";
         Ok(RelayChange {
             host: self.host.clone(),
             // The store refuses port 0.
@@ -59,7 +68,9 @@ impl RelayForm {
             security: parse_choice("security", &self.security)?.unwrap_or_default(),
             from: self.from.clone(),
             user: Some(self.user.clone()),
-            password: Some(self.password.clone()),
+            password: (!is_oauth).then(|| self.password.clone()),
+            oauth: is_oauth.then(|| RelayOAuth { token_url: self.token_url.clone(), client_id: self.client_id.clone(), scope: Some(self.scope.clone()) }),
+            client_secret: is_oauth.then(|| self.client_secret.clone()),
         })
     }
 }
@@ -70,6 +81,7 @@ struct RelayPage {
     frame: PageFrame,
     configured: bool,
     has_password: bool,
+    has_client_secret: bool,
     typed: RelayForm,
     problem: String,
 }
@@ -79,7 +91,8 @@ async fn page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
     Ok(RelayPage {
         frame: caller.frame(),
         configured: status.configured,
-        has_password: status.relay.as_ref().is_some_and(|relay| relay.user.is_some()),
+        has_password: status.relay.as_ref().is_some_and(|relay| relay.user.is_some() && relay.oauth.is_none()),
+        has_client_secret: status.relay.as_ref().is_some_and(|relay| relay.oauth.is_some()),
         typed: status.relay.map(RelayForm::showing).unwrap_or_default(),
         problem: String::new(),
     })

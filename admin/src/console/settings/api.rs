@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use quire_coordinator::settings::{self, BadSettings};
 use quire_web::api::ApiErrorBody;
-use quire_web::settings_form::{MAX_FORM_BYTES, unified_diff};
+use quire_web::settings_form::unified_diff;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -13,7 +13,7 @@ use utoipa_axum::routes;
 use crate::clock;
 use crate::console::error::AdminApiError;
 use crate::console::settings::several::send_to_all;
-use crate::console::settings::{SettingsTarget, check_text};
+use crate::console::settings::{SettingsTarget, check_for_sites};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::jobs::{self, JobLine, SettingsUpdate};
 use crate::model::{ActionError, SiteLine};
@@ -26,11 +26,11 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .api(RouteAccess::Viewer, routes!(get_site_settings))
         .api(RouteAccess::Operator, routes!(change_site_settings))
-        .body_limit(MAX_FORM_BYTES)
+        .takes_settings()
         .api(RouteAccess::Operator, routes!(merge_settings))
-        .body_limit(MAX_FORM_BYTES)
+        .takes_settings()
         .api(RouteAccess::Operator, routes!(preview_settings))
-        .body_limit(MAX_FORM_BYTES)
+        .takes_settings()
 }
 
 /// A site's settings, as it last reported them.
@@ -210,7 +210,7 @@ async fn merge_settings(
     if settings::is_blank(&body.toml) {
         return Err(ActionError::Invalid("`toml` is empty, so there is nothing to merge".to_owned()).into());
     }
-    check_text(&body.toml, true).map_err(invalid)?;
+    check_for_sites(&body.toml, true, sites.len()).map_err(invalid)?;
     let sent = send_to_all(&caller.store, &sites, &body.toml).await?;
     let result = |(site, sent): (SiteLine, Result<String, String>)| SiteSettingsResult {
         site: site.name,
@@ -235,7 +235,7 @@ async fn preview_settings(
     Json(body): Json<SettingsPreviewBody>,
 ) -> Result<Json<SiteSettingsResults>, AdminApiError> {
     let sites = find_sites(&caller.store, &body.sites).await?;
-    check_text(&body.toml, body.merge).map_err(invalid)?;
+    check_for_sites(&body.toml, body.merge, sites.len()).map_err(invalid)?;
     let mut results = Vec::new();
     for site in sites {
         let target = SettingsTarget::load(&caller.store, site).await?;

@@ -5,8 +5,10 @@
 //! names the version which was edited, so the site refuses it if its settings have changed since.
 
 mod api;
+mod proposed;
 mod several;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use askama::Template;
@@ -19,7 +21,7 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::ReportedSettings;
 use quire_web::Notice;
 use quire_web::settings_form::{
-    EditorMode, EditorQuery, EditorStep, FormProblem, MAX_FORM_BYTES, ReviewNotes, SettingsDraft,
+    EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft,
     SettingsEditor,
 };
 
@@ -38,6 +40,8 @@ use crate::store::AdminStore;
 
 /// How long a page waits for a connected site's answer. After that, the list of changes shows the result.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limit on the length of a change times the number of its sites.
+const MAX_BYTES_TO_ALL_SITES: usize = 8 << 20;
 /// Changes that a site's page lists.
 const LISTED_CHANGES: u32 = 3;
 
@@ -45,8 +49,9 @@ pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/sites/{site}/settings", RouteAccess::Viewer, show)
         .post("/sites/{site}/settings", RouteAccess::Operator, submit)
-        .body_limit(MAX_FORM_BYTES)
+        .takes_settings()
         .merge(several::routes())
+        .merge(proposed::routes())
         .merge(api::routes())
 }
 
@@ -129,6 +134,17 @@ fn check_text(text: &str, is_addition: bool) -> Result<(), BadSettings> {
     };
     bad.problems.retain(|problem| !(is_addition && depends_on_site(problem)));
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
+}
+
+/// [`check_text`] for a change to several sites, whose work and answer grow with both numbers.
+fn check_for_sites(text: &str, is_addition: bool, sites: usize) -> Result<(), BadSettings> {
+    check_text(text, is_addition)?;
+    let allowed = MAX_BYTES_TO_ALL_SITES / text.len().max(1);
+    if sites <= allowed {
+        return Ok(());
+    }
+    let reason = format!("a change of this size goes to at most {allowed} sites at a time: choose fewer sites");
+    Err(BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] })
 }
 
 fn form_problems(bad: BadSettings) -> Vec<FormProblem> {
@@ -240,8 +256,8 @@ fn adds_networks_to_credentials(before: &str, after: &str) -> bool {
             .and_then(|table| table.get("segments")?.as_array().cloned())
             .unwrap_or_default()
     };
-    let known = networks(&before);
-    before.contains_key("snmp") && networks(&after).iter().any(|network| !known.contains(network))
+    let known: BTreeSet<String> = networks(&before).iter().map(ToString::to_string).collect();
+    before.contains_key("snmp") && networks(&after).iter().any(|network| !known.contains(&network.to_string()))
 }
 
 /// Sends a draft, and describes the site's answer. A refusal by the site is an error, so that the input is kept.

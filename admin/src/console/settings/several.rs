@@ -11,13 +11,13 @@ use quire_proto::id::Millis;
 use quire_proto::input::same_name;
 use quire_web::Notice;
 use quire_web::settings_form::{
-    self, EditorMode, EditorQuery, EditorStep, FormProblem, MAX_FORM_BYTES, ReviewNotes, SettingsEditor,
+    self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsEditor,
 };
 
 use crate::clock;
 use crate::console::frame::PageFrame;
 use crate::console::settings::{
-    CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_text, form_problems, owner,
+    CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_for_sites, check_text, form_problems, owner,
 };
 use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
 use crate::database::{AdminStoreError, fold_case};
@@ -37,7 +37,7 @@ pub(super) fn routes() -> RouteTable {
         .get(CHOICE_PATH, RouteAccess::Viewer, choose)
         .get(EDITOR_PATH, RouteAccess::Operator, show)
         .post(EDITOR_PATH, RouteAccess::Operator, submit)
-        .body_limit(MAX_FORM_BYTES)
+        .takes_settings()
 }
 
 /// The query of these pages: `site=NAME` for each chosen site, or `all=1` for all that match the search `q`.
@@ -154,7 +154,7 @@ async fn submit(
         |draft, problems: &[FormProblem]| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, problems));
     let (status, editor) = match editor.submit(fields) {
         EditorStep::Page(status, html) => (status, html),
-        EditorStep::Check(draft) => match check_text(draft.text(), true) {
+        EditorStep::Check(draft) => match check_for_sites(draft.text(), true, sites.len()) {
             Ok(()) => {
                 let notes = preview(&caller.store, &sites, draft.masked_text()).await?;
                 (StatusCode::OK, editor.review(draft, &notes))

@@ -2,7 +2,12 @@
 
 mod alerts;
 mod exports;
+mod feed;
+mod meter_requests;
+mod packing;
+mod providers;
 mod settings;
+mod statements;
 
 use prost::Message as _;
 use quire_admin::store::accounts::AdminRole;
@@ -30,6 +35,11 @@ pub(crate) struct DeliveryWorld {
     cluster: MockSiteCluster,
     link: MockSiteLink,
     seq: u64,
+}
+
+/// A past day in ISO 8601.
+fn day(days_ago: u64) -> String {
+    quire_proto::id::Millis(now().0 - days_ago * 86_400_000).rfc3339()[..10].to_owned()
 }
 
 impl DeliveryWorld {
@@ -113,6 +123,22 @@ impl DeliveryWorld {
             self.root.expect(200, &line, "").await.as_array().cloned().filter(|log| is_reached(log))
         })
         .await
+    }
+
+    /// Adds a machine that no site reports, with a meter of some days ago, and returns its id.
+    async fn add_machine(&self, site: &str, serial: &str, days_ago: u64, [mono, color]: [u64; 2]) -> String {
+        let device = serde_json::json!({"site": site, "serial": serial}).to_string();
+        let added = self.root.expect(201, "POST /api/v1/billing/devices", &device).await;
+        let meter = serde_json::json!({"site": site, "device": serial, "date": day(days_ago), "mono": mono, "color": color});
+        self.root.expect(201, "POST /api/v1/billing/meters", &meter.to_string()).await;
+        added["device"].as_str().unwrap().to_owned()
+    }
+
+    /// Gives Acme an account number, an address and contacts.
+    async fn set_details(&self) {
+        let details = r#"{"account_number": "K-100", "address": "1 Main Street\nBerlin",
+            "contacts": [{"name": "Gate", "phone": "555"}, {"name": "Ida", "email": "ida@example.com"}]}"#;
+        self.admin.store.set_customer_details("Acme", serde_json::from_str(details).unwrap()).await.unwrap();
     }
 
     /// Ends all pauses, as the passing of time would.

@@ -11,7 +11,7 @@ use quire_coordinator::alert;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::privacy::PrivacyMask;
 use quire_coordinator::raft::rotation;
-use quire_coordinator::raft::upgrade::VERSION_9;
+use quire_coordinator::raft::upgrade::{VERSION_9, VERSION_10};
 use quire_coordinator::settings::{
     self, PrivacySettings, Settings, SettingsFile, SettingsInForce, SettingsOrigin, SettingsRevision, history,
 };
@@ -20,7 +20,7 @@ use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
 
-use super::{PutSettingsError, SettingsError, open, open_text, parse_stored, reseal, seal_text};
+use super::{PutSettingsError, SettingsError, open, open_text, reseal, seal_text};
 use crate::cluster::pki::cluster_key;
 use crate::cluster::{Cluster, DbView, ProposeError};
 
@@ -170,7 +170,7 @@ impl Cluster {
                 )));
             };
             let text = open_text(self.keys(), &wanted.toml)?;
-            let settings = parse_stored(&text, wanted)?;
+            let settings = self.parse_version(&base.meta, wanted)?;
             let warnings = settings::removal_warnings(&base.settings, &settings);
             let action = format!("rollback to version {version}");
             self.command(base, SettingsRevision { text, settings, warnings }, by, Some(action))
@@ -334,6 +334,7 @@ impl Cluster {
             let why = "the settings in force cannot be read: apply a complete file on site";
             return Err(SettingsError::Refused(why.to_owned()));
         }
+        settings::check_size(change.text)?;
         let mut text = settings::normalize(change.text);
         if !settings::is_blank(&text) {
             // A sealed secret that does not open here never would. The Web Admin has no business with one that does.
@@ -377,6 +378,8 @@ impl Cluster {
         let PrivacySettings { name, location, address, mac } = new.privacy;
         let mask = PrivacyMask { name, location, address, mac }.bits();
         let is_version_9 = meta.cluster_version >= VERSION_9;
+        let mut origins = new.provenance().encode();
+        origins.remote_targets.take_if(|_| meta.cluster_version < VERSION_10);
         let command = PutSettings {
             toml,
             by: by.to_owned(),
@@ -403,7 +406,7 @@ impl Cluster {
             pseudonym_key: if mask == 0 { Vec::new() } else { cluster_key::random::<32>()?.to_vec() }.into(),
             base_index: is_version_9.then_some(meta.settings_index),
             what: if is_version_9 { what } else { String::new() },
-            origins: is_version_9.then(|| new.provenance().encode()),
+            origins: is_version_9.then_some(origins),
         };
         let version = history::current_version(meta) + u64::from(history::is_new_version(meta, &command));
         Ok((command, SettingsOutcome { changes, warnings: [next.warnings, withheld].concat(), version }))

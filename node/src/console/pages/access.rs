@@ -34,6 +34,8 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 struct AccessPage {
     head: PageHeader,
     now: Millis,
+    /// Pages can be read without a login.
+    is_open: bool,
     /// Shown once, after it was created.
     new_token: String,
     tokens: Vec<ApiTokenRow>,
@@ -58,7 +60,7 @@ fn page(site: &ConsoleState, head: PageHeader, caller: &Caller, new_token: Strin
         name: session.name,
     });
     let tokens = site.cluster.view().all(Table::ApiTokens, &[])?;
-    Ok(render_page(&AccessPage { head, now, new_token, tokens, sessions: sessions.collect() }))
+    Ok(render_page(&AccessPage { head, now, is_open: site.is_open, new_token, tokens, sessions: sessions.collect() }))
 }
 
 async fn show(

@@ -42,7 +42,7 @@ pub(super) fn identify(
     headers: &HeaderMap,
 ) -> Result<Option<Caller>, ForeignHost> {
     let names = headers.keys().map(header::HeaderName::as_str);
-    let local = site.loopback_only && !quire_web::is_proxied(version == Version::HTTP_10, names);
+    let local = site.is_open && !quire_web::is_proxied(version == Version::HTTP_10, names);
     if local && !guard::is_loopback_host(headers) {
         return Err(ForeignHost);
     }
@@ -107,7 +107,7 @@ struct LoginPage {
 fn login_form(site: &ConsoleState, error: &'static str) -> Response {
     // The path helps a local user to type the command, and is nothing for strangers.
     let data_dir =
-        if site.loopback_only { site.doctor.data_dir.display().to_string() } else { "DIR".to_owned() };
+        if site.doctor.console.ip().is_loopback() { site.doctor.data_dir.display().to_string() } else { "DIR".to_owned() };
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
     (status, render_page(&LoginPage { data_dir, error })).into_response()
 }

@@ -30,6 +30,14 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
 
     browser.goto(&format!("http://{console}/notifications/relay"));
     browser.inspect("mail-relay");
+    browser.fill("Server", "127.0.0.1");
+    browser.fill("Sender address", "quire@example.com");
+    browser.fill("Login", "OAuth (Microsoft 365)");
+    browser.fill("Tenant ID or token URL", &url);
+    browser.fill("Client ID", "app");
+    browser.click("Save mail relay");
+    browser.wait_for_text("Enter the client secret");
+    browser.inspect("mail-relay-oauth");
     browser.click("Add a destination");
     browser.fill("Name", "Ticket system");
     browser.fill("Sent by", "Webhook");

@@ -9,6 +9,6 @@ quire_node_options: >-
   --{{ option }} {{ value | quote }}
   {% endfor %}
 quire_environment_text: |
-  {% for name, value in quire_environment.items() %}
+  {% for name, value in ({'QUIRE_LOGIN': 1} | combine(quire_environment)).items() %}
   {{ name }}={{ value | string | quote }}
   {% endfor %}

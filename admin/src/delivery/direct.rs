@@ -1,0 +1,40 @@
+//! Single mails that bypass the queue, such as invitations. Their text may hold a secret link, so nothing is stored.
+
+use std::time::Duration;
+
+use quire_web::outgoing::mail::OutgoingMail;
+
+use crate::authority::AdminCa;
+use crate::database::AdminStoreError;
+use crate::delivery::relay::{checked_mailbox, stored_relay};
+use crate::delivery::transport::{NO_RELAY, send_through_relay};
+use crate::jobs::ServerJobKey;
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::{clock, secret};
+
+/// A user waits for the result.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Whether a mail relay is set.
+pub(crate) async fn has_relay(store: &AdminStore) -> Result<bool, AdminStoreError> {
+    Ok(stored_relay(store).await?.is_some())
+}
+
+/// Sends one mail to one address, once, and returns when the relay has accepted it. A wrong address is
+/// [`ActionError::Invalid`]; a missing or failing relay is [`ActionError::Conflict`].
+pub(crate) async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -> Result<(), ActionError> {
+    let to = checked_mailbox(to)?.to_string();
+    let relay = stored_relay(store).await?.ok_or_else(|| ActionError::Conflict(NO_RELAY.to_owned()))?;
+    // `AdminCa::open` would create a missing file.
+    let authority = store.dir.join("ca.pem").exists().then(|| AdminCa::open(&store.dir, clock::now()).ok());
+    let authority = authority.flatten().ok_or_else(|| {
+        ActionError::Conflict("mail needs the server's ca.pem: give its directory as --data-dir".to_owned())
+    })?;
+    // Fails only if the process has installed a provider already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let id = secret::random_word(26).map_err(AdminStoreError::Random)?;
+    let mail = OutgoingMail { to, id, subject: subject.to_owned(), text: text.to_owned() };
+    let sent = send_through_relay(&ServerJobKey::of(&authority), &relay, mail, None, DIRECT_TIMEOUT).await;
+    sent.map_err(|failure| ActionError::Conflict(failure.reason().to_owned()))
+}

@@ -1,0 +1,99 @@
+//! What Microsoft 365, Slack and Teams need: OAuth for mail, their own bodies, and pauses.
+
+use quire_proto::store::AlertNews;
+use serde_json::{Value, json};
+
+use super::DeliveryWorld;
+use crate::site::now;
+use crate::site::receivers::{ACCESS_TOKEN, CLIENT_SECRET, MockTokenEndpoint, WebhookReceiver};
+
+#[tokio::test]
+async fn mail_logs_in_by_oauth_and_the_secret_stays_with_its_provider() {
+    let (world, provider) = (DeliveryWorld::new().await, MockTokenEndpoint::start().await);
+    let root = &world.root;
+    world.add(r#"{"name": "Desk", "mail": ["desk@example.com"], "all_customers": true}"#).await;
+    let set = async |status, secret: &str, user: &str| {
+        let relay = json!({"host": "127.0.0.1", "port": world.relay.port, "security": "none", "from": "Q <quire@example.com>",
+            "user": user, "client_secret": secret, "oauth": {"token_url": provider.url, "client_id": "app"}});
+        root.expect(status, "PUT /api/v1/mail-relay", &relay.to_string()).await
+    };
+    let test = async || root.expect(200, "POST /api/v1/destinations/Desk/test", "").await;
+    set(400, "", "").await;
+    set(200, "mistyped", "").await;
+    assert!(test().await["error"].as_str().unwrap().ends_with("401 Unauthorized: … has expired"));
+    set(200, CLIENT_SECRET, "other@example.com").await;
+    assert!(test().await["error"].as_str().unwrap().contains("wrong login"));
+    set(200, CLIENT_SECRET, "").await;
+    assert_eq!(test().await["state"], "sent");
+
+    let form = format!(
+        "host=127.0.0.1&port={}&security=none&from=quire@example.com&login=oauth&client_id=app&token_url={}",
+        world.relay.port, provider.url
+    );
+    root.expect(400, "POST /notifications/relay", &format!("{form}/other")).await;
+    root.expect(303, "POST /notifications/relay", &form).await;
+    assert_eq!(test().await["state"], "sent");
+    // The token that the relay refused was replaced, and the next one served both mails.
+    assert_eq!(provider.granted.all(), ["https://outlook.office365.com/.default"; 2]);
+    for path in ["notifications/relay", "api/v1/mail-relay", "api/v1/deliveries", "api/v1/audit"] {
+        let shown = root.send(&format!("GET /{path}"), "").await.text;
+        assert!(!["client+secret", "mistyped", ACCESS_TOKEN].iter().any(|it| shown.contains(it)), "{shown}");
+    }
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn slack_and_teams_get_their_own_bodies_and_device_text_stays_text() {
+    let (mut world, teams) = (DeliveryWorld::new().await, WebhookReceiver::start().await);
+    let mut slack = json!({"name": "Slack", "url": world.hook.url, "payload": "slack", "all_customers": true});
+    assert_eq!(world.add(&slack.to_string()).await["payload"], "slack");
+    world.root.expect(400, "PATCH /api/v1/destinations/Slack", r#"{"payload": "json"}"#).await;
+    slack["sends"] = json!("bills");
+    world.root.expect(400, "POST /api/v1/destinations", &slack.to_string()).await;
+    let form = format!("name=Teams&kind=webhook&sends=alerts&all_customers=true&secret=&payload=&url={}%23teams", teams.url);
+    world.root.expect(303, "POST /notifications/new", &form).await;
+
+    let [id, rule, device, what] = ["a1", "jam", "d1", "<!here> \u{202e}a;=1+1;b"].map(str::to_owned);
+    let alert = AlertNews { id, rule, device, what, open: true, raises: 1, raised_at_ms: now().0, ..AlertNews::default() };
+    world.report_alert(AlertNews { subject: "d1/1".to_owned(), ..alert }).await;
+    let body = async |hook: &WebhookReceiver| serde_json::from_slice::<Value>(&hook.requests.wait_for(1).await[0].body).unwrap();
+    let text = body(&world.hook).await["text"].as_str().unwrap().to_owned();
+    assert!(text.starts_with("[Quire] Open: jam at Acme, Berlin\n  &lt;!here&gt; a;=1+1;b\n"), "{text}");
+    let message = body(&teams).await;
+    let card = &message["attachments"][0]["content"];
+    assert_eq!((&message["type"], &card["type"]), (&json!("message"), &json!("AdaptiveCard")));
+    assert_eq!(card["body"][1]["inlines"], json!([{"type": "TextRun", "text": "<!here> a;=1+1;b"}]));
+    assert!(card["actions"][0]["url"].as_str().unwrap().ends_with("/sites/Berlin/devices/d1"));
+
+    for (path, wanted) in [("/alerts", " a;=1+1;b"), ("/alerts?format=csv", " a;'=1+1;b")] {
+        let shown = world.root.send(&format!("GET {path}"), "").await.text;
+        assert!(shown.contains(wanted) && !shown.contains('\u{202e}'), "{shown}");
+    }
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_webhook_is_paused_by_429_and_stopped_by_410() {
+    let mut world = DeliveryWorld::new().await;
+    world.add(&world.hook.destination("Hook", r#""all_customers": true"#)).await;
+    world.hook.answer_with(429);
+    let asked_at = now().0;
+    world.raise("a1").await;
+    let log = world.log_when("", |log| log.iter().any(|line| line["error"].is_string())).await;
+    let next: quire_proto::id::Millis = log[0]["next_attempt_at"].as_str().unwrap().parse().unwrap();
+    assert!(next.0 >= asked_at + 7_200_000, "{log:?}");
+
+    world.hook.answer_with(410);
+    world.skip_waiting().await;
+    let log = world.log_when("state=failed", |log| log.len() == 1).await;
+    assert!(log[0]["error"].as_str().unwrap().contains("enter a new URL"), "{log:?}");
+    world.raise("a2").await;
+    let log = world.log_when("state=pending", |log| log.len() == 1).await;
+    assert!(log[0]["next_attempt_at"].is_null(), "{log:?}");
+
+    let new = WebhookReceiver::start().await;
+    world.root.expect(200, "PATCH /api/v1/destinations/Hook", &json!({"url": new.url}).to_string()).await;
+    assert_eq!(new.requests.wait_for(1).await[0].json()["alert"], "a2");
+    assert_eq!(world.hook.requests.all().len(), 2);
+    world.admin.stop().await;
+}

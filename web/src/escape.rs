@@ -1,0 +1,15 @@
+//! The escaper of both consoles' templates, which their `askama.toml` names.
+
+use std::fmt;
+
+use askama::filters::{Escaper, Html};
+
+/// Escapes HTML and removes bidirectional controls, which stored readings and sites of earlier releases may have.
+#[derive(Clone, Copy, Debug)]
+pub struct PageEscaper;
+
+impl Escaper for PageEscaper {
+    fn write_escaped_str<W: fmt::Write>(&self, dest: W, text: &str) -> fmt::Result {
+        Html.write_escaped_str(dest, &quire_proto::text::strip_bidi(text))
+    }
+}

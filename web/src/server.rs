@@ -1,0 +1,264 @@
+//! The HTTP server of both consoles, which disconnects clients that send or read too slowly.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, HttpBody as _};
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::serve::Listener;
+use futures::StreamExt as _;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tower::ServiceExt as _;
+
+/// How long a client may take for a request's head, stay idle, or pause while it sends or reads a body.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The slowest upload, in bytes a second.
+const MIN_UPLOAD_RATE: f64 = 4096.0;
+/// A connection ends this long after its last request. Browsers reopen an event stream.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Concurrent requests on one HTTP/2 connection.
+const MAX_STREAMS: u32 = 64;
+
+/// Serves until `stop`, and then until the open requests are answered. Handlers can extract the peer's [`ConnectInfo`].
+pub async fn serve(listener: impl Listener<Addr = SocketAddr>, router: Router, stop: CancellationToken) {
+    serve_within(CLIENT_TIMEOUT, listener, router, stop).await;
+}
+
+async fn serve_within(
+    timeout: Duration,
+    mut listener: impl Listener<Addr = SocketAddr>,
+    router: Router,
+    stop: CancellationToken,
+) {
+    let router = router.layer(from_fn_with_state(timeout, limit_upload_time)).with_state(());
+    let connections = TaskTracker::new();
+    while let Some((stream, peer)) = stop.run_until_cancelled(listener.accept()).await {
+        let stream = WriteTimeout { stream, timeout, stalled: None };
+        connections.spawn(serve_connection(stream, peer, router.clone(), stop.clone()));
+    }
+    drop(listener);
+    connections.close();
+    connections.wait().await;
+}
+
+async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    stream: WriteTimeout<S>,
+    peer: SocketAddr,
+    router: Router,
+    stop: CancellationToken,
+) {
+    let (timeout, requested) = (stream.timeout, Arc::new(Notify::new()));
+    let on_request = Arc::clone(&requested);
+    let service = tower::service_fn(move |mut request: Request<_>| {
+        on_request.notify_one();
+        request.extensions_mut().insert(ConnectInfo(peer));
+        router.clone().oneshot(request.map(Body::new))
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(timeout);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(MAX_STREAMS)
+        .keep_alive_interval(timeout)
+        .keep_alive_timeout(timeout);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
+    // hyper times neither the detection of the protocol nor an idle HTTP/2 connection.
+    let mut is_used = false;
+    let idle = async {
+        while tokio::time::timeout(timeout, requested.notified()).await.is_ok() {
+            is_used = true;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = connection.as_mut() => return,
+        () = idle => {}
+        () = stop.cancelled() => {}
+    }
+    if is_used {
+        connection.as_mut().graceful_shutdown();
+        drop(tokio::time::timeout(RESPONSE_TIMEOUT, connection).await);
+    }
+}
+
+/// Answers 408 if a body pauses or trickles. Only the time for which the handler waits for the body counts.
+async fn limit_upload_time(State(timeout): State<Duration>, request: Request, next: Next) -> Response {
+    if request.body().is_end_stream() {
+        return next.run(request).await;
+    }
+    let is_late = Arc::new(AtomicBool::new(false));
+    let request = request.map(|body| {
+        let start = (body.into_data_stream(), timeout, Arc::clone(&is_late));
+        let chunks = futures::stream::try_unfold(start, move |(mut body, allowance, is_late)| async move {
+            let began = Instant::now();
+            let Ok(chunk) = tokio::time::timeout(allowance, body.next()).await else {
+                is_late.store(true, Ordering::Relaxed);
+                return Err(axum::Error::new("the request arrived too slowly"));
+            };
+            let Some(chunk) = chunk.transpose()? else { return Ok(None) };
+            let earned = Duration::from_secs_f64(chunk.len() as f64 / MIN_UPLOAD_RATE);
+            let allowance = (allowance.saturating_sub(began.elapsed()) + earned).min(timeout);
+            Ok(Some((chunk, (body, allowance, is_late))))
+        });
+        Body::from_stream(chunks)
+    });
+    let response = next.run(request).await;
+    if is_late.load(Ordering::Relaxed) {
+        return (StatusCode::REQUEST_TIMEOUT, "the request arrived too slowly: send it again\n").into_response();
+    }
+    response
+}
+
+/// A stream whose writes fail once the peer has accepted nothing for `timeout`.
+struct WriteTimeout<S> {
+    stream: S,
+    timeout: Duration,
+    stalled: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S> WriteTimeout<S> {
+    fn limit<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            return polled;
+        }
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(self.timeout)));
+        stalled.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+        if polled.is_ready() {
+            self.stalled = None;
+        }
+        self.limit(cx, polled)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.limit(cx, polled)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.limit(cx, polled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::routing::{get, post};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(500);
+    const TEST_LIMIT: Duration = Duration::from_secs(60);
+    const GET: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
+    const POST: &str = "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9000\r\n\r\n";
+
+    /// The server starts after the bytes are sent, so a busy machine cannot make them late.
+    async fn send(router: Router, bytes: &str) -> TcpStream {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        stream.write_all(bytes.as_bytes()).await.unwrap();
+        tokio::spawn(serve_within(TIMEOUT, listener, router, CancellationToken::new()));
+        stream
+    }
+
+    async fn until_closed(mut stream: impl AsyncRead + Unpin) -> String {
+        let mut answer = Vec::new();
+        drop(tokio::time::timeout(TEST_LIMIT, stream.read_to_end(&mut answer)).await.expect("still open"));
+        String::from_utf8_lossy(&answer).into_owned()
+    }
+
+    fn echo() -> Router {
+        Router::new().route("/", post(|body: String| async { body }).get(|| async { "here" }))
+    }
+
+    #[tokio::test]
+    async fn a_client_that_stops_sending_is_disconnected() {
+        let second_head = format!("{GET}GET / HT");
+        let cases = [
+            ("", ""),
+            ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", ""),
+            ("GET / HTTP/1.1\r\n", ""),
+            (GET, "here"),
+            (second_head.as_str(), "here"),
+            (POST, "408"),
+        ];
+        futures::future::join_all(cases.map(|(sent, wanted)| async move {
+            assert!(until_closed(send(echo(), sent).await).await.contains(wanted), "{sent}");
+        }))
+        .await;
+    }
+
+    #[tokio::test]
+    async fn a_body_that_trickles_is_refused() {
+        let (read, mut write) = send(echo(), POST).await.into_split();
+        tokio::spawn(async move {
+            while write.write_all(b"x").await.is_ok() {
+                sleep(TIMEOUT / 7).await;
+            }
+        });
+        assert!(until_closed(read).await.contains("408"));
+    }
+
+    #[tokio::test]
+    async fn a_client_that_stops_reading_releases_its_response() {
+        let released = CancellationToken::new();
+        let held = released.clone();
+        let endless = move || async move {
+            let next = |guard| async { Some((io::Result::Ok(vec![0_u8; 1 << 16]), guard)) };
+            Body::from_stream(futures::stream::unfold(held.drop_guard(), next))
+        };
+        let _open = send(Router::new().route("/", get(endless)), GET).await;
+        assert!(tokio::time::timeout(TEST_LIMIT, released.cancelled()).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_slow_handler_is_not_cut_off() {
+        let slow = || async {
+            sleep(TIMEOUT * 3).await;
+            "done"
+        };
+        assert!(until_closed(send(Router::new().route("/", get(slow)), GET).await).await.ends_with("done"));
+    }
+}
