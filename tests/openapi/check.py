@@ -217,6 +217,16 @@ def record_equipment(admin):
     assert (result["changed"], result["not_used"]) == (1, 1), result
 
 
+def import_fleet(admin):
+    """Imports a machine, and records details of its site and its customer."""
+    sheet = f"Site;Serial;IP Address;Meter Date;Total\n{admin.names['site']};IMPORTED7;127.0.9.7;2026-01-31;900\n"
+    result = admin.call("POST /import", 200, {"file": base64.b64encode(sheet.encode()).decode()})
+    assert (result["machines"], result["meters"]) == (1, 1), result
+    details = {"account_number": "A-1", "contacts": [{"name": "Ann"}]}
+    for owner in ("sites/{site}", "customers/{customer}"):
+        assert admin.call(f"PUT /{owner}/details", 200, details) == details
+
+
 def order_supplies(admin):
     """Orders a supply, and undoes that."""
     first = wait_for("a supply", lambda: admin.call("GET /supplies"))[0]
@@ -365,6 +375,7 @@ def main():
     order_supplies(admin)
     notify(admin)
     manage(admin)
+    import_fleet(admin)
     bill(admin)
     assert not admin.call("POST /recovery", 200, {"action": "finish"})["billing_held"]
     admin.call("POST /recovery", 409, {"action": "accept", "id": "unknown"})

@@ -1,4 +1,4 @@
-// Live refresh, relative times and Copy buttons. Every page also works without this script.
+// Live refresh, the access check, relative times and Copy buttons. Every page also works without this script.
 //
 // When the server reports a change, the page is fetched again and only the differences are applied, so that typed
 // input, focus, open <details> and the scroll position stay.
@@ -98,11 +98,33 @@
     }
   }
 
+  // The URL that answers 204 while the user may still see this page.
+  const accessUrl = document.querySelector("[data-access]")?.dataset.access;
+  const ACCESS_CHECK_MS = 5000;
+  // A form such as Log out ends the access itself, and the check must not cancel its navigation.
+  let navigatedAt = -Infinity;
+  window.addEventListener("beforeunload", () => { navigatedAt = performance.now(); });
+
+  // Empties the page once the login has ended or its rights have changed, and loads what the user may see now.
+  async function checkAccess() {
+    if (!accessUrl || document.hidden) return;
+    const options = { redirect: "manual", signal: AbortSignal.timeout(ACCESS_CHECK_MS) };
+    const answer = await fetch(accessUrl, options).catch(() => null);
+    const hasEnded = answer?.type === "opaqueredirect" || [205, 401].includes(answer?.status);
+    if (!hasEnded || performance.now() - navigatedAt < ACCESS_CHECK_MS) return;
+    const answersForm = document.querySelector("[data-static]");
+    document.body.replaceChildren();
+    if (answersForm) location.replace("/");
+    else location.reload();
+  }
+
   async function fetchAgain() {
     const answer = await fetch(location.href, { headers: { accept: "text/html", "x-quire-refresh": "1" } });
-    if (!answer.ok || answer.redirected) return;
+    if (answer.redirected) return checkAccess();
+    if (!answer.ok && ![403, 404].includes(answer.status)) return;
     const fresh = new DOMParser().parseFromString(await answer.text(), "text/html").querySelector("main");
     const old = document.querySelector("main");
+    if (!answer.ok) return old.replaceWith(fresh ?? old);
     const forms = [...fresh.querySelectorAll("form")];
     const counterpart = (form) => {
       const similar = forms.filter((other) => key(other) === key(form));
@@ -140,6 +162,7 @@
     source.onopen = () => { showState("live", "on"); refresh(); };
     source.onerror = () => {
       showState("not connected", "off");
+      checkAccess();
       // Browsers give up after an error status, such as a proxy's while the server restarts.
       if (source.readyState === EventSource.CLOSED) setTimeout(() => source === events && subscribe(), 5000);
     };
@@ -169,8 +192,14 @@
 
   updateAges();
   setInterval(updateAges, 1000);
+  setInterval(checkAccess, ACCESS_CHECK_MS);
+  document.addEventListener("visibilitychange", checkAccess);
   if (!live || document.querySelector("[data-static]")) return;
   subscribe();
   document.addEventListener("visibilitychange", subscribe);
   window.addEventListener("pagehide", () => events?.close());
 })();
+
+document.addEventListener("click", (event) => {
+  if (event.target.closest("[data-print]")) window.print();
+});

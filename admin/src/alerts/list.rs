@@ -11,6 +11,16 @@ use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
 use crate::model::format_time;
 use crate::store::{AdminStore, ListScope};
 
+/// When the supply of the open alert `a` was ordered, while that order is open.
+macro_rules! ordered_sql {
+    () => {
+        "(SELECT o.ordered_at_ms FROM supply_orders o JOIN supplies p ON p.site = o.site AND p.device = o.device
+              AND p.slot = o.slot AND o.read_at_ms >= p.replaced_at_ms
+          WHERE o.site = a.site AND o.device = a.device AND a.open = 1 AND a.subject LIKE '%/supply/' || o.slot)"
+    };
+}
+pub(crate) use ordered_sql;
+
 /// One alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct AlertLine {
@@ -74,6 +84,10 @@ pub struct AlertLine {
     /// The user or token that acknowledged or snoozed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handled_by: Option<String>,
+    /// When its supply was marked as ordered, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub ordered_at: Option<String>,
     /// The text of the latest note.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
@@ -201,12 +215,12 @@ impl AlertFilter {
     fn page_sql(&self, scope: &ListScope, page: ListPage, now_ms: i64) -> (String, SqlConditions) {
         let ((mut conditions, now), order) = (self.conditions(scope, now_ms), self.order());
         let (state, condition) = (self.state.unwrap_or(AlertView::All).sql(&now), conditions.sql());
-        let page = page.sql(&mut conditions);
+        let (page, ordered) = (page.sql(&mut conditions), ordered_sql!());
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
                     a.notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
-                    e.equipment_id, coalesce(e.managed, 1) AS managed
+                    e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms
              FROM (SELECT a.* FROM alerts a {JOINS} WHERE {state} AND {condition}
                    ORDER BY {order} {page}) a {JOINS}
              LEFT JOIN devices d ON d.site = a.site AND d.id = a.device
@@ -241,9 +255,10 @@ struct AlertDbRow {
     location: Option<String>,
     equipment_id: Option<String>,
     managed: i64,
+    ordered_at_ms: Option<i64>,
 }
 
-fn alert_line(row: AlertDbRow, now_ms: i64) -> AlertLine {
+fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
     let (open, is_acknowledged) = (row.open == 1, row.acknowledged_at_ms > 0);
     let is_snoozed = open && row.snoozed_until_ms > now_ms;
     let work = match () {
@@ -251,7 +266,7 @@ fn alert_line(row: AlertDbRow, now_ms: i64) -> AlertLine {
         () if is_acknowledged => "acknowledged",
         () => "todo",
     };
-    let notes = parse_notes(&row.notes);
+    let notes: Vec<AlertNote> = parse_notes(&row.notes).into_iter().map(|note| AlertNote { by: store.shown_author(note.by), ..note }).collect();
     AlertLine {
         site: row.site,
         id: row.id,
@@ -274,7 +289,8 @@ fn alert_line(row: AlertDbRow, now_ms: i64) -> AlertLine {
         work: open.then_some(work),
         acknowledged_at: is_acknowledged.then(|| format_time(row.acknowledged_at_ms)),
         snoozed_until: is_snoozed.then(|| format_time(row.snoozed_until_ms)),
-        handled_by: (is_acknowledged || is_snoozed).then_some(row.handled_by),
+        handled_by: (is_acknowledged || is_snoozed).then(|| store.shown_author(row.handled_by)),
+        ordered_at: row.ordered_at_ms.map(format_time),
         note: notes.last().map(|note| note.text.clone()),
         notes,
     }
@@ -309,7 +325,7 @@ pub(crate) async fn filtered_alerts(
     let (store, now_ms) = (&scope.store, int(now.0)?);
     let (sql, conditions) = filter.page_sql(scope, page, now_ms);
     let rows: Vec<AlertDbRow> = conditions.query(store.scoped(sql)).fetch_all(&store.read).await?;
-    Ok(rows.into_iter().map(|row| alert_line(row, now_ms)).collect())
+    Ok(rows.into_iter().map(|row| alert_line(store, row, now_ms)).collect())
 }
 
 /// How many alerts that match a filter, whatever its `state`, are to do, acknowledged and snoozed.

@@ -225,6 +225,15 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
     })
 }
 
+/// The ids of the same devices in some open periods, by the key of their site.
+pub(crate) async fn devices_without_meter(store: &AdminStore, sites: &[SitePeriod], now: Millis) -> Result<BTreeMap<i64, Vec<String>>, AdminStoreError> {
+    let mut by_site = BTreeMap::<i64, Vec<String>>::new();
+    for row in missing_rows(store, sites, now, (false, i64::MAX)).await? {
+        by_site.entry(row.site).or_default().push(row.id);
+    }
+    Ok(by_site)
+}
+
 async fn missing_rows(
     store: &AdminStore,
     sites: &[SitePeriod],
@@ -275,7 +284,7 @@ pub async fn billing_checks(
     .fetch_all(&store.read)
     .await?;
     let accepted: BTreeMap<_, _> =
-        accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), by)).collect();
+        accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), store.shown_author(by))).collect();
     let mut found = usage_findings(store, &report).await?;
     let missing = missing_rows(store, &report.sites, now, (true, i64::MAX)).await?;
     found.extend(missing.into_iter().map(|row| missing_finding(store, row)));
@@ -308,7 +317,7 @@ pub async fn billing_checks(
 }
 
 fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
-    let day = |at_ms| period::local(Millis(uint(at_ms)), &store.zone).strftime("%-d %b %Y").to_string();
+    let day = |at_ms| period::local(Millis(uint(at_ms)), &store.zone()).strftime("%-d %b %Y").to_string();
     let what = match row.last_ms() {
         Some(at_ms) => {
             format!("The last meter is of {}. Pages since then go on a later bill.", day(at_ms))
@@ -331,7 +340,7 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
 fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding {
     let (other, day) = (
         format!("{} ({})", open.other_site, open.other_customer),
-        period::long_day(Millis(uint(open.from_ms)), &store.zone),
+        period::long_day(Millis(uint(open.from_ms)), &store.zone()),
     );
     let (kind, what) = match open.unread_pages() {
         Some(pages) => (

@@ -24,7 +24,7 @@ use crate::model::{ActionError, format_time, tally};
 use crate::store::{AdminStore, tallies};
 
 /// The beginning of a manual device's id. The ids that sites give have no hyphen.
-pub(super) const MANUAL_ID_PREFIX: &str = "manual-";
+pub(crate) const MANUAL_ID_PREFIX: &str = "manual-";
 
 pub(crate) fn is_manual(id: &str) -> bool {
     id.starts_with(MANUAL_ID_PREFIX)
@@ -346,7 +346,7 @@ pub async fn typed_meters(
         color: row.color.map(uint),
         restarted: row.restarted == 1,
         is_final: row.locked == 1,
-        by: row.typed_by,
+        by: store.shown_author(row.typed_by),
         typed_at: format_time(row.typed_at_ms),
     };
     Ok(rows.into_iter().map(line).collect())

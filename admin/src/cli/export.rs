@@ -9,6 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use crate::billing::report::UsageReport;
 use crate::cli::print;
 use crate::cli::sites::with_hint;
+use crate::export::cells::DecimalMark;
 use crate::export::columns::{self, LayoutColumn};
 use crate::export::layouts::{
     LAYOUT_COLUMNS, LayoutChange, export_style, layouts, remove_layout, save_layout,
@@ -106,9 +107,21 @@ impl UsageOutputOptions {
 
 #[derive(Args, Debug)]
 pub(super) struct LayoutOptions {
-    /// A column, optionally with its header: "serial=Serial no."; repeat it in the order of the file
+    /// A column, optionally with its header: "serial=Serial no." or "constant:TEXT=Header"; repeat it in the order of the file
     #[arg(long, value_name = "COLUMN[=HEADER]")]
     column: Vec<String>,
+    /// How dates are written, such as DD.MM.YYYY; "" for ISO 8601
+    #[arg(long, value_name = "PATTERN")]
+    date_pattern: Option<String>,
+    /// The decimals of numbers in CSV [default: 0]
+    #[arg(long, value_name = "N")]
+    decimals: Option<u8>,
+    /// What separates the decimals [default: point]
+    #[arg(long, value_enum, ignore_case = true)]
+    decimal_mark: Option<DecimalMark>,
+    /// Give this meter a row of its own, with your code: "mono=BW"; repeat it for each meter
+    #[arg(long, value_name = "METER=CODE", value_parser = parse_meter_code)]
+    meter_code: Vec<(String, String)>,
     /// What separates the cells of CSV [default: comma]
     #[arg(long, value_enum, ignore_case = true)]
     delimiter: Option<CsvDelimiter>,
@@ -151,14 +164,19 @@ pub(super) enum LayoutCommand {
     },
 }
 
+fn parse_meter_code(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(meter, code)| (meter.to_owned(), code.to_owned())).ok_or("write it as in mono=BW")
+}
+
 impl LayoutOptions {
     fn change(&self, name: Option<&String>, customer: Option<&String>) -> LayoutChange {
         let columns = self.column.iter().map(|text| {
             let (column, header) = text.split_once('=').unwrap_or((text, ""));
-            LayoutColumn { column: column.to_owned(), header: header.to_owned() }
+            let (column, value) = column.split_once(':').unwrap_or((column, ""));
+            LayoutColumn { column: column.to_owned(), header: header.to_owned(), value: value.to_owned() }
         });
         let columns = (!self.column.is_empty()).then(|| columns.collect());
-        LayoutChange { name: name.cloned(), customer: customer.cloned(), columns, delimiter: self.delimiter }
+        LayoutChange { name: name.cloned(), customer: customer.cloned(), columns, delimiter: self.delimiter, date_pattern: self.date_pattern.clone(), decimals: self.decimals, decimal_mark: self.decimal_mark, meter_codes: (!self.meter_code.is_empty()).then(|| self.meter_code.iter().cloned().collect()) }
     }
 }
 

@@ -6,11 +6,13 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use serde_json::{Value, json};
 
+use crate::alerts::ordered_sql;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, uint};
 use crate::delivery::destinations::{DestinationKind, DestinationLine};
-use crate::export::layouts::export_style;
+use crate::delivery::feed::feed_message;
+use crate::delivery::statement::{STATEMENT_COLUMNS, statement_text};
 use crate::export::spool::{ExportFile, export_usage, file_name};
 use crate::list::ManagedFilter;
 use crate::model::format_time;
@@ -23,7 +25,7 @@ use crate::store::delivery_queue::covers_sql;
 /// Alerts in one mail or one digest; more go into the next.
 const MAX_ALERTS_PER_MESSAGE: i64 = 500;
 /// A larger bill is not attached to a mail. Base64 makes it 20 MB, which most relays accept.
-const MAX_ATTACHMENT_BYTES: u64 = 14 << 20;
+pub(super) const MAX_ATTACHMENT_BYTES: u64 = 14 << 20;
 
 /// The condition that delivery `q` can be sent at `$1`. It waits while its site's masked fields are being forgotten.
 macro_rules! due_sql {
@@ -60,13 +62,16 @@ pub(super) struct QueuedRow {
     serial: Option<String>,
     location: Option<String>,
     equipment_id: Option<String>,
+    ordered_at_ms: Option<i64>,
 }
 
 /// Up to `$3` deliveries of destination `$2` that are due at `$1`. Tests come first if `$4` is 1, and not at all otherwise.
 const QUEUED_SQL: &str = concat!(
     "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
             s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
-            a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id
+            a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
+    ordered_sql!(),
+    " AS ordered_at_ms
      FROM (SELECT * FROM deliveries q WHERE q.destination = $2 AND (q.kind <> 'test' OR $4 = 1) AND ",
     due_sql!(),
     " ORDER BY q.due_ms, q.key LIMIT $3) q
@@ -81,7 +86,7 @@ const QUEUED_SQL: &str = concat!(
      ORDER BY q.due_ms, q.key"
 );
 
-/// A bill's file.
+/// The file of a bill, a statement or a meter feed.
 pub(super) struct BillFile {
     pub(super) name: String,
     pub(super) content_type: &'static str,
@@ -94,7 +99,7 @@ pub(super) struct BillFile {
 pub(super) struct OutgoingMessage {
     /// The same whenever the message is repeated. A bill with other figures has another one.
     pub(super) id: String,
-    /// `alert`, `digest`, `bill` or `test`.
+    /// `alert`, `digest`, `bill`, `meters` or `test`.
     pub(super) event: &'static str,
     pub(super) subject: String,
     pub(super) text: String,
@@ -110,7 +115,7 @@ impl QueuedRow {
 
     /// False once its alert is gone, or its site or customer is not the destination's.
     pub(super) fn is_deliverable(&self) -> bool {
-        self.kind == "test" || (self.customer.is_some() && (self.alert.is_some() || !self.is_alert()))
+        matches!(self.kind.as_str(), "test" | "meters") || (self.customer.is_some() && (self.alert.is_some() || !self.is_alert()))
     }
 
     fn link(&self, console: &str) -> String {
@@ -146,6 +151,7 @@ impl QueuedRow {
             "serial": self.serial,
             "location": self.location,
             "equipment_id": self.equipment_id,
+            "ordered_at": self.ordered_at_ms.map(format_time),
             "link": self.link(console),
         });
         if let Some(fields) = body.as_object_mut() {
@@ -173,6 +179,7 @@ impl QueuedRow {
             ("Serial number", one_line(&self.serial)),
             ("Equipment ID", one_line(&self.equipment_id)),
             ("Location", one_line(&self.location)),
+            ("Supply ordered", self.ordered_at_ms.map(|at_ms| local(at_ms, zone, "%-d %b %Y")).unwrap_or_default()),
             (if is_cleared { "Cleared" } else { "Opened" }, local(self.at_ms, zone, "%-d %b %Y, %H:%M %Z")),
             ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
         ] {
@@ -263,6 +270,8 @@ pub(super) async fn write_message(
 ) -> anyhow::Result<OutgoingMessage> {
     let (id, console) = (message_id(destination, rows), store.console_url().await?);
     let mut message = match rows {
+        [row] if row.kind == "statement" => return statement_message(store, destination, row, &console, now_ms).await,
+        [row] if row.kind == "meters" => feed_message(store, destination, id, row.at_ms).await?,
         [row] if row.kind == "bill" => bill_message(store, destination, row, &console, now_ms).await?,
         [row] if row.kind == "test" => OutgoingMessage {
             id: id.clone(),
@@ -275,11 +284,41 @@ pub(super) async fn write_message(
             json: json!({"id": id, "event": "test", "destination": destination.name}),
             file: None,
         },
-        _ => alerts_message(destination, rows, &console, &store.zone),
+        _ => alerts_message(destination, rows, &console, &store.zone()),
     };
     message.subject.insert_str(0, "[Quire] ");
     let _ = write!(message.text, "\n-- \nSent to “{}” by {console}/notifications\n", destination.name);
     Ok(message)
+}
+
+/// The managed devices of the final period that a row refers to.
+async fn final_report(store: &AdminStore, row: &QueuedRow, now_ms: i64) -> anyhow::Result<UsageReport> {
+    let query = UsageQuery {
+        customer: Some(one_line(&row.customer)),
+        managed: ManagedFilter::Yes,
+        ..UsageQuery::new(UsagePeriod::Billed(Millis(uint(row.at_ms))))
+    };
+    Ok(usage_report(store, &query, Millis(uint(now_ms))).await?)
+}
+
+async fn statement_message(store: &AdminStore, destination: &DestinationLine, row: &QueuedRow, console: &str, now_ms: i64) -> anyhow::Result<OutgoingMessage> {
+    let (customer, dealer) = (one_line(&row.customer), store.brand().await?.name);
+    let report = final_report(store, row, now_ms).await?;
+    let zone = &report.sites.first().map_or_else(|| store.zone(), |of| of.zone.clone());
+    let month = Month::of_period_end(Millis(uint(row.at_ms)), zone).short();
+    let title = format!("Statement for {customer}, {}", period_words(row.from_ms.unwrap_or_default(), row.at_ms, zone));
+    let export = export_usage(store, &report, destination.style(store).await?.or_columns(STATEMENT_COLUMNS)).await?;
+    let (figures, name) = (statement_text(&report).await?, file_name(Some(&customer), &month, destination.format));
+    let link = format!("{console}/usage/statement?month={month}&customer={}", percent_encode(&customer));
+    let file = BillFile { name, content_type: destination.format.content_type(), export, headers: Vec::new() };
+    Ok(OutgoingMessage {
+        id: bill_id(destination, row, &report).await?,
+        event: "statement",
+        subject: format!("[{dealer}] {title}"),
+        text: format!("{title}\n\n{figures}\nWith a login, you can see the meters of each day:\n{link}\n\n-- \n{dealer}\n"),
+        json: Value::Null,
+        file: Some(file).filter(|file| file.export.bytes <= MAX_ATTACHMENT_BYTES),
+    })
 }
 
 async fn bill_message(
@@ -291,18 +330,11 @@ async fn bill_message(
 ) -> anyhow::Result<OutgoingMessage> {
     let (customer, from_ms) = (one_line(&row.customer), row.from_ms.unwrap_or_default());
     let end = Millis(uint(row.at_ms));
-    let query = UsageQuery {
-        customer: Some(customer.clone()),
-        managed: ManagedFilter::Yes,
-        ..UsageQuery::new(UsagePeriod::Billed(end))
-    };
-    let report = usage_report(store, &query, Millis(uint(now_ms))).await?;
-    let zone = report.sites.first().map_or(&store.zone, |of| &of.zone);
+    let report = final_report(store, row, now_ms).await?;
+    let zone = &report.sites.first().map_or_else(|| store.zone(), |of| of.zone.clone());
     let month = Month::of_period_end(end, zone);
     let (format, is_mail) = (destination.format, destination.kind == DestinationKind::Mail);
-    let mut style = export_style(store, format, destination.layout.as_deref(), destination.delimiter).await?;
-    style.byte_order_mark = is_mail;
-    let export = export_usage(store, &report, style).await?;
+    let export = export_usage(store, &report, destination.style(store).await?).await?;
     let fits = !is_mail || export.bytes <= MAX_ATTACHMENT_BYTES;
     let days = period_words(from_ms, row.at_ms, zone);
     let mut text = format!(
@@ -321,6 +353,10 @@ async fn bill_message(
         ("quire-period-from", format_time(from_ms)),
         ("quire-period-to", format_time(row.at_ms)),
     ];
+    if export.left_out > 0 {
+        let _ = writeln!(text, "\nLeft out: {} without a meter of the layout.", quire_web::counted(&export.left_out, "device"));
+        headers.push(("quire-left-out", export.left_out.to_string()));
+    }
     if may_repeat_bill(store, row).await? {
         text.push_str("\nThe Web Admin was restored from a backup. If you already have a bill for this period, this one replaces it.\n");
         headers.push(("quire-after-restore", "true".to_owned()));

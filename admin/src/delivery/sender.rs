@@ -2,6 +2,7 @@
 //!
 //! It serves several destinations concurrently and each one in order, so a receiver that hangs delays no other.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,10 @@ use crate::delivery::attempts::{
     trim_deliveries,
 };
 use crate::delivery::destinations::{DestinationKind, DestinationLine, destinations};
+use crate::delivery::feed::schedule_feeds;
+use crate::delivery::folder::send_to_folder;
 use crate::delivery::message::{QueuedRow, next_message_rows, write_message};
+use crate::delivery::meter_requests;
 use crate::delivery::relay::stored_relay;
 use crate::delivery::transport::{WebhookTarget, send_mail};
 use crate::jobs::ServerJobKey;
@@ -41,6 +45,7 @@ const RECORD_ATTEMPTS: u32 = 3;
 struct DeliverySender {
     store: AdminStore,
     key: ServerJobKey,
+    feed_dir: Option<PathBuf>,
     /// Marks this server's leases.
     holder: String,
     stop: CancellationToken,
@@ -50,6 +55,7 @@ struct DeliverySender {
 pub(crate) async fn run(
     store: AdminStore,
     key: ServerJobKey,
+    feed_dir: Option<PathBuf>,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
     // Fails only if the process has installed a provider already.
@@ -58,7 +64,7 @@ pub(crate) async fn run(
         Ok(holder) => holder,
         Err(error) => return ("delivery", Err(AdminStoreError::Random(error).into())),
     };
-    let sender = Arc::new(DeliverySender { store, key, holder, stop: stop.clone() });
+    let sender = Arc::new(DeliverySender { store, key, feed_dir, holder, stop: stop.clone() });
     let (mut turns, mut next_trim) = (JoinSet::new(), Instant::now());
     let polling = async {
         loop {
@@ -69,7 +75,7 @@ pub(crate) async fn run(
             tokio::time::sleep(if polled.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
         }
     };
-    stop.run_until_cancelled(polling).await;
+    stop.run_until_cancelled(futures::future::join(polling, meter_requests::run(&sender.store, &sender.key))).await;
     drop(tokio::time::timeout(STOP_TIMEOUT, async { while turns.join_next().await.is_some() {} }).await);
     turns.shutdown().await;
     let release = release_leases(&sender.store, &sender.holder, None, now_ms());
@@ -90,6 +96,7 @@ impl DeliverySender {
             *next_trim = Instant::now() + TRIM_INTERVAL;
         }
         schedule_digests(&self.store, now_ms()).await?;
+        schedule_feeds(&self.store, now_ms()).await?;
         let free = MAX_CONCURRENT_DESTINATIONS.saturating_sub(turns.len());
         for id in lease_destinations(&self.store, &self.holder, free, now_ms()).await? {
             let sender = Arc::clone(self);
@@ -154,6 +161,9 @@ impl DeliverySender {
             )
         };
         let message = write_message(&self.store, destination, rows, now_ms()).await.map_err(unwritten)?;
+        if destination.kind == DestinationKind::Folder {
+            return send_to_folder(self.feed_dir.clone(), &destination.address, message).await;
+        }
         if destination.kind == DestinationKind::Mail {
             let relay = stored_relay(&self.store).await.map_err(|error| unwritten(error.into()))?;
             return send_mail(&self.key, relay, &destination.address, message).await;

@@ -1,4 +1,4 @@
-//! The columns that an export can have: those of the standard CSV file, and the period as calendar days.
+//! The columns that an export can have: those of the standard CSV file, and further ones for layouts.
 
 use quire_proto::input::fold_word;
 use serde::{Deserialize, Serialize};
@@ -14,11 +14,20 @@ const MAX_HEADER_CHARS: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LayoutColumn {
-    /// The column's header in the standard CSV file, `first day`, `last day` or `empty`.
+    /// One of the names that `/api/v1/layout-columns` lists.
     pub(crate) column: String,
     /// Its header in this layout; the column's name if left out.
     #[serde(default)]
     pub(crate) header: String,
+    /// The text of the column `constant`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) value: String,
+}
+
+impl LayoutColumn {
+    pub(crate) fn named(name: &str) -> Self {
+        LayoutColumn { column: name.to_owned(), header: name.to_owned(), value: String::new() }
+    }
 }
 
 /// How the value of a column is read from a line's JSON.
@@ -28,7 +37,9 @@ pub(super) enum CellSource {
     Value(&'static str),
     /// A time in RFC 3339, by its path.
     Time(&'static str),
-    FirstDay,
+    /// The local day of such a time.
+    Day(&'static str),
+    Constant,
     LastDay,
     /// For an import format that expects a column which Quire does not have.
     Empty,
@@ -40,9 +51,15 @@ fn catalogue() -> impl Iterator<Item = (String, CellSource)> {
         (head.to_lowercase(), if is_time { CellSource::Time(path) } else { CellSource::Value(path) })
     });
     let extra = [
-        ("first day", CellSource::FirstDay),
+        ("first day", CellSource::Day("from")),
         ("last day", CellSource::LastDay),
         ("empty", CellSource::Empty),
+        ("constant", CellSource::Constant),
+        ("account number", CellSource::Value("account_number")),
+        ("site account number", CellSource::Value("site_account_number")),
+        ("reading day", CellSource::Day("end.at")),
+        ("meter code", CellSource::Value("meter_code")),
+        ("meter value", CellSource::Value("meter_value")),
     ];
     standard.chain(extra.map(|(name, source)| (name.to_owned(), source)))
 }
@@ -53,9 +70,8 @@ pub(crate) fn names() -> Vec<String> {
 }
 
 /// The columns of the standard CSV file.
-pub(crate) fn standard() -> Vec<LayoutColumn> {
-    let names = USAGE.csv.iter().map(|(head, _)| head.to_lowercase());
-    names.map(|name| LayoutColumn { column: name.clone(), header: name }).collect()
+pub(crate) fn standard() -> Vec<String> {
+    USAGE.csv.iter().map(|(head, _)| head.to_lowercase()).collect()
 }
 
 /// Looks a column up by its name in any letter case, with or without separators.
@@ -72,13 +88,20 @@ pub(super) fn checked(columns: &[LayoutColumn]) -> Result<Vec<LayoutColumn>, Act
     let check = |(position, given): (usize, &LayoutColumn)| {
         let wrong = |why: String| ActionError::Invalid(format!("column {position}: {why}"));
         let unknown = || wrong(format!("`{}` is not one of {}", given.column, names().join(", ")));
-        let (column, _) = find(&given.column).ok_or_else(unknown)?;
+        let (column, source) = find(&given.column).ok_or_else(unknown)?;
         let header = given.header.trim();
         if header.chars().count() > MAX_HEADER_CHARS || header.contains(char::is_control) {
             return Err(wrong(format!("a header is one line of at most {MAX_HEADER_CHARS} characters")));
         }
         let header = if header.is_empty() { column.clone() } else { header.to_owned() };
-        Ok(LayoutColumn { column, header })
+        let value = given.value.trim().to_owned();
+        if value.is_empty() == (source == CellSource::Constant) {
+            return Err(wrong("the column `constant` needs a text, and no other column can have one".to_owned()));
+        }
+        if value.chars().count() > MAX_HEADER_CHARS || value.contains(char::is_control) {
+            return Err(wrong(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters")));
+        }
+        Ok(LayoutColumn { column, header, value })
     };
     (1..).zip(columns).map(check).collect()
 }

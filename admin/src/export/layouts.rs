@@ -3,11 +3,14 @@
 //! A layout belongs to one customer, or all customers share it. Every handle sees the shared ones, and only an
 //! unrestricted one changes them.
 
+use std::collections::BTreeMap;
+
 use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case};
+use crate::export::cells::{CellOptions, DecimalMark};
 use crate::export::columns::{self, LayoutColumn};
 use crate::export::{CsvDelimiter, ExportFormat, ExportStyle};
 use crate::model::ActionError;
@@ -39,6 +42,8 @@ pub(crate) struct LayoutLine {
     pub(crate) customer: Option<String>,
     pub(crate) columns: Vec<LayoutColumn>,
     pub(crate) delimiter: CsvDelimiter,
+    #[serde(flatten)]
+    pub(crate) cells: CellOptions,
     #[serde(skip)]
     customer_key: Option<i64>,
 }
@@ -71,6 +76,13 @@ pub(crate) struct LayoutChange {
     pub(crate) customer: Option<String>,
     pub(crate) columns: Option<Vec<LayoutColumn>>,
     pub(crate) delimiter: Option<CsvDelimiter>,
+    /// Such as `DD.MM.YYYY`; an empty text for ISO 8601.
+    pub(crate) date_pattern: Option<String>,
+    /// The decimals of numbers in CSV, from 0 to 4.
+    pub(crate) decimals: Option<u8>,
+    pub(crate) decimal_mark: Option<DecimalMark>,
+    /// The code of each meter that gets a row of its own, such as `{"mono": "BW"}`. It replaces all codes.
+    pub(crate) meter_codes: Option<BTreeMap<String, String>>,
 }
 
 /// Picks the one of `all` that has an id or a name. `what` names their kind in errors.
@@ -92,14 +104,15 @@ pub(crate) fn pick_by_id_or_name<T>(
 
 /// The layouts in scope, by name.
 pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, AdminStoreError> {
-    type Row = (String, String, Option<i64>, Option<String>, String, String);
+    type Row = (String, String, Option<i64>, Option<String>, String, String, Option<String>);
     let rows: Vec<Row> = sqlx::query_as(store.scoped(
-        "SELECT l.id, l.name, c.key, c.name, l.columns, l.delimiter FROM export_layouts l
+        "SELECT l.id, l.name, c.key, c.name, l.columns, l.delimiter, l.cells FROM export_layouts l
          LEFT JOIN customers c ON c.key = l.customer WHERE l.customer IS NULL OR c.key IS NOT NULL",
     ))
     .fetch_all(&store.read)
     .await?;
-    let line = |(id, name, customer_key, customer, columns, delimiter): Row| LayoutLine {
+    let line = |(id, name, customer_key, customer, columns, delimiter, cells): Row| LayoutLine {
+        cells: cells.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default(),
         id,
         name,
         customer,
@@ -126,10 +139,10 @@ pub(crate) async fn export_style(
 ) -> Result<ExportStyle, ActionError> {
     let layout = match layout.filter(|layout| !layout.is_empty()) {
         Some(wanted) => self::layout(store, wanted).await?,
-        None => LayoutLine { columns: columns::standard(), ..LayoutLine::default() },
+        None => LayoutLine::default(),
     };
     let delimiter = delimiter.unwrap_or(layout.delimiter);
-    Ok(ExportStyle { format, columns: layout.columns, delimiter, byte_order_mark: false })
+    Ok(ExportStyle { format, columns: layout.columns, cells: layout.cells, delimiter, byte_order_mark: false })
 }
 
 /// Adds a layout, or changes the one with the id or name `existing`.
@@ -155,6 +168,13 @@ pub(crate) async fn save_layout(
     line.name = checked_name("layout", change.name.as_ref().unwrap_or(&line.name))?;
     line.columns = columns::checked(change.columns.as_ref().unwrap_or(&line.columns))?;
     line.delimiter = change.delimiter.unwrap_or(line.delimiter);
+    let cells = CellOptions {
+        date_pattern: change.date_pattern.clone().or(line.cells.date_pattern),
+        decimals: change.decimals.unwrap_or(line.cells.decimals),
+        decimal_mark: change.decimal_mark.unwrap_or(line.cells.decimal_mark),
+        meter_codes: change.meter_codes.clone().unwrap_or(line.cells.meter_codes),
+    };
+    line.cells = cells.checked(&line.columns)?;
     let mut others = layouts(store).await?;
     others.retain(|other| other.id != line.id);
     if existing.is_none() && others.len() >= MAX_LAYOUTS {
@@ -168,15 +188,16 @@ pub(crate) async fn save_layout(
     }
     let mut tx = store.begin().await?;
     sqlx::query(
-        "INSERT INTO export_layouts (id, name, customer, columns, delimiter) VALUES ($1, $2, $3, $4, $5)
+        "INSERT INTO export_layouts (id, name, customer, columns, delimiter, cells) VALUES ($1, $2, $3, $4, $5, $6)
          ON CONFLICT (id) DO UPDATE SET name = excluded.name, columns = excluded.columns,
-             delimiter = excluded.delimiter",
+             delimiter = excluded.delimiter, cells = excluded.cells",
     )
     .bind(&line.id)
     .bind(&line.name)
     .bind(line.customer_key)
     .bind(serde_json::json!(line.columns).to_string())
     .bind(word_of(&line.delimiter))
+    .bind(serde_json::json!(line.cells).to_string())
     .execute(&mut *tx)
     .await?;
     let action = if existing.is_some() { "layout.change" } else { "layout.add" };
@@ -197,7 +218,7 @@ pub(crate) async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<St
         "DELETE FROM export_layouts WHERE id = $1 AND NOT EXISTS (SELECT 1 FROM destinations WHERE layout = $1)",
     );
     if delete.bind(&line.id).execute(&mut *tx).await?.rows_affected() == 0 {
-        let why = format!("bills are sent in the layout `{}`: change their destination first", line.name);
+        let why = format!("files are sent in the layout `{}`: change their destination first", line.name);
         return Err(ActionError::Conflict(why));
     }
     let (action, concerns) = ("layout.remove", &line.scope());

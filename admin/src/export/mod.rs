@@ -2,12 +2,15 @@
 //!
 //! `columns` lists what a file can hold, `layouts` stores the users' choices of columns, `writer` writes the two
 //! formats, and `spool` connects a writer to the stream of usage lines. This file has the options of an export.
+//! `cells` has a layout's notation and meter codes, and `feed` writes lifetime meters in place of usage.
 //!
 //! Invariant: memory does not grow with the number of lines.
 //!
 //! Invariant: no text becomes a formula. CSV cells and headers pass `csv_text`, and xlsx cells are typed.
 
+pub(crate) mod cells;
 pub(crate) mod columns;
+pub(crate) mod feed;
 pub(crate) mod layouts;
 pub(crate) mod spool;
 mod writer;
@@ -16,6 +19,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::export::cells::CellOptions;
 use crate::export::columns::LayoutColumn;
 
 /// The type of a file.
@@ -79,8 +83,20 @@ impl CsvDelimiter {
 #[derive(Clone, Debug)]
 pub(crate) struct ExportStyle {
     pub(crate) format: ExportFormat,
+    /// Empty without a layout.
     pub(crate) columns: Vec<LayoutColumn>,
+    pub(crate) cells: CellOptions,
     pub(crate) delimiter: CsvDelimiter,
     /// Begins a CSV file with a byte order mark, by which spreadsheets recognise UTF-8.
     pub(crate) byte_order_mark: bool,
+}
+
+impl ExportStyle {
+    /// With these columns, unless a layout has chosen some.
+    pub(crate) fn or_columns(mut self, names: &[impl AsRef<str>]) -> Self {
+        if self.columns.is_empty() {
+            self.columns = names.iter().map(|name| LayoutColumn::named(name.as_ref())).collect();
+        }
+        self
+    }
 }

@@ -3,6 +3,7 @@
 //! A thread writes the file while the query runs. A slow client or receiver later reads the file, and so holds no
 //! database connection.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::sync::mpsc::sync_channel;
@@ -11,11 +12,13 @@ use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use quire_proto::input::fold_word;
+use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
 use crate::billing::report::UsageReport;
 use crate::billing::usage::UsageLine;
-use crate::export::{ExportFormat, ExportStyle, writer};
+use crate::database::AdminStoreError;
+use crate::export::{ExportFormat, ExportStyle, columns, writer};
 use crate::model::choice::word_of;
 use crate::store::AdminStore;
 
@@ -31,7 +34,9 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub(crate) struct ExportFile {
     pub(crate) file: File,
     pub(crate) bytes: u64,
+    /// The lines of the report that have a row in the file, and those that have none.
     pub(crate) lines: u64,
+    pub(crate) left_out: u64,
 }
 
 /// `usage-acme-2026-12.xlsx`. It has only ASCII letters, digits and hyphens, so that any header can carry it.
@@ -48,6 +53,46 @@ pub(crate) async fn export_usage(
     report: &UsageReport,
     style: ExportStyle,
 ) -> anyhow::Result<ExportFile> {
+    export_lines(store, report, style.or_columns(&columns::standard()), |line| Some(json!(line))).await
+}
+
+/// The account numbers in scope.
+struct AccountNumbers {
+    by_customer: BTreeMap<String, String>,
+    /// With the site's present customer. The number does not apply to the bills of a former one.
+    by_site: BTreeMap<i64, (String, String)>,
+}
+
+impl AccountNumbers {
+    async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
+        let customers = store.scoped("SELECT name, account_number FROM customers WHERE account_number IS NOT NULL");
+        let customers: Vec<(String, String)> = sqlx::query_as(customers).fetch_all(&store.read).await?;
+        let sites = store.scoped(
+            "SELECT s.key, c.name, s.account_number FROM sites s JOIN customers c ON c.key = s.customer
+             WHERE s.account_number IS NOT NULL",
+        );
+        let sites: Vec<(i64, String, String)> = sqlx::query_as(sites).fetch_all(&store.read).await?;
+        let by_site = sites.into_iter().map(|(key, customer, number)| (key, (customer, number))).collect();
+        Ok(AccountNumbers { by_customer: customers.into_iter().collect(), by_site })
+    }
+
+    fn add_to(&self, json: &mut Value, line: &UsageLine) {
+        let Some(customer) = &line.customer else { return };
+        let of_customer = self.by_customer.get(customer);
+        let of_site = self.by_site.get(&line.key).filter(|site| site.0 == *customer).map(|site| &site.1);
+        json["account_number"] = json!(of_customer);
+        json["site_account_number"] = json!(of_site.or(of_customer));
+    }
+}
+
+/// Writes the lines of a report as `to_json` presents them, without those for which it returns `None`.
+pub(super) async fn export_lines(
+    store: &AdminStore,
+    report: &UsageReport,
+    style: ExportStyle,
+    to_json: impl Fn(&UsageLine) -> Option<Value> + Send + 'static,
+) -> anyhow::Result<ExportFile> {
+    let accounts = AccountNumbers::load(store).await?;
     // A command may run without the right to write there.
     let (mut file, scratch) = match tempfile::tempfile_in(&store.dir) {
         Ok(file) => (file, store.dir.clone()),
@@ -55,14 +100,19 @@ pub(crate) async fn export_usage(
     };
     let (batches, queued) = sync_channel::<Vec<UsageLine>>(QUEUED_BATCHES);
     let writing = tokio::task::spawn_blocking(move || {
-        let lines = queued
-            .into_iter()
-            .flatten()
-            .map(|line| (serde_json::to_value(&line).unwrap_or_default(), line.zone));
+        let mut left_out = 0;
+        let lines = queued.into_iter().flatten().flat_map(|line| {
+            let rows = to_json(&line).map_or_else(Vec::new, |mut json| {
+                accounts.add_to(&mut json, &line);
+                style.cells.rows(json)
+            });
+            left_out += u64::from(rows.is_empty());
+            rows.into_iter().zip(std::iter::repeat(line.zone))
+        });
         writer::write(&file, &style, &scratch, lines)?;
         let bytes = file.stream_position()?;
         file.rewind()?;
-        anyhow::Ok((file, bytes))
+        anyhow::Ok((file, bytes, left_out))
     });
     let (mut batch, mut lines) = (Vec::new(), 0);
     let each = |line: UsageLine| {
@@ -77,8 +127,8 @@ pub(crate) async fn export_usage(
     // A writer that has stopped reports its own error.
     drop(batches.send(batch));
     drop(batches);
-    let (file, bytes) = writing.await?.context("write the export")?;
-    read.map(|()| ExportFile { file, bytes, lines })
+    let (file, bytes, left_out) = writing.await?.context("write the export")?;
+    read.map(|()| ExportFile { file, bytes, lines: lines - left_out, left_out })
 }
 
 /// Streams the rest of a file, reading only as fast as the receiver takes it.

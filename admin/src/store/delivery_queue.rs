@@ -7,14 +7,17 @@ use crate::database::{AdminStoreError, int};
 use crate::model::period::Period;
 use crate::store::AdminStore;
 
-/// The condition that destination `d` is for the customer in the SQL expression `$customer`.
+/// The condition that destination `d` is for the customer in the SQL expression `$customer`, and that its subscriber, if it has
+/// one, still sees that customer.
 macro_rules! covers_sql {
     ($customer:literal) => {
         concat!(
             "(d.all_customers = 1 OR EXISTS
                  (SELECT 1 FROM destination_customers g WHERE g.owner = d.id AND g.customer = ",
             $customer,
-            "))"
+            ")) AND (d.subscriber IS NULL OR EXISTS (SELECT 1 FROM user_rights u WHERE u.key = d.subscriber AND u.customer IN (0, ",
+            $customer,
+            ")))"
         )
     };
 }
@@ -58,7 +61,7 @@ pub(crate) async fn queue_alert(
     insert.bind(alert.to_owned()).bind(at_ms).bind(now_ms()).execute(&mut **tx).await.map(drop)
 }
 
-/// Queues a customer's final period for the destinations that receive its bills. A repeated call queues nothing.
+/// Queues a customer's final period for the destinations that receive its bills or statements. A repeated call queues nothing.
 pub(crate) async fn queue_bill(
     tx: &mut Transaction<'_, Any>,
     customer: i64,
@@ -67,7 +70,8 @@ pub(crate) async fn queue_bill(
     let (from_ms, to_ms) = (int(period.from.0)?, int(period.to.0)?);
     let insert = sqlx::query(concat!(
         "INSERT INTO deliveries (destination, event, kind, customer, from_ms, at_ms, queued_at_ms, due_ms)
-         SELECT d.id, $1, 'bill', $2, $3, $4, $5, $5 FROM destinations d WHERE d.sends = 'bills' AND ",
+         SELECT d.id, $1, CASE WHEN d.sends = 'bills' THEN 'bill' ELSE 'statement' END, $2, $3, $4, $5, $5
+         FROM destinations d WHERE d.sends IN ('bills', 'statements') AND ",
         covers_sql!("$2"),
         " ON CONFLICT (destination, event) DO NOTHING"
     ));

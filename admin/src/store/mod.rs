@@ -8,8 +8,11 @@
 
 pub mod accounts;
 pub mod audit;
+pub(crate) mod brand;
 pub mod customers;
+pub(crate) mod dealer;
 pub(crate) mod delivery_queue;
+pub mod details;
 pub mod device_query;
 mod devices;
 pub(crate) mod faces;
@@ -55,11 +58,14 @@ pub struct AdminStore {
     /// Where support bundles are.
     pub(crate) bundles: PathBuf,
     /// By whose midnight months begin.
-    pub(crate) zone: TimeZone,
+    zone: watch::Sender<TimeZone>,
     changes: watch::Sender<u64>,
     /// The customers that this handle sees.
     scope: Arc<CustomerScope>,
     actor: Arc<AuditActor>,
+    /// Set for a customer's viewer.
+    pub(crate) customer_view: Option<Arc<brand::DealerBrand>>,
+    account: Arc<accounts::grantor::ActingAccount>,
 }
 
 impl AdminStore {
@@ -76,23 +82,23 @@ impl AdminStore {
             made.map_err(sqlx::Error::Io)?;
         }
         let (kind, [write, read, streams]) = database::open(&file, server).await?;
-        let zone: Option<String> =
-            sqlx::query_scalar("SELECT time_zone FROM history").fetch_one(&read).await?;
-        let zone = zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or(TimeZone::UTC);
         let (dir, bundles) = (dir.to_owned(), dir.join("bundles"));
         let (scope, actor) = (Arc::new(CustomerScope::All), Arc::new(AuditActor::command_line()));
         let store = AdminStore {
             scope,
             actor,
+            account: Arc::default(),
             kind,
             write,
             read,
             streams,
             dir,
             bundles,
-            zone,
+            zone: watch::Sender::new(TimeZone::UTC),
+            customer_view: None,
             changes: watch::Sender::new(0),
         };
+        store.reload_zone().await?;
         store.refold_site_names().await?;
         store.backfill_search().await?;
         Ok(store)

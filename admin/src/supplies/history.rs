@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quire_coordinator::metering::serial_in;
-use quire_proto::reading::{SupplyState, percent};
+use quire_coordinator::metering::levels::{SupplyView, is_jump};
 use quire_proto::store::Tally;
 
-use crate::supplies::forecast::{DAY_MS, LevelSample, SMALLEST_REPLACEMENT};
+use crate::supplies::forecast::{DAY_MS, LevelSample};
 
 /// Supplies of one device. The largest device in the recordings has 30.
 const MAX_SLOTS: usize = 64;
@@ -28,48 +27,11 @@ const FIXED_COLUMNS: usize = 3;
 #[derive(Message)]
 struct SuppliesOnly {
     #[prost(message, repeated, tag = "3")]
-    supplies: Vec<SupplyLevelOnly>,
-}
-
-#[derive(Message)]
-struct SupplyLevelOnly {
-    #[prost(uint32, tag = "1")]
-    index: u32,
-    #[prost(bytes = "bytes", tag = "2")]
-    name: Bytes,
-    #[prost(uint64, optional, tag = "5")]
-    level: Option<u64>,
-    #[prost(uint64, optional, tag = "6")]
-    max: Option<u64>,
-    #[prost(uint32, optional, tag = "8")]
-    percent: Option<u32>,
-    #[prost(uint32, tag = "9")]
-    state: u32,
-}
-
-/// A supply in one reading, as one number: the level in bits 0 to 6, the state in bits 7 and 8, and a hash of the serial
-/// number above. Each part is 0 if it is not known.
-fn pack(supply: &SupplyLevelOnly) -> u64 {
-    let state = SupplyState::ALL.get(supply.state as usize);
-    let level = supply.percent.map(u64::from).or_else(|| percent(supply.level?, supply.max?).map(u64::from));
-    let level = level.or((state == Some(&SupplyState::Empty)).then_some(0));
-    let state = match state {
-        Some(SupplyState::Ok | SupplyState::Some) => 1,
-        Some(SupplyState::Low | SupplyState::Empty) => 2,
-        _ => 0,
-    };
-    let serial = std::str::from_utf8(&supply.name).ok().and_then(serial_in);
-    let hash =
-        serial.map(|serial| serial.bytes().fold(0, |hash, byte| (hash * 131 + u64::from(byte)) % 65_521));
-    from_option(level.map(|level| level.min(100))) | state << 7 | from_option(hash) << 9
+    supplies: Vec<SupplyView>,
 }
 
 fn from_option(value: Option<u64>) -> u64 {
     value.map_or(0, |value| value.saturating_add(1))
-}
-
-fn is_jump(before: u64, after: u64) -> bool {
-    before >> 7 != after >> 7 || (before & 127).abs_diff(after & 127) >= u64::from(SMALLEST_REPLACEMENT)
 }
 
 /// The stored form: the rows one after another, each value as its difference from the row before.
@@ -125,7 +87,7 @@ impl SupplyHistory {
         }
         let stands = Tally::decode(tally).unwrap_or_default().stands;
         let used = |counter| from_option(stands.iter().find(|it| it.counter == counter).map(|it| it.used));
-        let packed = |slot: &u32| supplies.iter().find(|supply| supply.index == *slot).map_or(0, pack);
+        let packed = |slot: &u32| supplies.iter().find(|supply| supply.index == *slot).map_or(0, LevelSample::pack);
         let row =
             [at_ms, used(TOTAL), used(COLOR)].into_iter().chain(self.slots.iter().map(packed)).collect();
         match self.rows.binary_search_by_key(&at_ms, |row| row[0]) {
@@ -165,14 +127,7 @@ impl SupplyHistory {
         let Some(position) = self.slots.iter().position(|other| *other == slot) else { return Vec::new() };
         let pages_column = if is_color && self.rows.iter().all(|row| row[2] > 0) { 2 } else { 1 };
         let sample = |row: &Vec<u64>| {
-            let packed = row[FIXED_COLUMNS + position];
-            LevelSample {
-                at_ms: row[0],
-                pages: row[pages_column].checked_sub(1),
-                percent: ((packed & 127) as u8).checked_sub(1),
-                is_low: (packed >> 7 & 3).checked_sub(1).map(|state| state == 1),
-                serial: ((packed >> 9) as u16).checked_sub(1),
-            }
+            LevelSample { pages: row[pages_column].checked_sub(1), ..LevelSample::unpack(row[0], row[FIXED_COLUMNS + position]) }
         };
         self.rows.iter().map(sample).collect()
     }
@@ -189,7 +144,7 @@ mod tests {
         let mut history = SupplyHistory::default();
         for hour in 0..hours {
             let toner =
-                SupplyLevelOnly { index: 7, percent: Some(level(hour)), ..SupplyLevelOnly::default() };
+                SupplyView { index: 7, percent: Some(level(hour)), ..SupplyView::default() };
             history.add(hour * HOUR_MS, SuppliesOnly { supplies: vec![toner] }.encode_to_vec(), &[]);
             if hour % 24 == 23 {
                 history.thin_out(hour * HOUR_MS);

@@ -48,7 +48,7 @@ pub struct SupplyPlace {
     pub index: u32,
     /// The device's description of the supply.
     pub name: String,
-    /// From the description, if that has one.
+    /// The dealer's number for the model, or else the one in the description.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[sqlx(rename = "part")]
     pub part_number: Option<String>,
@@ -197,7 +197,7 @@ impl SupplyRow {
         "p.percent, p.fills, p.state, p.empty_at_ms, p.earliest_ms, p.latest_ms, p.read_at_ms,
         o.ordered_at_ms, o.ordered_by";
 
-    fn line(self, now: Millis) -> SupplyLine {
+    fn line(self, store: &AdminStore, now: Millis) -> SupplyLine {
         SupplyLine {
             place: self.place,
             managed: self.managed != 0,
@@ -210,7 +210,7 @@ impl SupplyRow {
             empty_latest: self.latest_ms.map(format_time),
             read_at: format_time(self.read_at_ms),
             ordered_at: self.ordered_at_ms.map(format_time),
-            ordered_by: self.ordered_by,
+            ordered_by: self.ordered_by.map(|by| store.shown_author(by)),
         }
     }
 }
@@ -260,7 +260,7 @@ pub(crate) async fn supplies(
     let rows: Vec<SupplyRow> =
         selection.rows(SupplyRow::COLUMNS, &order_join()).fetch_all(&store.read).await?;
     let count = selection.count(store, rows.len()).await?;
-    Ok((rows.into_iter().map(|row| row.line(now)).collect(), count))
+    Ok((rows.into_iter().map(|row| row.line(store, now)).collect(), count))
 }
 
 /// A page of replaced cartridges, and the length of their list.
@@ -288,7 +288,7 @@ pub(crate) async fn each_supply(
     let selection = select_supplies(scope, query, ListedTable::Supplies, now).await?;
     let mut rows = selection.rows::<SupplyRow>(SupplyRow::COLUMNS, &order_join()).fetch(&store.read);
     while let Some(row) = rows.try_next().await? {
-        each(&row.line(now))?;
+        each(&row.line(store, now))?;
     }
     Ok(())
 }

@@ -50,7 +50,8 @@ impl OrderAction {
 }
 
 #[derive(sqlx::FromRow)]
-struct FoundSupply {
+pub(super) struct FoundSupply {
+    pub(super) site_name: String,
     site: i64,
     device: String,
     serial: Option<String>,
@@ -61,7 +62,7 @@ struct FoundSupply {
 }
 
 impl FoundSupply {
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         format!("`{}` of the device {}", self.name, self.serial.as_ref().unwrap_or(&self.device))
     }
 }
@@ -70,7 +71,7 @@ async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupp
     let SupplyName { site, device, index } = named;
     for condition in ["l.id = $2", "l.serial = lower($2) AND l.expired_at_ms = 0"] {
         let mut found: Vec<FoundSupply> = sqlx::query_as(store.scoped(format!(
-            "SELECT p.site, p.device, d.serial, p.name, p.read_at_ms, p.replaced_at_ms, o.ordered_by
+            "SELECT s.name AS site_name, p.site, p.device, d.serial, p.name, p.read_at_ms, p.replaced_at_ms, o.ordered_by
              FROM sites s JOIN device_list l ON l.site = s.key JOIN devices d ON d.site = l.site AND d.id = l.id
              JOIN supplies p ON p.site = l.site AND p.device = l.id LEFT JOIN supply_orders o ON {OPEN_ORDER_SQL}
              WHERE s.folded = $1 AND s.revoked_at_ms IS NULL AND {condition} AND p.slot = $3 LIMIT 2"
@@ -96,13 +97,8 @@ async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupp
     )))
 }
 
-/// Orders supplies or undoes their orders: all of them, or none. Returns how many different ones they are.
-pub(crate) async fn change_orders(
-    store: &AdminStore,
-    action: OrderAction,
-    supplies: &[SupplyName],
-    now: Millis,
-) -> Result<usize, ActionError> {
+/// Supplies in scope, by site, device and index.
+pub(super) async fn find_supplies(store: &AdminStore, supplies: &[SupplyName]) -> Result<BTreeMap<(i64, String, u32), FoundSupply>, ActionError> {
     if !(1..=MAX_SUPPLIES).contains(&supplies.len()) {
         return Err(ActionError::Invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
     }
@@ -112,6 +108,17 @@ pub(crate) async fn change_orders(
         let supply = find_supply(store, named).await?;
         found.insert((supply.site, supply.device.clone(), named.index), supply);
     }
+    Ok(found)
+}
+
+/// Orders supplies or undoes their orders: all of them, or none. Returns how many different ones they are.
+pub(crate) async fn change_orders(
+    store: &AdminStore,
+    action: OrderAction,
+    supplies: &[SupplyName],
+    now: Millis,
+) -> Result<usize, ActionError> {
+    let found = find_supplies(store, supplies).await?;
     let mut tx = store.begin().await?;
     for ((site, device, index), supply) in &found {
         let (sql, audited) = match action {

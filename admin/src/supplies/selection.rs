@@ -18,6 +18,7 @@ use crate::list::{ListPage, ManagedFilter};
 use crate::model::ActionError;
 use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
+use crate::supplies::model_parts::MODEL_PART_SQL;
 
 /// A supply is to be ordered if it is empty within this time.
 const DUE_WITHIN_MS: u64 = 14 * DAY_MS;
@@ -142,6 +143,8 @@ pub(super) struct SupplySelection<'q> {
     /// Those that the index of the list's order can answer.
     row_conditions: Vec<String>,
     walks_index: bool,
+    /// The dealer's part numbers in lower case, if the search or the order depends on them.
+    own_parts: Vec<String>,
 }
 
 /// A site's key, and its own and its customer's name in lower case.
@@ -157,6 +160,11 @@ fn is_supply_keyword(term: &str) -> bool {
     SupplyState::from_word(term).is_some()
         || SupplyKind::from_word(term).is_some()
         || ["waste", "black", "cyan", "magenta", "yellow"].contains(&term)
+}
+
+/// The dealer's part number for the supply `p`. It reads the device's large row, so lists use it only where they must.
+fn own_part_sql() -> String {
+    format!("(SELECT n.part FROM devices d JOIN model_parts n ON {MODEL_PART_SQL} WHERE d.site = p.site AND d.id = p.device)")
 }
 
 /// The sites of a list. Revoked sites get no supplies.
@@ -183,7 +191,11 @@ pub(super) async fn select_supplies<'q>(
         device_conditions: SqlConditions::new(store.kind),
         row_conditions: Vec::new(),
         walks_index: false,
+        own_parts: Vec::new(),
     };
+    if !query.text.is_empty() || query.sort == SupplySort::Part {
+        selection.own_parts = sqlx::query_scalar("SELECT DISTINCT lower(part) FROM model_parts").fetch_all(&store.read).await?;
+    }
     selection.narrow_devices(&sites);
     selection.narrow_kind()?;
     if query.sort == SupplySort::Date && query.page != ListPage::ALL && query.device.is_none() {
@@ -217,11 +229,15 @@ impl SupplySelection<'_> {
             let [device, supply, title, location, other] =
                 ["l.search", "p.search", "l.title", "l.location", "q.search"]
                     .map(|text| conditions.contains(text, &term));
+            let or_own_part = match self.own_parts.iter().any(|part| part.contains(&term)) {
+                true => format!(" OR {}", conditions.contains(&format!("lower({})", own_part_sql()), &term)),
+                false => String::new(),
+            };
             // A device's text has the names of all its supplies. A word from one of them does not find the others.
             conditions.and(format!(
-                "({device} OR l.site + 0 IN ({named}))
+                "(({device} OR l.site + 0 IN ({named}))
                  AND ({supply} OR {title} OR {location} OR l.site + 0 IN ({named}) OR NOT EXISTS
-                      (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND {other}))"
+                      (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND {other})){or_own_part})"
             ));
         }
     }
@@ -344,13 +360,14 @@ impl SupplySelection<'_> {
     ) -> QueryAs<'static, Any, R, sqlx::any::AnyArguments> {
         let (query, of_supplies) = (self.query, self.table == ListedTable::Supplies);
         let (row, time) = if of_supplies { ("p", "p.urgency") } else { ("c", "c.replaced_at_ms") };
+        let part = if self.own_parts.is_empty() { "p.part".to_owned() } else { format!("coalesce({}, p.part)", own_part_sql()) };
         let key = match query.sort {
             SupplySort::Customer => Some(
                 "(SELECT u.folded || ' ' || s.folded FROM sites s JOIN customers u ON u.key = s.customer WHERE s.key = l.site)",
             ),
             SupplySort::Device => Some("l.title"),
             SupplySort::Location => Some("l.location"),
-            SupplySort::Part => Some("p.part"),
+            SupplySort::Part => Some(part.as_str()),
             SupplySort::Level if of_supplies => {
                 Some("CASE WHEN p.fills = 1 THEN 100 - p.percent ELSE p.percent END")
             }
@@ -367,11 +384,12 @@ impl SupplySelection<'_> {
         self.statement(format!(
             "SELECT u.name AS customer, s.name AS site, p.device, d.vendor, d.model, d.serial,
                     coalesce(t.location, d.location) AS location, e.equipment_id, coalesce(e.managed, 1) AS managed,
-                    p.slot, p.name, p.part, p.kind, p.color, {columns}
+                    p.slot, p.name, coalesce(n.part, p.part) AS part, p.kind, p.color, {columns}
              FROM (SELECT {row}.site AS of_site, {row}.device AS of_device, {row}.slot AS of_slot, {time} AS sort_time,
                           {} AS sort_key {} ORDER BY {order} LIMIT {limit} OFFSET {offset}) k
              LEFT JOIN supplies p ON p.site = k.of_site AND p.device = k.of_device AND p.slot = k.of_slot
              LEFT JOIN devices d ON d.site = k.of_site AND d.id = k.of_device
+             LEFT JOIN model_parts n ON {MODEL_PART_SQL}
              LEFT JOIN typed t ON t.site = k.of_site AND t.device = k.of_device
              LEFT JOIN equipment e ON e.site = k.of_site AND e.device = k.of_device
              LEFT JOIN sites s ON s.key = k.of_site LEFT JOIN customers u ON u.key = s.customer {joins}

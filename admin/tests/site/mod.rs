@@ -100,6 +100,7 @@ pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
         web: Default::default(),
         time_zone,
         backups: Default::default(),
+        feed_dir: Some(dir.join("feeds")),
         settings: String::new(),
     }
 }

@@ -12,6 +12,7 @@ mod machines_api;
 mod meters;
 mod month_end;
 mod periods;
+mod requests;
 mod statement;
 mod usage;
 
@@ -47,6 +48,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(machines::routes())
         .merge(month_end::routes())
         .merge(statement::routes())
+        .merge(requests::routes())
         .merge(machines_api::routes())
         .merge(api::routes())
 }
@@ -76,7 +78,7 @@ impl UsageParams {
     /// The month that was asked for, or else the last whole one.
     pub(crate) fn month(&self, store: &AdminStore) -> Result<Month, ActionError> {
         match self.month.as_str() {
-            "" => Ok(Month::last_complete(&store.zone, clock::now())),
+            "" => Ok(Month::last_complete(&store.zone(), clock::now())),
             month => month.parse().map_err(ActionError::Invalid),
         }
     }
@@ -92,7 +94,7 @@ impl UsageParams {
             None => UsagePeriod::Month(self.month(store)?),
             Some(_) if !self.month.is_empty() => return invalid("give either `month`, or `from` and `to`"),
             Some(_) => UsagePeriod::Exact(
-                Period::between(from, to, &store.zone, clock::now()).map_err(ActionError::Invalid)?,
+                Period::between(from, to, &store.zone(), clock::now()).map_err(ActionError::Invalid)?,
             ),
         };
 
@@ -180,7 +182,7 @@ fn meter_fields(first: &[(&str, &str)]) -> [ChangeField; 2] {
         ChangeField::select(name, label, [first, &[("false", no), ("true", yes)]].concat())
     };
     [
-        field("large_twice", "A3 pages count", "Once", "Twice"),
+        field("large_twice", "A3 pages count", "As on the machine", "Twice"),
         field("unclassified_as_mono", "Unclassified pages", "Stay unclassified", "Count as monochrome"),
     ]
 }

@@ -1,8 +1,10 @@
 //! The statement of a machine or a customer, as a page to print and as CSV.
 
 use askama::Template;
+use axum::extract::Form;
+use quire_web::Notice;
 use quire_web::columns::Column;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::billing::report::UsageReport;
 use crate::billing::statement::{StatementLine, StatementMeter, statement};
@@ -10,10 +12,12 @@ use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::clock;
 use crate::console::billing::{UsageParams, count_text, cursor_of, local_time, pinned_report, signed_text};
 use crate::console::list::{CsvDownload, ListAddress, ListRequest, parse_cursor};
-use crate::console::pages::{FormResult, render};
+use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::delivery::statement::{is_subscribed, set_subscribed};
 use crate::list::PAGE_ROWS;
 use crate::store::AdminStore;
+use crate::store::brand::DealerBrand;
 
 const COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
@@ -29,13 +33,15 @@ const COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn routes() -> RouteTable {
-    RouteTable::default().get("/usage/statement", RouteAccess::Viewer, show)
+    RouteTable::default().get("/usage/statement", RouteAccess::Viewer, show).post("/account/statements", RouteAccess::User, subscribe)
 }
 
 #[derive(Template)]
 #[template(path = "billing/statement.html")]
 struct StatementPage {
     frame: PageFrame,
+    brand: DealerBrand,
+    is_subscribed: bool,
     address: ListAddress,
     month: String,
     standing: String,
@@ -106,6 +112,8 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let has_next = list.address.cut(&mut lines).next.is_some();
     render(&StatementPage {
         frame: caller.frame(),
+        brand: store.brand().await?,
+        is_subscribed: is_subscribed(store).await?,
         month: list.address.parse::<UsageParams>()?.month(store)?.short(),
         standing: report.standing(clock::now()).unwrap_or_default(),
         sum: report.sums().await?.pop().unwrap_or_default(),
@@ -116,4 +124,18 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         lines,
         address: list.address,
     })
+}
+
+#[derive(Deserialize)]
+struct SubscriptionForm {
+    by_mail: bool,
+}
+
+async fn subscribe(caller: AdminCaller, Form(form): Form<SubscriptionForm>) -> FormResult {
+    let done = match set_subscribed(&caller.store, form.by_mail).await {
+        Ok(()) if form.by_mail => format!("Each statement is sent to {} when it is final.", caller.name()),
+        Ok(()) => "You get no more statements by mail.".to_owned(),
+        Err(error) => return refuse_at("/usage/statement", error),
+    };
+    Ok(Notice::success(done).redirect("/usage/statement"))
 }

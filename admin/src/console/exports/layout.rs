@@ -1,20 +1,26 @@
 //! The form of an export layout. It needs no script: a row's number sets its position, and a button adds rows.
 
 use askama::Template;
-use axum::extract::{Form, Path};
+use axum::extract::{Form, Path, Query};
 use quire_web::Notice;
 
 use crate::console::manage::rights::{PostedFields, field};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::export::CsvDelimiter;
+use crate::export::cells::METERS;
 use crate::export::columns::{self, LayoutColumn};
 use crate::export::layouts::{LayoutChange, LayoutLine, layout, remove_layout, save_layout};
 use crate::model::choice::{parse_choice, word_of};
 
 /// The columns with which a new layout begins.
-const SUGGESTED: [&str; 8] =
-    ["customer", "serial", "equipment id", "model", "last day", "total", "mono", "color"];
+const SUGGESTED: &[&str] =
+    &["customer", "serial", "equipment id", "model", "last day", "total", "mono", "color", "unclassified"];
+/// The same for one row for each meter, and the codes of the meters that add up to the total.
+const SUGGESTED_BY_METER: &[&str] = &["account number", "equipment id", "serial", "reading day", "meter code", "meter value"];
+const SUGGESTED_CODES: [(&str, &str); 3] = [("mono", "BW"), ("color", "COLOR"), ("unclassified", "OTHER")];
+const DECIMALS: [(u8, &str); 5] = [(0, "None"), (1, "1"), (2, "2"), (3, "3"), (4, "4")];
+const DECIMAL_MARKS: [(&str, &str); 2] = [("point", "Point: 1250.00"), ("comma", "Comma: 1250,00")];
 /// Empty rows below the chosen columns.
 const SPARE_ROWS: usize = 4;
 
@@ -80,10 +86,22 @@ impl LayoutPage {
         CsvDelimiter::CHOICES[1..].to_vec()
     }
 
-    /// Column and header of each row of the form.
-    fn rows(&self) -> Vec<(String, String)> {
+    fn decimal_mark(&self) -> String {
+        word_of(&self.typed.decimal_mark.unwrap_or_default())
+    }
+
+    fn code(&self, meter: &str) -> &str {
+        self.typed.meter_codes.as_ref().and_then(|codes| codes.get(meter)).map_or("", String::as_str)
+    }
+
+    fn has_codes(&self) -> bool {
+        METERS.iter().any(|meter| !self.code(meter.0).is_empty())
+    }
+
+    /// Column, header and constant of each row of the form.
+    fn rows(&self) -> Vec<(String, String, String)> {
         let chosen = self.typed.columns.iter().flatten().map(|row| {
-            (row.column.clone(), if row.header == row.column { String::new() } else { row.header.clone() })
+            (row.column.clone(), if row.header == row.column { String::new() } else { row.header.clone() }, row.value.clone())
         });
         chosen.chain(std::iter::repeat_n(Default::default(), SPARE_ROWS)).collect()
     }
@@ -93,12 +111,15 @@ impl LayoutPage {
 fn posted_columns(fields: &PostedFields) -> Vec<LayoutColumn> {
     let all =
         |name: &'static str| fields.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.trim());
+    let mut values = all("value");
     let mut rows: Vec<((i64, i64), LayoutColumn)> = Vec::new();
     for (row, (position, (column, header))) in
         (1_i64..).zip(all("position").zip(all("column").zip(all("header"))))
     {
         let position: i64 = position.parse().unwrap_or(row);
-        let column = LayoutColumn { column: column.to_owned(), header: header.to_owned() };
+        // The form hides this field for other columns.
+        let value = values.next().filter(|_| column == "constant").unwrap_or_default().to_owned();
+        let column = LayoutColumn { column: column.to_owned(), header: header.to_owned(), value };
         rows.extend(
             (!column.column.is_empty()).then(|| ((position, position.saturating_sub(row).signum()), column)),
         );
@@ -113,6 +134,10 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
         customer: Some(field(fields, "customer").to_owned()),
         columns: Some(posted_columns(fields)),
         delimiter: parse_choice("delimiter", field(fields, "delimiter"))?,
+        date_pattern: Some(field(fields, "date_pattern").to_owned()),
+        decimals: field(fields, "decimals").parse().ok(),
+        decimal_mark: parse_choice("decimal_mark", field(fields, "decimal_mark"))?,
+        meter_codes: Some(METERS.map(|(meter, _)| (meter.to_owned(), field(fields, meter).to_owned())).into()),
     };
     let id = existing.as_ref().map(|line| line.id.clone());
     let page = LayoutPage::new(caller, existing, typed).await?;
@@ -128,9 +153,14 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
     }
 }
 
-async fn show_new(caller: AdminCaller) -> FormResult {
-    let columns = SUGGESTED.map(|name| LayoutColumn { column: name.to_owned(), header: String::new() });
-    let typed = LayoutChange { columns: Some(columns.into()), ..LayoutChange::default() };
+async fn show_new(caller: AdminCaller, Query(asked): Query<PostedFields>) -> FormResult {
+    let by_meter = field(&asked, "rows") == "meters";
+    let names = if by_meter { SUGGESTED_BY_METER } else { SUGGESTED };
+    let typed = LayoutChange {
+        columns: Some(names.iter().copied().map(LayoutColumn::named).collect()),
+        meter_codes: by_meter.then(|| SUGGESTED_CODES.map(|(meter, code)| (meter.to_owned(), code.to_owned())).into()),
+        ..LayoutChange::default()
+    };
     render(&LayoutPage::new(&caller, None, typed).await?)
 }
 
@@ -140,9 +170,9 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
 
 async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
     let line = layout(&caller.store, &wanted).await?;
-    let LayoutLine { name, customer, columns, delimiter, .. } = line.clone();
+    let LayoutLine { name, customer, columns, delimiter, cells, .. } = line.clone();
     let typed =
-        LayoutChange { name: Some(name), customer, columns: Some(columns), delimiter: Some(delimiter) };
+        LayoutChange { name: Some(name), customer, columns: Some(columns), delimiter: Some(delimiter), date_pattern: cells.date_pattern, decimals: Some(cells.decimals), decimal_mark: Some(cells.decimal_mark), meter_codes: Some(cells.meter_codes) };
     render(&LayoutPage::new(&caller, Some(line), typed).await?)
 }
 

@@ -1,8 +1,9 @@
 //! The export page with its download form and saved layouts, and the downloads themselves.
 //!
-//! `layout` is the form of a layout, and `api` has the same in JSON.
+//! `layout` is the form of a layout, and `api` has the same in JSON. `feed` has the meter feed.
 
 mod api;
+mod feed;
 mod layout;
 
 use askama::Template;
@@ -23,9 +24,11 @@ use crate::console::list::{TableColumn, TableView};
 use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::export::layouts::{self, LAYOUT_COLUMNS, LayoutLine, export_style};
-use crate::export::spool::{export_usage, file_name, stream_file};
-use crate::export::{CsvDelimiter, ExportFormat};
+use crate::export::spool::{ExportFile, export_usage, file_name, stream_file};
+use crate::export::{CsvDelimiter, ExportFormat, ExportStyle};
+use crate::model::ActionError;
 use crate::model::choice::parse_choice;
+use crate::store::AdminStore;
 
 const LAYOUT_HEADS: &[TableColumn] =
     &[("name", "Layout", ""), ("customer", "For", ""), ("", "Columns", "extra")];
@@ -39,6 +42,7 @@ pub(super) fn routes() -> RouteTable {
         .get("/exports/usage", RouteAccess::Viewer, download)
         .get("/usage.csv", RouteAccess::Viewer, download_csv)
         .merge(layout::routes())
+        .merge(feed::routes())
         .merge(api::routes())
 }
 
@@ -55,10 +59,18 @@ struct FileParams {
     delimiter: String,
 }
 
+impl FileParams {
+    async fn style(&self, store: &AdminStore, byte_order_mark: bool) -> Result<ExportStyle, ActionError> {
+        let format = parse_choice("format", &self.format)?.unwrap_or_default();
+        let delimiter = parse_choice("delimiter", &self.delimiter)?;
+        Ok(ExportStyle { byte_order_mark, ..export_style(store, format, Some(&self.layout), delimiter).await? })
+    }
+}
+
 /// Value and label of the standard columns and of each layout.
 pub(super) fn layout_choices(layouts: &[LayoutLine]) -> Vec<(String, String)> {
     let saved = layouts.iter().map(|line| (line.id.clone(), line.label()));
-    [(String::new(), "Standard: all columns".to_owned())].into_iter().chain(saved).collect()
+    [(String::new(), "Standard columns".to_owned())].into_iter().chain(saved).collect()
 }
 
 #[derive(Template)]
@@ -127,10 +139,8 @@ async fn file_response(
     byte_order_mark: bool,
 ) -> Result<Response, PageError> {
     let store = &caller.store;
-    let format: ExportFormat = parse_choice("format", &file.format)?.unwrap_or_default();
-    let delimiter: Option<CsvDelimiter> = parse_choice("delimiter", &file.delimiter)?;
-    let mut style = export_style(store, format, Some(&file.layout), delimiter).await?;
-    style.byte_order_mark = byte_order_mark;
+    let style = file.style(store, byte_order_mark).await?;
+    let format = style.format;
     let usage: UsageParams = list.address.parse()?;
     let query = usage.query(store, &list.filter)?;
     let report = usage_report(store, &query, clock::now()).await?;
@@ -138,11 +148,15 @@ async fn file_response(
     let is_month = usage.from.is_empty() && usage.to.is_empty();
     let period =
         if is_month { usage.month(store)?.short() } else { format!("{} to {}", usage.from, usage.to) };
-    let name = file_name(query.customer.as_deref(), &period, format);
+    Ok(attachment(&file_name(query.customer.as_deref(), &period, format), format, export))
+}
+
+fn attachment(name: &str, format: ExportFormat, export: ExportFile) -> Response {
     let headers = [
         (header::CONTENT_TYPE, format.content_type().to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
         (header::CONTENT_LENGTH, export.bytes.to_string()),
+        (header::HeaderName::from_static("quire-left-out"), export.left_out.to_string()),
     ];
-    Ok((headers, Body::from_stream(stream_file(export.file))).into_response())
+    (headers, Body::from_stream(stream_file(export.file))).into_response()
 }

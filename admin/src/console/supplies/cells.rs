@@ -73,7 +73,7 @@ pub(crate) async fn supplies_panel(
 ) -> Result<SuppliesPanel, ActionError> {
     let (supplies, cartridges) = supplies::device_supplies(store, site, device, now).await?;
     Ok(SuppliesPanel {
-        clock: PageClock { now, zone: store.zone.clone() },
+        clock: PageClock { now, zone: store.zone() },
         can_operate,
         supplies,
         cartridges,

@@ -3,6 +3,8 @@
 
 mod api;
 pub(super) mod cells;
+mod packing;
+mod parts;
 
 use askama::Template;
 use axum::extract::Form;
@@ -24,6 +26,7 @@ use crate::supplies::{
     SupplyQuery, SupplyStage, change_orders, each_cartridge, each_supply, has_uncomputed_supplies,
 };
 
+const NOTHING_SELECTED: &str = "Nothing is selected. Tick the box of each supply first.";
 const SUPPLIES_PATH: &str = "/supplies";
 const CARTRIDGES_PATH: &str = "/supplies/cartridges";
 
@@ -41,6 +44,8 @@ pub(super) fn routes() -> RouteTable {
             change(caller, list, form, OrderAction::Undo)
         })
         .merge(api::routes())
+        .merge(packing::routes())
+        .merge(parts::routes())
 }
 
 /// Either list: one of `supplies` and `cartridges` is empty.
@@ -206,7 +211,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
     }
     let page = SuppliesPage {
         frame: caller.frame(),
-        clock: PageClock { now, zone: store.zone.clone() },
+        clock: PageClock { now, zone: store.zone() },
         address: list.address,
         filter,
         customers: store.customers().await?.into_iter().map(|customer| customer.name).collect(),
@@ -237,6 +242,11 @@ fn parse_supply(value: &str) -> Option<SupplyName> {
     Some(SupplyName { site: site.to_owned(), device: device.to_owned(), index: index.parse().ok()? })
 }
 
+fn posted_supplies(fields: &[(String, String)]) -> Result<Vec<SupplyName>, PageError> {
+    let named = fields.iter().filter(|field| field.0 == "supply").map(|field| parse_supply(&field.1));
+    named.collect::<Option<_>>().ok_or(PageError::BadRequest("the form names no supply"))
+}
+
 /// Returns to the list with these filters, or to the device's page if the form has the field `on_device`.
 async fn change(
     caller: AdminCaller,
@@ -244,9 +254,7 @@ async fn change(
     Form(fields): PostedSupplies,
     action: OrderAction,
 ) -> SupplyPageResult {
-    let named = fields.iter().filter(|field| field.0 == "supply").map(|field| parse_supply(&field.1));
-    let named: Vec<SupplyName> =
-        named.collect::<Option<_>>().ok_or(PageError::BadRequest("the form names no supply"))?;
+    let named = posted_supplies(&fields)?;
     let device = named.first().filter(|_| fields.iter().any(|field| field.0 == "on_device"));
     let back = device.map_or_else(
         || list.address.at(SUPPLIES_PATH).current_href(),
@@ -255,7 +263,7 @@ async fn change(
     let notice = match change_orders(&caller.store, action, &named, clock::now()).await {
         Ok(count) => Notice::success(action.report(count)),
         Err(_) if named.is_empty() => {
-            Notice::error("Nothing is selected. Tick the box of each supply first.")
+            Notice::error(NOTHING_SELECTED)
         }
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => Notice::error(sentence(&why)),
         Err(error) => return Err(error.into()),

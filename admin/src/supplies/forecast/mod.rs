@@ -1,18 +1,17 @@
 //! The forecast of when a supply is empty: a pure function of that supply's history.
 //!
-//! `levels` removes flapping and finds replacements. This file measures how fast the level falls per unit of work, and so
+//! The coordinator's `levels` removes flapping and finds replacements. This file measures how fast the level falls per unit of work, and so
 //! how much work is left. The unit is the page if the device counts pages, otherwise the day. `workload` turns the work
 //! that is left into a date, by the device's weekly pattern.
 //!
 //! The slope is fitted to the moments at which the level changes, not to the levels: between two changes, a gauge with
 //! steps of 25 % says nothing.
 
-mod levels;
 mod workload;
 
-use crate::supplies::forecast::levels::{CleanSample, LOW_LEVEL};
+use quire_coordinator::metering::levels::{CleanSample, LOW_LEVEL};
 use crate::supplies::forecast::workload::{WeeklyWork, WorkPoint, days};
-pub use levels::{CleanLevels, SMALLEST_REPLACEMENT, UsedCartridge};
+pub use quire_coordinator::metering::levels::{CleanLevels, LevelSample, SMALLEST_REPLACEMENT, UsedCartridge};
 
 /// Milliseconds in a day.
 pub const DAY_MS: u64 = 86_400_000;
@@ -31,21 +30,6 @@ const OVERDUE_BLEND_POINTS: f64 = 20.0;
 const RANGE_DEVIATIONS: f64 = 1.2;
 /// The standard deviation of a change of pace that the history cannot show, relative to the time that is left.
 const UNSEEN_DRIFT: f64 = 0.1;
-
-/// A supply in one reading.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LevelSample {
-    /// The time of the reading.
-    pub at_ms: u64,
-    /// The pages that the device has printed with this kind of supply. They never decrease.
-    pub pages: Option<u64>,
-    /// The reported level; 0 also for the state "empty".
-    pub percent: Option<u8>,
-    /// The state, where it is "low" or says that there is enough.
-    pub is_low: Option<bool>,
-    /// A hash of the cartridge's serial number.
-    pub serial: Option<u16>,
-}
 
 /// When a supply is empty, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Tests that walk every route of the console: as an admin of another customer, with each role, without a login, and
 //! from another site's page.
 
+mod customer_view;
 mod probes;
 mod world;
 
@@ -218,6 +219,10 @@ async fn every_route_needs_its_role_and_no_other_site_can_post() {
         for (at, (client, status)) in refused.into_iter().enumerate() {
             assert_eq!(probe.send(client, &world.ours).await.status, status, "{}, caller {at}", probe.line);
         }
+    }
+    // A link on another site sends the cookie, so no GET may act. Only the download of a bundle is audited.
+    for probe in PROBES.iter().filter(|probe| probe.reads() && ![probe.line, probe.id].concat().contains("{bundle}")) {
+        probe.send(&forged[0], &world.ours).await;
     }
     assert_eq!(snapshot(&world).await, before);
     for reader in [anonymous, &earlier] {

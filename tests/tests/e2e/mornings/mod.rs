@@ -3,12 +3,14 @@
 //! The parts share one cluster and one browser, and each begins at Home. `QUIRE_MORNING=NAME` runs one part.
 
 mod billing;
+pub(crate) mod customer;
 mod delivery;
 mod devices;
 mod equipment;
 mod machines;
 mod service;
 mod supplies;
+mod switch;
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -37,6 +39,7 @@ const PARTS: &[(&str, MorningPart)] = &[
     ("delivery", delivery::morning),
     ("equipment", equipment::morning),
     ("machines", machines::morning),
+    ("customer", customer::morning),
 ];
 
 /// What all parts share.

@@ -1,0 +1,64 @@
+//! The customer's view: the pages that a viewer with only some customers may open.
+//!
+//! Invariant: a new page is closed to such a viewer until it is listed here. The API follows the role and the scope alone.
+
+use std::sync::Arc;
+
+use axum::extract::{MatchedPath, Request};
+use axum::response::{IntoResponse as _, Redirect, Response};
+
+use crate::console::AdminCaller;
+use crate::console::error::{is_api, refusal};
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
+use crate::store::accounts::AdminRole;
+
+const START_PAGE: &str = "/usage/machines";
+
+const PAGES: &[&str] = &[
+    START_PAGE,
+    "/usage",
+    "/usage.csv",
+    "/usage/statement",
+    "/usage/meters",
+    "/exports",
+    "/exports/usage",
+    "/exports/meters",
+    "/devices",
+    "/sites/{site}/devices/{device}",
+    "/sites/{site}/devices/{device}/machine",
+    "/sites/{site}/devices/{device}/meters",
+    "/supplies",
+    "/supplies/cartridges",
+    "/alerts",
+    "/events",
+    "/login/check",
+    "/metrics",
+];
+
+/// Marks the store of a customer's viewer, which then hides the names of staff.
+pub(super) async fn mark(mut caller: AdminCaller) -> Result<AdminCaller, AdminStoreError> {
+    if caller.role == AdminRole::Viewer && !caller.store.is_unrestricted() {
+        caller.store.customer_view = Some(Arc::new(caller.store.brand().await?));
+    }
+    Ok(caller)
+}
+
+/// The answer in place of a page for staff. The overview of a site or a customer leads to its machines.
+pub(super) fn divert(caller: &AdminCaller, request: &Request) -> Option<Response> {
+    let (brand, uri) = (caller.store.customer_view.as_ref()?, request.uri());
+    let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    if is_api(uri) || PAGES.contains(&route) || route.split('/').nth(1) == Some("account") {
+        return None;
+    }
+    // The segment is still percent-encoded, but a path may have these two characters as they are.
+    let name = uri.path().split('/').nth(2).unwrap_or_default().replace('&', "%26").replace('+', "%2B");
+    let target = match route {
+        "/" | "/sites" | "/customers" => START_PAGE.to_owned(),
+        "/sites/{site}" => format!("{START_PAGE}?site={name}"),
+        "/sites/{site}/devices" => format!("/devices?site={name}"),
+        "/customers/{customer}" => format!("{START_PAGE}?customer={name}"),
+        _ => return Some(refusal(uri, ActionError::Forbidden(format!("this page is for the staff of {}", brand.name)))),
+    };
+    Some(Redirect::to(&target).into_response())
+}

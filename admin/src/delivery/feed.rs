@@ -1,0 +1,187 @@
+//! Meter feeds: their schedule, their place in the queue, and their message.
+//!
+//! A feed has the meters of the moment at which it is sent. So at most one waits for a destination, and times that passed
+//! while no server ran give one file.
+
+use jiff::ToSpan as _;
+use jiff::civil::{Date, Time};
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
+use quire_web::counted;
+use serde::{Deserialize, Serialize};
+use sqlx::{Any, Transaction};
+use utoipa::ToSchema;
+
+use crate::database::{AdminStoreError, uint};
+use crate::delivery::destinations::{DestinationKind, DestinationLine, audit_destination_in, destination};
+use crate::delivery::message::{BillFile, MAX_ATTACHMENT_BYTES, OutgoingMessage};
+use crate::export::feed::{DEFAULT_MAX_AGE_DAYS, FEED_COLUMNS, export_feed, parse_max_age};
+use crate::model::choice::word_of;
+use crate::model::{ActionError, period};
+use crate::store::AdminStore;
+use crate::store::audit::AuditActor;
+use crate::store::delivery_queue::now_ms;
+
+const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+
+/// When a meter feed is sent, and which readings it has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FeedSettings {
+    /// `daily`, a weekday such as `monday`, a day of the month from `1` to `28`, or `last`.
+    pub(crate) day: String,
+    /// In the server's time zone.
+    pub(crate) hour: u8,
+    /// Machines whose latest reading is older are left out.
+    pub(crate) max_age_days: u16,
+}
+
+/// The changes of a feed's settings. What is left out stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::Args)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FeedChange {
+    /// When meters are sent: daily, a weekday, a day of the month from 1 to 28, or last [default: daily]
+    #[arg(long)]
+    pub(crate) day: Option<String>,
+    /// The hour at which meters are sent, in the server's time zone [default: 6]
+    #[arg(long)]
+    pub(crate) hour: Option<u8>,
+    /// Leave out machines whose latest reading is older [default: 7]
+    #[arg(long, value_name = "DAYS")]
+    pub(crate) max_age_days: Option<u16>,
+}
+
+impl Default for FeedSettings {
+    fn default() -> Self {
+        FeedSettings { day: "daily".to_owned(), hour: 6, max_age_days: DEFAULT_MAX_AGE_DAYS }
+    }
+}
+
+impl FeedSettings {
+    /// Each value of `day` with its label.
+    pub(crate) fn days() -> Vec<(String, String)> {
+        let mut days = vec![("daily".to_owned(), "every day".to_owned())];
+        days.extend(WEEKDAYS.map(|name| (name.to_lowercase(), format!("every {name}"))));
+        days.extend((1..=28).map(|day| (day.to_string(), format!("on day {day} of each month"))));
+        days.push(("last".to_owned(), "on the last day of each month".to_owned()));
+        days
+    }
+
+    fn day_label(&self) -> Option<String> {
+        Self::days().into_iter().find(|day| day.0 == self.day).map(|day| day.1)
+    }
+
+    pub(super) fn summary(&self) -> String {
+        format!("Meters {} at {:02}:00", self.day_label().unwrap_or_default(), self.hour)
+    }
+
+    pub(super) fn with(self, change: &FeedChange) -> Result<Self, ActionError> {
+        let changed = FeedSettings {
+            day: change.day.as_ref().map_or(self.day, |day| day.trim().to_lowercase()),
+            hour: change.hour.unwrap_or(self.hour),
+            max_age_days: parse_max_age(&change.max_age_days.unwrap_or(self.max_age_days).to_string())?,
+        };
+        let why = match (changed.day_label(), changed.hour) {
+            (None, _) => "the day of a feed is `daily`, a weekday such as `monday`, a number from 1 to 28, or `last`",
+            (_, 24..) => "the hour of a feed is a number from 0 to 23",
+            _ => return Ok(changed),
+        };
+        Err(ActionError::Invalid(why.to_owned()))
+    }
+
+    fn is_due_on(&self, date: Date) -> bool {
+        match self.day.as_str() {
+            "daily" => true,
+            "last" => date == date.last_of_month(),
+            day => day.parse() == Ok(date.day()) || date.strftime("%A").to_string().eq_ignore_ascii_case(day),
+        }
+    }
+
+    /// The first scheduled time after `after_ms`.
+    pub(super) fn next_ms(&self, after_ms: i64, zone: &TimeZone) -> Option<i64> {
+        let time = Time::new(i8::try_from(self.hour).ok()?, 0, 0, 0).ok()?;
+        let dates = period::local(Millis(uint(after_ms)), zone).date().series(1.day()).take(33);
+        let times = dates.filter(|date| self.is_due_on(*date)).filter_map(|date| zone.to_timestamp(date.to_datetime(time)).ok());
+        times.map(|at| at.as_millisecond()).find(|at_ms| *at_ms > after_ms)
+    }
+}
+
+/// The caller has locked the destination's row.
+async fn queue_feed(tx: &mut Transaction<'_, Any>, id: &str, now_ms: i64) -> Result<(), sqlx::Error> {
+    let hasten = sqlx::query("UPDATE deliveries SET due_ms = $2 WHERE destination = $1 AND state = 'pending' AND kind = 'meters'");
+    if hasten.bind(id).bind(now_ms).execute(&mut **tx).await?.rows_affected() > 0 {
+        return Ok(());
+    }
+    let insert = sqlx::query(
+        "INSERT INTO deliveries (destination, event, kind, at_ms, queued_at_ms, due_ms) VALUES ($1, $2, 'meters', $3, $3, $3)
+         ON CONFLICT (destination, event) DO NOTHING",
+    );
+    insert.bind(id).bind(format!("meters {now_ms}")).bind(now_ms).execute(&mut **tx).await.map(drop)
+}
+
+/// Queues the feeds whose time has come. Of several servers, the one that advances `feed_after_ms` does so.
+pub(super) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<(), AdminStoreError> {
+    let feeds = sqlx::query_as::<_, (String, String, i64)>("SELECT id, feed, feed_after_ms FROM destinations WHERE feed IS NOT NULL");
+    for (id, feed, after_ms) in feeds.fetch_all(&store.read).await? {
+        let next_ms = serde_json::from_str::<FeedSettings>(&feed).ok().and_then(|feed| feed.next_ms(after_ms, &store.zone()));
+        if next_ms.is_none_or(|next_ms| next_ms > now_ms) {
+            continue;
+        }
+        let mut tx = store.begin().await?;
+        let advance = sqlx::query("UPDATE destinations SET feed_after_ms = $1 WHERE id = $2 AND feed_after_ms = $3");
+        if advance.bind(now_ms).bind(&id).bind(after_ms).execute(&mut *tx).await?.rows_affected() == 1 {
+            queue_feed(&mut tx, &id, now_ms).await?;
+        }
+        tx.commit().await?;
+    }
+    Ok(())
+}
+
+/// Stores a feed's settings. Changed ones count from now on.
+pub(super) async fn write_feed(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {
+    let Some(feed) = &line.feed else { return Ok(()) };
+    let update = sqlx::query("UPDATE destinations SET feed = $1, feed_after_ms = $2 WHERE id = $3 AND coalesce(feed, '') <> $1");
+    update.bind(serde_json::json!(feed).to_string()).bind(now_ms()).bind(&line.id).execute(&mut **tx).await.map(drop)
+}
+
+/// Queues a destination's feed outside its schedule, and returns the destination's name.
+pub(crate) async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
+    let line = destination(store, wanted).await?;
+    if line.feed.is_none() {
+        return Err(ActionError::Conflict(format!("`{}` does not receive meters: choose a meter feed", line.name)));
+    }
+    let mut tx = store.begin().await?;
+    sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
+    queue_feed(&mut tx, &line.id, now_ms()).await?;
+    audit_destination_in(store, &mut tx, &line, "destination.send", "").await?;
+    tx.commit().await?;
+    Ok(line.name)
+}
+
+/// The message with the id `id`, which was queued at `queued_ms`. A repetition has the same file name.
+pub(super) async fn feed_message(store: &AdminStore, destination: &DestinationLine, id: String, queued_ms: i64) -> anyhow::Result<OutgoingMessage> {
+    let (now, console) = (Millis(uint(now_ms())), store.console_url().await?);
+    let store = &store.restricted(destination.granted.scope(), AuditActor::command_line());
+    let max_age_days = destination.feed.clone().unwrap_or_default().max_age_days;
+    let style = destination.style(store).await?.or_columns(FEED_COLUMNS);
+    let export = export_feed(store, style, max_age_days, now).await?;
+    let mut text = format!("The file has the lifetime meters of {}.\n", counted(&export.lines, "machine"));
+    if export.left_out > 0 {
+        let (machines, days) = (counted(&export.left_out, "machine"), counted(&u64::from(max_age_days), "day"));
+        text += &format!("Left out: {machines} not read within {days}, or without a meter of the layout.\n{console}/usage/checks?kind=missing\n");
+    }
+    let fits = destination.kind != DestinationKind::Mail || export.bytes <= MAX_ATTACHMENT_BYTES;
+    if !fits {
+        text += &format!("The file is too large for a mail. Download it here:\n{console}/exports#meters\n");
+    }
+    let queued = period::local(Millis(uint(queued_ms)), &store.zone()).strftime("%Y%m%d-%H%M%S").to_string();
+    let name = format!("meters-{queued}-{id:.8}.{}", word_of(&destination.format));
+    let headers = vec![("quire-machines", export.lines.to_string()), ("quire-left-out", export.left_out.to_string())];
+    Ok(OutgoingMessage {
+        id,
+        event: "meters",
+        subject: format!("Meters of {}", period::long_day(now, &store.zone())),
+        text,
+        json: serde_json::Value::Null,
+        file: fits.then(|| BillFile { name, content_type: destination.format.content_type(), export, headers }),
+    })
+}

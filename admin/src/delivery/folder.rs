@@ -1,0 +1,81 @@
+//! Delivery of a file into a folder of the server.
+//!
+//! Invariant: nothing is written outside the directory of `serve --feed-dir`. A folder's name is one path component, the folder
+//! is opened without following a symbolic link, and all further calls are relative to its descriptor.
+//!
+//! Invariant: a file appears under its name only when it is complete.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, renameat};
+use nix::sys::stat::{Mode, mkdirat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use quire_web::outgoing::SendFailure;
+
+use crate::delivery::message::OutgoingMessage;
+use crate::model::ActionError;
+
+const MAX_NAME_BYTES: usize = 64;
+
+pub(super) fn checked_folder(name: &str) -> Result<String, ActionError> {
+    let name = name.trim();
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        return Ok(name.to_owned());
+    }
+    Err(ActionError::Invalid(format!(
+        "a folder is a name within the server's feed directory, not a path: use 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`"
+    )))
+}
+
+/// Writes the message's file. A test has none, and only proves that a file can be made.
+pub(super) async fn send_to_folder(root: Option<PathBuf>, folder: &str, message: OutgoingMessage) -> Result<(), SendFailure> {
+    let no_root = || SendFailure::Unreachable("the server has no feed directory: its operator sets one with `serve --feed-dir`".to_owned());
+    let root = root.ok_or_else(no_root)?;
+    let name = checked_folder(folder).map_err(|error| SendFailure::Unreachable(error.to_string()))?;
+    let written = tokio::task::spawn_blocking(move || write(&open_folder(&root, &name)?, message)).await;
+    written.map_err(io::Error::other).and_then(|written| written).map_err(|error| {
+        SendFailure::Unreachable(format!("the folder `{folder}` in the server's feed directory cannot be written: {error}"))
+    })
+}
+
+fn open_folder(root: &Path, name: &str) -> io::Result<File> {
+    let root = File::open(root)?;
+    let made = mkdirat(&root, name, Mode::S_IRWXU);
+    if made != Err(Errno::EEXIST) {
+        made?;
+    }
+    let folder = File::from(openat(&root, name, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?);
+    if made.is_ok() {
+        share_with_group(&folder, 0o770);
+    }
+    Ok(folder)
+}
+
+/// The accounting system runs as another user. A network share may have fixed modes, so a failure is ignored.
+fn share_with_group(file: &File, mode: u32) {
+    drop(file.set_permissions(Permissions::from_mode(mode)));
+}
+
+fn write(folder: &File, message: OutgoingMessage) -> io::Result<()> {
+    let partial = format!(".{}.part", message.id);
+    let remove_partial = || unlinkat(folder, partial.as_str(), UnlinkatFlags::NoRemoveDir);
+    // A crash during an earlier attempt may have left it.
+    let _ = remove_partial();
+    let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+    let mut out = File::from(openat(folder, partial.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
+    let written = message.file.map_or(Ok(()), |mut file| {
+        share_with_group(&out, 0o640);
+        io::copy(&mut file.export.file, &mut out)?;
+        out.sync_all()?;
+        renameat(folder, partial.as_str(), folder, file.name.as_str())?;
+        // Not every network file system can sync a directory.
+        drop(folder.sync_all());
+        Ok(())
+    });
+    let _ = remove_partial();
+    written
+}

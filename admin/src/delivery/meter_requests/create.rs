@@ -1,0 +1,158 @@
+//! The creation of meter requests, by a user or before the end of each period.
+
+use serde::{Deserialize, Serialize};
+use sqlx::AssertSqlSafe;
+use utoipa::ToSchema;
+
+use super::{WAITING_SQL, code_context};
+use crate::billing::calendar::SitePeriod;
+use crate::billing::checks::devices_without_meter;
+use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use crate::database::{AdminStoreError, int};
+use crate::delivery::has_relay;
+use crate::delivery::relay::checked_mailbox;
+use crate::delivery::transport::NO_RELAY;
+use crate::jobs::encrypt_to_server;
+use crate::model::ActionError;
+use crate::model::period::DAY_MS;
+use crate::store::AdminStore;
+use crate::store::audit::AuditEvent;
+use crate::store::scope::CustomerScope;
+use crate::{clock, secret};
+
+const LINK_LIFETIME_MS: u64 = 14 * DAY_MS;
+/// An earlier answer would be too old for the checks at the period's end.
+const MAX_DAYS_BEFORE_END: u8 = 9;
+
+/// Whose missing meters to request. Without a site or a customer, those of all.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewMeterRequests {
+    pub(crate) customer: Option<String>,
+    pub(crate) site: Option<String>,
+    /// The recipient in place of the site's contact. It needs `site`.
+    pub(crate) email: Option<String>,
+}
+
+/// What was requested. Machines that wait in an open request are not requested again.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(crate) struct RequestedMeters {
+    /// One for each site.
+    pub(crate) requests: u64,
+    pub(crate) machines: u64,
+    /// Sites that lack meters, and have no contact with an email address.
+    pub(crate) sites_without_contact: Vec<String>,
+}
+
+/// When missing meters are requested automatically.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MeterRequestSchedule {
+    /// Days before the end of each period, from 1 to 9; 0 turns it off.
+    pub(crate) days_before_end: u8,
+}
+
+pub(crate) async fn request_schedule(store: &AdminStore) -> Result<MeterRequestSchedule, AdminStoreError> {
+    let days: i64 = sqlx::query_scalar("SELECT meter_request_days FROM console").fetch_one(&store.read).await?;
+    Ok(MeterRequestSchedule { days_before_end: u8::try_from(days).unwrap_or_default() })
+}
+
+/// Stores the schedule, and makes the requests that are due by it.
+pub(crate) async fn set_request_schedule(store: &AdminStore, schedule: &MeterRequestSchedule) -> Result<(), ActionError> {
+    store.require_all_customers("change when meters are requested")?;
+    let days = schedule.days_before_end;
+    if days > MAX_DAYS_BEFORE_END {
+        return Err(ActionError::Invalid(format!("choose 1 to {MAX_DAYS_BEFORE_END} days before the end of a period, or 0 for never")));
+    }
+    if days > 0 && !has_relay(store).await? {
+        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
+    }
+    let mut tx = store.begin().await?;
+    sqlx::query("UPDATE console SET meter_request_days = $1").bind(i64::from(days)).execute(&mut *tx).await?;
+    let detail = if days == 0 { "never".to_owned() } else { format!("{days} days before a period ends") };
+    let event = AuditEvent { action: "meter.request-schedule", target: "Meter requests", detail: &detail, concerns: &CustomerScope::All };
+    store.audit_in(&mut tx, event).await?;
+    tx.commit().await?;
+    request_scheduled(store).await
+}
+
+/// Requests the meters that the checks of the open periods report as missing.
+pub(crate) async fn request_meters(store: &AdminStore, new: NewMeterRequests) -> Result<RequestedMeters, ActionError> {
+    if new.email.is_some() && new.site.is_none() {
+        return Err(ActionError::Invalid("choose the site whose meters this address is asked for".to_owned()));
+    }
+    let email = new.email.as_deref().map(checked_mailbox).transpose()?.map(|mailbox| mailbox.email.to_string());
+    let query = UsageQuery { site: new.site, customer: new.customer, ..UsageQuery::new(UsagePeriod::Open) };
+    let sites = usage_report(store, &query, clock::now()).await?.sites;
+    if !has_relay(store).await? {
+        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
+    }
+    request_at(store, &sites, email.as_deref(), false).await
+}
+
+/// Makes the requests of the schedule. It asks for a machine once in a period.
+pub(super) async fn request_scheduled(store: &AdminStore) -> Result<(), ActionError> {
+    let (days, now) = (u64::from(request_schedule(store).await?.days_before_end), clock::now());
+    if days == 0 {
+        return Ok(());
+    }
+    let mut sites = usage_report(store, &UsageQuery::new(UsagePeriod::Open), now).await?.sites;
+    sites.retain(|of| of.period.to.0 <= now.0 + days * DAY_MS && of.final_at.is_some_and(|at| now < at));
+    request_at(store, &sites, None, true).await.map(drop)
+}
+
+async fn request_at(store: &AdminStore, sites: &[SitePeriod], email: Option<&str>, is_scheduled: bool) -> Result<RequestedMeters, ActionError> {
+    let mut missing = devices_without_meter(store, sites, clock::now()).await?;
+    let (details, mut done) = (store.effective_site_details().await?, RequestedMeters::default());
+    for of in sites {
+        let Some(devices) = missing.remove(&of.site.key) else { continue };
+        let contact = details.get(&of.site.key).and_then(|site| site.contacts.iter().find_map(|contact| contact.email.as_deref()));
+        let Some(email) = email.or(contact) else {
+            done.sites_without_contact.push(of.site.name.clone());
+            continue;
+        };
+        let machines = add_request(store, of, email, devices, is_scheduled).await?;
+        done.requests += u64::from(machines > 0);
+        done.machines += machines;
+    }
+    Ok(done)
+}
+
+/// Adds a request for those of `devices` that are not requested yet, and returns their number.
+async fn add_request(store: &AdminStore, of: &SitePeriod, email: &str, mut devices: Vec<String>, is_scheduled: bool) -> Result<u64, ActionError> {
+    let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
+    let (id, code, now) = (random(12)?, random(32)?, clock::now());
+    let encrypted = encrypt_to_server(store, &code_context(&id), &code).await?;
+    let (site, customer, end_ms) = (of.site.key, of.site.customer_key, int(of.period.to.0)?);
+    let mut tx = store.begin().await?;
+    // The row lock keeps two servers from asking for the same machine.
+    sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1").bind(site).execute(&mut *tx).await?;
+    let asked = sqlx::query_scalar(AssertSqlSafe(format!(
+        "SELECT x.device FROM meter_requests r JOIN meter_request_devices x ON x.request = r.id
+         WHERE r.site = $1 AND r.customer = $2 AND ((r.expires_at_ms > $3 AND {WAITING_SQL})
+             OR (r.period_end_ms = $4 AND r.created_at_ms >= $4 - $5))"
+    )));
+    let asked = asked.bind(site).bind(customer).bind(int(now.0)?).bind(is_scheduled.then_some(end_ms));
+    let asked: Vec<String> = asked.bind(int(u64::from(MAX_DAYS_BEFORE_END) * DAY_MS)?).fetch_all(&mut *tx).await?;
+    let asked: std::collections::HashSet<String> = asked.into_iter().collect();
+    devices.retain(|device| !asked.contains(device));
+    if devices.is_empty() {
+        tx.rollback().await?;
+        return Ok(0);
+    }
+    let insert = sqlx::query(
+        "INSERT INTO meter_requests (id, site, customer, period_end_ms, email, code_sha256, code, created_at_ms, expires_at_ms, due_ms,
+             made_by)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $8, $10)",
+    );
+    let insert = insert.bind(&id).bind(site).bind(customer).bind(end_ms).bind(email).bind(secret::sha256(code.as_bytes()));
+    let insert = insert.bind(encrypted).bind(int(now.0)?).bind(int(now.0 + LINK_LIFETIME_MS)?);
+    insert.bind(store.grantor().filter(|_| !is_scheduled)).execute(&mut *tx).await?;
+    for device in &devices {
+        sqlx::query("INSERT INTO meter_request_devices (request, device) VALUES ($1, $2)").bind(&id).bind(device).execute(&mut *tx).await?;
+    }
+    let count = devices.len() as u64;
+    store.audit_site_in(&mut tx, site, "meter.request", &format!("{}, from {email}", quire_web::counted(&count, "machine"))).await?;
+    tx.commit().await?;
+    Ok(count)
+}

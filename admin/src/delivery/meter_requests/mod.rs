@@ -1,0 +1,163 @@
+//! Meter requests: a site's contact gets a link to a form for the machines that lack a meter.
+//!
+//! `create` makes requests, `mail` sends them and their reminders, and this file reads and withdraws them. The link's code is
+//! stored as a hash, and encrypted while a mail is still to be sent.
+//!
+//! Invariant: a link shows and accepts only machines that still wait. That is derived, never stored: a machine stops waiting
+//! with any newer meter, read or typed, and when it leaves the site or the contract.
+
+mod create;
+mod mail;
+
+use quire_web::JsonRow;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+pub(crate) use self::create::{MeterRequestSchedule, NewMeterRequests, RequestedMeters, request_meters, request_schedule, set_request_schedule};
+pub(super) use self::mail::run;
+use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
+use crate::model::{ActionError, format_time};
+use crate::secret;
+use crate::store::AdminStore;
+use crate::store::accounts::AdminRole;
+use crate::store::accounts::grantor::holds_sql;
+use crate::store::delivery_queue::now_ms;
+
+/// The condition that device `x` of request `r` still waits for its meter.
+const WAITING_SQL: &str = "x.request = r.id
+    AND (EXISTS (SELECT 1 FROM device_list l WHERE l.site = r.site AND l.id = x.device AND l.metered_at_ms < r.created_at_ms)
+        OR EXISTS (SELECT 1 FROM manual_devices m WHERE m.site = r.site AND m.id = x.device AND m.retired_at_ms = 0))
+    AND NOT EXISTS (SELECT 1 FROM typed_meters t WHERE t.site = r.site AND t.device = x.device AND t.typed_at_ms > r.created_at_ms)
+    AND NOT EXISTS (SELECT 1 FROM equipment e WHERE e.site = r.site AND e.device = x.device AND e.managed = 0)
+    AND NOT EXISTS (SELECT 1 FROM machine_sources m WHERE m.site = r.site AND m.device = x.device AND m.role <> 0)";
+
+/// Requests `r` whose site `s` is still in use by the customer `c` that was asked.
+const REQUESTS_SQL: &str = "meter_requests r JOIN sites s ON s.key = r.site AND s.customer = r.customer
+    AND EXISTS (SELECT 1 FROM sites o WHERE o.folded = s.folded AND o.customer = s.customer AND o.revoked_at_ms IS NULL)
+    JOIN customers c ON c.key = r.customer";
+
+/// A request to one site's contact.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct MeterRequestLine {
+    pub(crate) id: String,
+    pub(crate) customer: String,
+    pub(crate) site: String,
+    pub(crate) email: String,
+    /// `queued`, `sent`, `reminded`, `complete`, or `expired`, which includes withdrawn ones.
+    pub(crate) state: &'static str,
+    pub(crate) machines: u64,
+    /// Those that still lack a meter.
+    pub(crate) waiting: u64,
+    #[schema(format = DateTime)]
+    pub(crate) created_at: String,
+    #[schema(format = DateTime)]
+    pub(crate) expires_at: String,
+    /// Why its last mail was not sent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+}
+
+/// The requests in scope, newest first.
+pub(crate) async fn meter_requests(store: &AdminStore) -> Result<Vec<MeterRequestLine>, AdminStoreError> {
+    type Row = (String, String, String, String, i64, i64, i64, Option<String>, i64, i64);
+    let rows = sqlx::query_as(store.scoped(format!(
+        "SELECT r.id, c.name, s.name, r.email, r.created_at_ms, r.expires_at_ms, r.mails, r.last_error,
+                (SELECT count(*) FROM meter_request_devices x WHERE x.request = r.id),
+                (SELECT count(*) FROM meter_request_devices x WHERE {WAITING_SQL})
+         FROM {REQUESTS_SQL} ORDER BY r.created_at_ms DESC, s.folded"
+    )));
+    let line = |(id, customer, site, email, created_ms, expires_ms, mails, error, machines, waiting): Row| {
+        let state = match mails {
+            _ if waiting == 0 => "complete",
+            _ if expires_ms <= now_ms() => "expired",
+            0 => "queued",
+            1 => "sent",
+            _ => "reminded",
+        };
+        let (created_at, expires_at) = (format_time(created_ms), format_time(expires_ms));
+        MeterRequestLine { id, customer, site, email, state, machines: uint(machines), waiting: uint(waiting), created_at, expires_at, error }
+    };
+    Ok(rows.fetch_all(&store.read).await?.into_iter().map(line).collect())
+}
+
+/// Lets the links of a site's requests expire now: one of them, or all.
+pub(crate) async fn withdraw_requests(store: &AdminStore, site: &str, id: Option<&str>) -> Result<(), ActionError> {
+    let open = sqlx::query_as(store.scoped(format!(
+        "SELECT r.id, r.site FROM {REQUESTS_SQL} WHERE s.folded = $1 AND ($2 IS NULL OR r.id = $2) AND r.expires_at_ms > $3"
+    )));
+    let open: Vec<(String, i64)> = open.bind(fold_case(site)).bind(id.map(strip_nul)).bind(now_ms()).fetch_all(&store.read).await?;
+    if open.is_empty() {
+        return Err(ActionError::Conflict(format!("`{site}` has no such request, or it has expired")));
+    }
+    let mut tx = store.begin().await?;
+    for (id, site) in open {
+        let expire = sqlx::query("UPDATE meter_requests SET expires_at_ms = $1, due_ms = NULL, code = NULL WHERE id = $2");
+        expire.bind(now_ms()).bind(id).execute(&mut *tx).await?;
+        store.audit_site_in(&mut tx, site, "meter.withdraw-request", "").await?;
+    }
+    Ok(tx.commit().await?)
+}
+
+/// A machine whose meters are asked for.
+#[derive(Serialize, sqlx::FromRow)]
+pub(crate) struct RequestedMachine {
+    pub(crate) id: String,
+    vendor: Option<String>,
+    model: Option<String>,
+    serial: Option<String>,
+    equipment_id: Option<String>,
+    location: Option<String>,
+}
+
+impl RequestedMachine {
+    pub(crate) fn title(&self) -> String {
+        if self.model.is_some() || self.vendor.is_some() { JsonRow::of(self).title() } else { "Printer".to_owned() }
+    }
+
+    /// What helps the contact to find it.
+    pub(crate) fn marks(&self) -> String {
+        let marks = [("serial number ", &self.serial), ("equipment ID ", &self.equipment_id), ("", &self.location)];
+        marks.iter().filter_map(|(label, mark)| Some(format!("{label}{}", mark.as_ref()?))).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// A request whose link works.
+#[derive(sqlx::FromRow)]
+pub(crate) struct OpenMeterRequest {
+    id: String,
+    pub(crate) customer_key: i64,
+    pub(crate) customer: String,
+    pub(crate) site: String,
+    pub(crate) email: String,
+    expires_at_ms: i64,
+    /// Those that still wait.
+    #[sqlx(skip)]
+    pub(crate) machines: Vec<RequestedMachine>,
+}
+
+/// The request behind the code of a link; `None` if it is unknown or has expired.
+pub(crate) async fn open_request(store: &AdminStore, code: &str) -> Result<Option<OpenMeterRequest>, AdminStoreError> {
+    let request = sqlx::query_as::<_, OpenMeterRequest>(store.scoped(format!(
+        "SELECT r.id, c.key AS customer_key, c.name AS customer, s.name AS site, r.email, r.expires_at_ms
+         FROM {REQUESTS_SQL} WHERE r.code_sha256 = $1 AND r.expires_at_ms > $2 AND {}",
+        holds_sql("r.made_by", AdminRole::Operator, "r.customer")
+    )));
+    let request = request.bind(secret::sha256(code.as_bytes())).bind(now_ms());
+    let Some(request) = request.fetch_optional(&store.read).await? else { return Ok(None) };
+    let machines = sqlx::query_as(store.scoped(format!(
+        "SELECT x.device AS id, d.vendor, coalesce(d.model, a.model) AS model, coalesce(d.serial, a.serial) AS serial,
+                q.equipment_id, nullif(coalesce(y.location, d.location), '') AS location
+         FROM meter_requests r JOIN meter_request_devices x ON {WAITING_SQL}
+         LEFT JOIN devices d ON d.site = r.site AND d.id = x.device
+         LEFT JOIN manual_devices a ON a.site = r.site AND a.id = x.device
+         LEFT JOIN typed y ON y.site = r.site AND y.device = x.device
+         LEFT JOIN equipment q ON q.site = r.site AND q.device = x.device WHERE r.id = $1 ORDER BY 6, 4"
+    )));
+    let machines = machines.bind(&request.id).fetch_all(&store.read).await?;
+    Ok(Some(OpenMeterRequest { machines, ..request }))
+}
+
+/// What a request's encrypted code is bound to.
+fn code_context(id: &str) -> String {
+    format!("meter request {id}")
+}

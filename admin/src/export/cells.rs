@@ -1,0 +1,153 @@
+//! How a layout writes dates and numbers, and the meter codes that give each meter a row of its own. No I/O.
+
+use std::collections::BTreeMap;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::export::columns::LayoutColumn;
+use crate::model::ActionError;
+
+const MAX_DECIMALS: u8 = 4;
+const MAX_TEXT_CHARS: usize = 40;
+
+/// The meters that can have a code, in the order of their rows: key and label.
+pub(crate) const METERS: [(&str, &str); 12] = [
+    ("total", "Total"),
+    ("mono", "Monochrome"),
+    ("color", "Colour"),
+    ("unclassified", "Unclassified"),
+    ("large", "Large"),
+    ("large_mono", "Large monochrome"),
+    ("large_color", "Large colour"),
+    ("prints", "Prints"),
+    ("copies", "Copies"),
+    ("faxes", "Faxes"),
+    ("scans", "Scans"),
+    ("duplex", "Duplex"),
+];
+
+/// What separates a number from its decimals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DecimalMark {
+    #[default]
+    #[value(alias = ".")]
+    Point,
+    #[value(alias = ",")]
+    Comma,
+}
+
+/// The options of a layout beside its columns.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct CellOptions {
+    /// Such as `DD.MM.YYYY`; left out for ISO 8601.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) date_pattern: Option<String>,
+    /// The decimals of numbers in CSV.
+    pub(crate) decimals: u8,
+    pub(crate) decimal_mark: DecimalMark,
+    /// The dealer's code of each meter that gets a row. Without codes, a machine has one row.
+    pub(crate) meter_codes: BTreeMap<String, String>,
+}
+
+/// A date pattern in the notations of both writers.
+#[derive(Default)]
+pub(super) struct DatePattern {
+    pub(super) strftime: String,
+    pub(super) excel: String,
+}
+
+impl DatePattern {
+    pub(super) fn parse(text: &str) -> Result<Self, ActionError> {
+        let wrong = |why: &str| ActionError::Invalid(format!("the date pattern {why}: write it like DD.MM.YYYY or M/D/YY HH:mm:ss"));
+        let (letters, mut pattern) = (text.chars().collect::<Vec<_>>(), DatePattern::default());
+        if letters.len() > MAX_TEXT_CHARS {
+            return Err(wrong("is too long"));
+        }
+        for run in letters.chunk_by(|one, next| one == next && one.is_alphabetic()).map(String::from_iter) {
+            pattern.strftime.push_str(match run.as_str() {
+                "YYYY" | "yyyy" => "%Y",
+                "YY" | "yy" => "%y",
+                "MM" => "%m",
+                "M" => "%-m",
+                "DD" | "dd" => "%d",
+                "D" | "d" => "%-d",
+                "HH" | "hh" => "%H",
+                "mm" => "%M",
+                "ss" => "%S",
+                "." | "/" | "-" | ":" | "," | "_" | " " | "T" => {
+                    pattern.strftime.push_str(&run);
+                    pattern.excel.extend(["\\", &run]);
+                    continue;
+                }
+                _ => return Err(wrong(&format!("cannot have `{run}`"))),
+            });
+            pattern.excel.push_str(&run.to_lowercase());
+        }
+        if !text.starts_with(char::is_alphabetic) {
+            return Err(wrong("begins with a separator"));
+        }
+        if !text.contains('M') {
+            return Err(wrong("has no month, which is MM in capitals"));
+        }
+        if text.contains(":M") {
+            return Err(wrong("has a month in its time, where minutes are mm"));
+        }
+        Ok(pattern)
+    }
+}
+
+impl CellOptions {
+    /// Drops empty texts, and checks the options against each other and the columns.
+    pub(super) fn checked(mut self, columns: &[LayoutColumn]) -> Result<Self, ActionError> {
+        let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
+        self.date_pattern = self.date_pattern.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+        self.date_pattern.as_deref().map(DatePattern::parse).transpose()?;
+        if self.decimals > MAX_DECIMALS {
+            return invalid(&format!("a number has 0 to {MAX_DECIMALS} decimals"));
+        }
+        self.meter_codes.values_mut().for_each(|code| *code = code.trim().to_owned());
+        self.meter_codes.retain(|_, code| !code.is_empty());
+        for (meter, code) in &self.meter_codes {
+            if !METERS.iter().any(|known| known.0 == meter) {
+                return invalid(&format!("the meter `{meter}` is not one of {}", METERS.map(|known| known.0).join(", ")));
+            }
+            if code.chars().count() > MAX_TEXT_CHARS || code.contains(char::is_control) {
+                return invalid(&format!("the code of `{meter}` is one line of at most {MAX_TEXT_CHARS} characters"));
+            }
+            if self.meter_codes.values().filter(|other| *other == code).count() > 1 {
+                return invalid(&format!("two meters have the code `{code}`: give each its own"));
+            }
+        }
+        let has = |name: &str| columns.iter().any(|column| column.column == name);
+        match (self.meter_codes.is_empty(), has("meter code"), has("meter value")) {
+            (true, false, false) | (false, true, true) => Ok(self),
+            _ => invalid("one row for each meter needs the columns `meter code` and `meter value`, and a code for at least one meter"),
+        }
+    }
+
+    /// What follows a whole number in CSV.
+    pub(super) fn fraction(&self) -> String {
+        let mark = if self.decimal_mark == DecimalMark::Comma { ',' } else { '.' };
+        if self.decimals == 0 { String::new() } else { format!("{mark}{}", "0".repeat(self.decimals.into())) }
+    }
+
+    /// The rows of a line's JSON: itself, or one for each meter that has a code and a value.
+    pub(super) fn rows(&self, line: Value) -> Vec<Value> {
+        if self.meter_codes.is_empty() {
+            return vec![line];
+        }
+        let row = |meter: &str| {
+            let code = self.meter_codes.get(meter)?;
+            let value = line["used"][meter].as_i64().filter(|value| *value != 0 || meter != "unclassified")?;
+            let mut row = line.clone();
+            row["meter_code"] = code.as_str().into();
+            row["meter_value"] = value.into();
+            Some(row)
+        };
+        METERS.iter().filter_map(|meter| row(meter.0)).collect()
+    }
+}

@@ -1,0 +1,59 @@
+//! The meter feed: the latest lifetime meters of each managed machine, with the date of that reading.
+//!
+//! It is the usage report of one instant, so a machine appears once, at the place where it is billed.
+
+use quire_proto::id::Millis;
+use serde_json::{Value, json};
+
+use crate::billing::pages::UsedCounters;
+use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
+use crate::billing::usage::UsageLine;
+use crate::export::ExportStyle;
+use crate::export::spool::{ExportFile, export_lines};
+use crate::list::ManagedFilter;
+use crate::model::ActionError;
+use crate::model::period::{DAY_MS, Period};
+use crate::store::AdminStore;
+
+pub(crate) const DEFAULT_MAX_AGE_DAYS: u16 = 7;
+const LONGEST_MAX_AGE_DAYS: u16 = 365;
+
+/// The columns of a feed without a layout.
+pub(crate) const FEED_COLUMNS: &[&str] = &[
+    "account number", "customer", "site", "equipment id", "serial", "model", "reading day", "total", "mono", "color",
+    "unclassified", "unit", "typed",
+];
+
+/// The keys of a usage line that describe a period. Their columns stay empty.
+const PERIOD_KEYS: [&str; 10] =
+    ["from", "to", "start", "by_unit", "mono_sheets", "resets", "silent", "adjusted", "billing_meters", "unclassified_reason"];
+
+/// Parses the age limit; an empty text is the default.
+pub(crate) fn parse_max_age(days: &str) -> Result<u16, ActionError> {
+    let days = if days.trim().is_empty() { Some(DEFAULT_MAX_AGE_DAYS) } else { days.trim().parse().ok() };
+    days.filter(|days| (1..=LONGEST_MAX_AGE_DAYS).contains(days))
+        .ok_or_else(|| ActionError::Invalid(format!("the age limit of readings is 1 to {LONGEST_MAX_AGE_DAYS} days")))
+}
+
+fn lifetime_json(line: &UsageLine) -> Value {
+    let mut json = json!(line);
+    if let Some(fields) = json.as_object_mut() {
+        fields.retain(|key, _| !PERIOD_KEYS.contains(&key.as_str()));
+    }
+    json["used"] = json!(UsedCounters::from(line.end.counters.clone()));
+    json
+}
+
+/// Writes the feed of the customers in scope.
+pub(crate) async fn export_feed(store: &AdminStore, style: ExportStyle, max_age_days: u16, now: Millis) -> anyhow::Result<ExportFile> {
+    let instant = Period { from: now, to: Millis(now.0 + 1) };
+    let query = UsageQuery { managed: ManagedFilter::Yes, ..UsageQuery::new(UsagePeriod::Exact(instant)) };
+    let report = usage_report(store, &query, instant.to).await?;
+    let oldest = Millis(now.0.saturating_sub(u64::from(max_age_days) * DAY_MS));
+    let recent = move |line: &UsageLine| {
+        let meters = &line.end.counters;
+        let has_meter = meters.total.or(meters.mono).or(meters.color).is_some();
+        (has_meter && line.end.at.parse::<Millis>().is_ok_and(|at| at >= oldest)).then(|| lifetime_json(line))
+    };
+    export_lines(store, &report, style, recent).await
+}

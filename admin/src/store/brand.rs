@@ -1,0 +1,60 @@
+//! What a customer sees of the dealer: its name and logo, and not the names of its staff.
+
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::audit::AuditEvent;
+use crate::store::scope::CustomerScope;
+
+pub(crate) const MAX_LOGO_BYTES: usize = 256 << 10;
+
+/// The heading of pages and mail for customers.
+#[derive(Clone, Debug)]
+pub(crate) struct DealerBrand {
+    pub(crate) name: String,
+    pub(crate) has_logo: bool,
+}
+
+/// The media type of an image by its first bytes. SVG is not among them, because it can hold scripts.
+pub(crate) fn logo_type(image: &[u8]) -> Option<&'static str> {
+    match image {
+        [0x89, b'P', b'N', b'G', ..] => Some("image/png"),
+        [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
+        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => Some("image/webp"),
+        _ => None,
+    }
+}
+
+impl AdminStore {
+    pub(crate) async fn brand(&self) -> Result<DealerBrand, AdminStoreError> {
+        let row = sqlx::query_as("SELECT coalesce(company, 'Quire'), (SELECT count(*) FROM dealer_logo) FROM console");
+        let (name, logos): (String, i64) = row.fetch_one(&self.read).await?;
+        Ok(DealerBrand { name, has_logo: logos > 0 })
+    }
+
+    /// The author of an action as this handle may see it. A customer's viewer gets the dealer's name.
+    pub(crate) fn shown_author(&self, author: String) -> String {
+        self.customer_view.as_ref().map_or(author, |brand| brand.name.clone())
+    }
+
+    pub(crate) async fn logo(&self) -> Result<Option<Vec<u8>>, AdminStoreError> {
+        Ok(sqlx::query_scalar("SELECT image FROM dealer_logo").fetch_optional(&self.read).await?)
+    }
+
+    /// Replaces or removes the logo.
+    pub(crate) async fn set_logo(&self, image: Option<Vec<u8>>) -> Result<(), ActionError> {
+        self.require_all_customers("change the logo")?;
+        let (change, action) = match image {
+            None => (sqlx::query("DELETE FROM dealer_logo"), "logo.remove"),
+            Some(image) if image.len() <= MAX_LOGO_BYTES && logo_type(&image).is_some() => {
+                let put = "INSERT INTO dealer_logo (one, image) VALUES (1, $1) ON CONFLICT (one) DO UPDATE SET image = excluded.image";
+                (sqlx::query(put).bind(image), "logo.set")
+            }
+            Some(_) => return Err(ActionError::Invalid(format!("choose a PNG, JPEG or WebP image of at most {} KB", MAX_LOGO_BYTES >> 10))),
+        };
+        let mut tx = self.begin().await?;
+        change.execute(&mut *tx).await?;
+        self.audit_in(&mut tx, AuditEvent { action, target: "Logo", detail: "", concerns: &CustomerScope::All }).await?;
+        Ok(tx.commit().await?)
+    }
+}

@@ -1,0 +1,116 @@
+//! The packing list: chosen supplies by delivery address and part. Nothing is stored.
+
+use std::collections::BTreeMap;
+
+use quire_proto::id::Millis;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::details::{AccountDetails, ContactPerson};
+use crate::supplies::orders::find_supplies;
+use crate::supplies::{SupplyLine, SupplyName, device_supplies};
+
+/// What goes to one address of one customer.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(crate) struct SupplyShipment {
+    pub(crate) customer: String,
+    pub(crate) account_number: Option<String>,
+    /// That of the site, or else of the customer.
+    pub(crate) address: Option<String>,
+    /// The sites at this address, and the main contact of each.
+    pub(crate) sites: Vec<String>,
+    pub(crate) contacts: Vec<ContactPerson>,
+    pub(crate) items: Vec<ShipmentItem>,
+    #[serde(skip)]
+    pub(crate) site_keys: Vec<i64>,
+}
+
+/// One part in a shipment.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ShipmentItem {
+    pub(crate) part_number: Option<String>,
+    /// The description of the first supply.
+    pub(crate) name: String,
+    pub(crate) quantity: u32,
+    /// The supplies that it replaces.
+    pub(crate) supplies: Vec<SupplyLine>,
+}
+
+fn join_known<'t>(texts: impl IntoIterator<Item = &'t Option<String>>) -> String {
+    texts.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ").replace(char::is_control, " ")
+}
+
+impl ShipmentItem {
+    /// Kind and colour must agree, because some devices describe all their cartridges with the number of the series. Without a
+    /// part number, only the same supply of the same model is the same part.
+    fn is_for(&self, line: &SupplyLine) -> bool {
+        self.supplies.first().is_some_and(|first| {
+            let (one, other) = (&first.place, &line.place);
+            (&one.part_number, &one.kind, &one.color) == (&other.part_number, &other.kind, &other.color)
+                && (one.part_number.is_some() || one.model.is_some() && (&one.model, &one.name) == (&other.model, &other.name))
+        })
+    }
+
+    /// Each machine in one line.
+    pub(crate) fn machines(&self) -> Vec<String> {
+        let places = self.supplies.iter().map(|line| &line.place);
+        places.map(|place| join_known([&Some(place.title()), &place.serial, &place.equipment_id, &place.location])).collect()
+    }
+}
+
+impl SupplyShipment {
+    fn add(&mut self, site: i64, details: AccountDetails, line: SupplyLine) {
+        if !self.site_keys.contains(&site) {
+            self.site_keys.push(site);
+            self.sites.push(line.place.site.clone());
+            let contact = details.contacts.into_iter().next().filter(|contact| !self.contacts.contains(contact));
+            self.contacts.extend(contact);
+            (self.customer, self.account_number, self.address) = (line.place.customer.clone(), details.account_number, details.address);
+        }
+        if let Some(item) = self.items.iter_mut().find(|item| item.is_for(&line)) {
+            item.quantity += 1;
+            item.supplies.push(line);
+        } else {
+            let (part_number, name) = (line.place.part_number.clone(), line.place.name.clone());
+            self.items.push(ShipmentItem { part_number, name, quantity: 1, supplies: vec![line] });
+        }
+    }
+
+    /// The contacts in one line.
+    pub(crate) fn contact(&self) -> String {
+        self.contacts.iter().map(|contact| join_known([&contact.name, &contact.phone, &contact.email])).collect::<Vec<_>>().join("; ")
+    }
+
+    /// As a mail has it.
+    pub(crate) fn text(&self) -> String {
+        let address = self.address.as_deref().unwrap_or("No address is recorded");
+        let mut text = format!("{} ({})\n{address}\n", self.customer, self.sites.join(", "));
+        text.extend(self.account_number.as_ref().map(|number| format!("Account: {number}\n")));
+        text.extend((!self.contacts.is_empty()).then(|| format!("Contact: {}\n", self.contact())));
+        for item in &self.items {
+            text += &format!("\n  {} x {}\n", item.quantity, join_known([&item.part_number, &Some(item.name.clone())]));
+            text.extend(item.machines().iter().map(|machine| format!("      for {machine}\n")));
+        }
+        text
+    }
+}
+
+/// The shipments for some supplies in scope, by customer. A supply that is named twice counts once.
+pub(crate) async fn packing_list(store: &AdminStore, named: &[SupplyName], now: Millis) -> Result<Vec<SupplyShipment>, ActionError> {
+    let (found, details) = (find_supplies(store, named).await?, store.effective_site_details().await?);
+    let mut shipments = BTreeMap::<_, SupplyShipment>::new();
+    for ((site, device, index), supply) in found {
+        let (lines, _) = device_supplies(store, &supply.site_name, &device, now).await?;
+        let gone = || ActionError::NotFound(format!("{} is no longer reported", supply.describe()));
+        let line = lines.into_iter().find(|line| line.place.index == index).ok_or_else(gone)?;
+        let details = details.get(&site).cloned().unwrap_or_default();
+        // Sites without an address are not known to be at the same place.
+        let place = (line.place.customer.clone(), details.address.clone().ok_or(site), details.account_number.clone());
+        shipments.entry(place).or_default().add(site, details, line);
+    }
+    Ok(shipments.into_values().collect())
+}

@@ -1,0 +1,145 @@
+//! The meter feed: its rows, its layouts, its schedule and its three kinds of destination.
+
+use std::io::Cursor;
+use std::path::Path;
+
+use calamine::{Data, Reader as _, Xlsx};
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::store::accounts::AdminRole;
+use serde_json::json;
+
+use super::{DeliveryWorld, SERIAL, day};
+use crate::site::{database, now};
+
+const LAYOUT: &str = r#"{"name": "ERP", "delimiter": "semicolon", "date_pattern": "YYYYMMDD", "decimals": 2, "decimal_mark": "comma",
+    "meter_codes": {"mono": "BW", "color": "CLR", "unclassified": "TOT"},
+    "columns": [{"column": "constant", "value": "=M"}, {"column": "account number"}, {"column": "serial"},
+        {"column": "reading day"}, {"column": "meter code"}, {"column": "meter value"}]}"#;
+
+/// Beside the reported printer, Acme has a machine with an old meter, and Other one with a recent meter.
+async fn fleet() -> DeliveryWorld {
+    let mut world = DeliveryWorld::new().await;
+    world.read(1250).await;
+    world.set_details().await;
+    world.root.expect(201, "POST /api/v1/sites", r#"{"site": "Bonn", "customer": "Other"}"#).await;
+    world.add_machine("Berlin", "OLD-00001", 20, [70, 30]).await;
+    world.add_machine("Bonn", "NEW-00001", 2, [500, 40]).await;
+    world.root.expect(201, "POST /api/v1/layouts", LAYOUT).await;
+    world
+}
+
+fn rows_by_meter() -> String {
+    let [today, earlier] = [0, 2].map(|ago| day(ago).replace('-', ""));
+    format!(
+        "constant;account number;serial;reading day;meter code;meter value\n'=M;K-100;{SERIAL};{today};TOT;1250,00\n\
+         '=M;;NEW-00001;{earlier};BW;500,00\n'=M;;NEW-00001;{earlier};CLR;40,00\n"
+    )
+}
+
+fn contents(folder: &Path) -> Vec<String> {
+    folder.read_dir().unwrap().map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() {
+    let world = fleet().await;
+    let feed = async |query: &str| world.root.send(&format!("GET /api/v1/meter-feed?{query}"), "").await;
+    let recent = feed("layout=ERP").await;
+    assert_eq!((recent.text, recent.headers["quire-left-out"].as_bytes()), (rows_by_meter(), &b"1"[..]));
+    let all = feed("max_age_days=30").await.text;
+    assert!(all.contains(&format!("\nK-100,Acme,Berlin,,OLD-00001,,{},100,70,30,0,,", day(20))), "{all}");
+    assert_eq!(feed("max_age_days=0").await.status, 400);
+    let bytes = world.root.open("GET /api/v1/meter-feed?layout=ERP&format=xlsx", "").await.bytes().await.unwrap();
+    let sheet = Xlsx::new(Cursor::new(bytes)).unwrap().worksheet_range_at(0).unwrap().unwrap();
+    assert!(matches!(sheet[1], [Data::String(_), _, _, Data::DateTime(_), _, Data::Float(1250.0)]), "{:?}", &sheet[1]);
+
+    finalize_month(&world.admin.store, now()).await.unwrap();
+    let moved = json!({"site": "Berlin", "device": "OLD-00001", "kind": "moved", "to_site": "Bonn", "total": 150, "color": 40});
+    world.root.expect(200, "POST /api/v1/billing/changes", &moved.to_string()).await;
+    let credit = json!({"site": "Berlin", "device": SERIAL, "mono": -300, "reason": "test prints"});
+    world.root.expect(200, "POST /api/v1/billing/adjustments", &credit.to_string()).await;
+    let all = feed("max_age_days=30").await.text;
+    assert!(all.lines().count() == 4 && all.contains(",Other,Bonn,,OLD-00001,") && all.contains(",1250,"), "{all}");
+    let bill = world.root.send(&format!("GET /api/v1/usage/export?from={}&layout=ERP&to={}", day(40), now().rfc3339()), "").await;
+    assert!(bill.text.contains(";BW;-300,00\n"), "{}", bill.text);
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_layout_adds_up_as_proposed_and_refuses_what_an_import_would_misread() {
+    let world = fleet().await;
+    assert!(world.root.send("GET /exports/new-layout", "").await.text.contains(" selected>unclassified<"));
+    for (change, why) in [
+        (json!({"date_pattern": "dd.mm.yyyy"}), "no month"),
+        (json!({"date_pattern": "YYYY-MM-DD HH:MM"}), "minutes are mm"),
+        (json!({"date_pattern": "%Y"}), "cannot have `%`"),
+        (json!({"decimals": 9}), "0 to 4"),
+        (json!({"meter_codes": {"black": "BW"}}), "`black` is not one of"),
+        (json!({"meter_codes": {"mono": "X", "color": "X"}}), "two meters"),
+        (json!({"meter_codes": {}}), "at least one meter"),
+        (json!({"columns": [{"column": "constant"}]}), "column 1: the column `constant` needs a text"),
+    ] {
+        let refused = world.root.expect(400, "PATCH /api/v1/layouts/ERP", &change.to_string()).await;
+        assert!(refused["error"].as_str().unwrap().contains(why), "{change}: {refused}");
+    }
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn missed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
+    let world = fleet().await;
+    let feeds = world.dir.path().join("feeds");
+    std::fs::create_dir(&feeds).unwrap();
+    world.set_relay().await;
+    let rest = r#""sends": "meters", "layout": "ERP", "all_customers": true"#;
+    world.add(&world.hook.destination("Hook", rest)).await;
+    world.add(&format!(r#"{{"name": "Disk", "folder": "erp", {rest}}}"#)).await;
+    world.add(r#"{"name": "Mail", "mail": ["c@example.com"], "sends": "meters", "customers": ["Acme"]}"#).await;
+    database::execute(world.dir.path(), "UPDATE destinations SET feed_after_ms = 1").await;
+    world.log_when("state=sent", |log| log.len() == 3).await;
+    let request = &world.hook.requests.all()[0];
+    assert_eq!((request.header("quire-event"), request.verified()), ("meters", rows_by_meter().as_bytes()));
+    assert_eq!(contents(&feeds.join("erp")), [rows_by_meter()]);
+    let mail = world.relay.mails.all()[0].text();
+    assert!(mail.contains("meters of 1 machine.") && mail.contains("Left out: 1 machine"), "{mail}");
+
+    world.root.expect(204, "POST /api/v1/destinations/Disk/send", "").await;
+    world.log_when("state=sent", |log| log.len() == 4).await;
+    assert_eq!((contents(&feeds.join("erp")).len(), world.hook.requests.all().len()), (2, 1));
+
+    // From Tuesday, 31 January 2096, 12:00.
+    for (day, next) in [("daily", "02-01"), ("Monday", "02-06"), ("25", "02-25"), ("last", "02-29")] {
+        world.root.expect(200, "PATCH /api/v1/destinations/Disk", &json!({"feed": {"day": day, "hour": 9}}).to_string()).await;
+        database::execute(world.dir.path(), "UPDATE destinations SET feed_after_ms = 3978849600000").await;
+        let line = world.root.expect(200, "GET /api/v1/destinations/Disk", "").await;
+        assert_eq!(line["next_feed_at"], format!("2096-{next}T09:00:00.000Z"));
+    }
+    world.root.expect(400, "PATCH /api/v1/destinations/Disk", r#"{"feed": {"day": "31"}}"#).await;
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_folder_stays_within_the_feed_directory() {
+    let world = DeliveryWorld::new().await;
+    let [feeds, outside] = ["feeds", "outside"].map(|name| world.dir.path().join(name));
+    [&feeds, &outside].map(std::fs::create_dir).into_iter().for_each(Result::unwrap);
+    let into = |folder: &str| json!({"name": "Disk", "folder": folder, "sends": "meters", "customers": ["Acme"]}).to_string();
+    for folder in ["", "..", "../outside", outside.to_str().unwrap()] {
+        world.root.expect(400, "POST /api/v1/destinations", &into(folder)).await;
+    }
+    world.client(AdminRole::Admin, "Acme").await.expect(403, "POST /api/v1/destinations", &into("erp")).await;
+    world.add(&into("erp")).await;
+    assert_eq!(world.root.expect(200, "POST /api/v1/destinations/Disk/test", "").await["state"], "sent");
+    // This fails if the test has left a file.
+    std::fs::remove_dir(feeds.join("erp")).unwrap();
+    std::os::unix::fs::symlink(&outside, feeds.join("erp")).unwrap();
+    world.root.expect(204, "POST /api/v1/destinations/Disk/send", "").await;
+    let log = world.log_when("", |log| log[0]["attempts"] == 1).await;
+    assert!(log[0]["error"].as_str().unwrap().contains("cannot be written") && contents(&outside).is_empty());
+
+    std::fs::remove_file(feeds.join("erp")).unwrap();
+    world.root.expect(204, "POST /api/v1/destinations/Disk/send", "").await;
+    world.log_when("state=pending", <[_]>::is_empty).await;
+    assert_eq!(contents(&feeds.join("erp")).len(), 1);
+    world.admin.stop().await;
+}

@@ -1,0 +1,107 @@
+//! Meter requests, from the mail to the typed meter, and the ways in which a link ends.
+
+use quire_admin::billing::bills::finalize_month;
+use quire_admin::store::accounts::AdminRole;
+use serde_json::{Value, json};
+
+use super::{DeliveryWorld, SERIAL};
+use crate::site::http::ConsoleClient;
+use crate::site::receivers::eventually;
+use crate::site::{database, now};
+
+const REQUEST: &str = "POST /api/v1/meter-requests";
+
+/// A world in which two machines lack a meter, and their ids.
+async fn two_unread() -> (DeliveryWorld, [String; 2]) {
+    let world = DeliveryWorld::new().await;
+    let first = world.add_machine("Berlin", "FIRST-001", 20, [700, 300]).await;
+    let second = world.add_machine("Berlin", "SECOND-02", 20, [70, 30]).await;
+    finalize_month(&world.admin.store, now()).await.unwrap();
+    world.root.expect(409, REQUEST, "{}").await;
+    world.set_relay().await;
+    assert_eq!(world.root.expect(200, REQUEST, "{}").await["sites_without_contact"], json!(["Berlin"]));
+    world.set_details().await;
+    (world, [first, second])
+}
+
+/// The text of the mail with this number, and the path of its link.
+async fn mail(world: &DeliveryWorld, number: usize) -> (String, String) {
+    let text = world.relay.mails.wait_for(number).await[number - 1].text();
+    let path = text[text.find("/meters/").unwrap()..].lines().next().unwrap().to_owned();
+    (text, path)
+}
+
+async fn newest_when(world: &DeliveryWorld, is_reached: impl Fn(&Value) -> bool) {
+    let look = async || is_reached(&world.root.expect(200, "GET /api/v1/meter-requests", "").await[0]).then_some(());
+    eventually("the state of the request", look).await;
+}
+
+#[tokio::test]
+async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
+    let (world, [first, second]) = two_unread().await;
+    assert_eq!(world.root.expect(200, REQUEST, "{}").await, json!({"requests": 1, "machines": 2, "sites_without_contact": []}));
+    assert_eq!(world.root.expect(200, REQUEST, "{}").await["requests"], 0);
+    let (text, path) = mail(&world, 1).await;
+    assert!(text.contains("To: ida@example.com") && text.contains("FIRST-001") && !text.contains(SERIAL), "{text}");
+    let (contact, post) = (ConsoleClient::new(&world.admin), format!("POST {path}"));
+    for (status, counts) in [(400, "total=many"), (400, "total=1100"), (409, "mono=70&color=300&restarted=true"), (303, "mono=800&color=310")] {
+        contact.expect(status, &post, &format!("device={first}&{counts}")).await;
+    }
+    // Neither a second answer nor a machine that was not asked for is stored.
+    for device in [&first, "d1"] {
+        contact.expect(303, &post, &format!("device={device}&mono=900&color=310&confirm=true")).await;
+    }
+    let typed = world.root.expect(200, "GET /api/v1/billing/meters", "").await;
+    assert_eq!((typed.as_array().unwrap().len(), &typed[0]["total"], &typed[0]["by"]), (3, &json!(1110), &json!("ida@example.com (meter request)")));
+
+    newest_when(&world, |request| request["state"] == "sent" && request["waiting"] == 1).await;
+    database::execute(world.dir.path(), "UPDATE meter_requests SET due_ms = due_ms - 3 * 86400000").await;
+    let (reminder, same) = mail(&world, 2).await;
+    assert!(same == path && reminder.contains("Reminder") && reminder.contains("SECOND-02") && !reminder.contains("FIRST"), "{reminder}");
+    contact.expect(303, &post, &format!("device={second}&mono=90000&color=30&confirm=true")).await;
+    newest_when(&world, |request| request["state"] == "complete").await;
+    assert!(contact.send(&format!("GET {path}"), "").await.text.contains("Thank you"));
+    for listing in ["GET /api/v1/audit", "GET /api/v1/meter-requests", "GET /usage/requests"] {
+        assert!(!world.root.send(listing, "").await.text.contains(&path["/meters/".len()..]), "{listing}");
+    }
+    assert_eq!(world.client(AdminRole::Admin, "Other").await.expect(200, "GET /api/v1/meter-requests", "").await, json!([]));
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() {
+    let (world, [first, _]) = two_unread().await;
+    world.admin.add_user("clerk@example.com", AdminRole::Operator, &["Acme"]).await;
+    let contact = ConsoleClient::new(&world.admin);
+    let clerk = contact.log_in("clerk@example.com").await;
+    for (number, author) in (1..).zip([&clerk, &clerk, &clerk, &world.root]) {
+        assert_eq!(author.expect(200, REQUEST, r#"{"site": "Berlin"}"#).await["requests"], 1, "{number}");
+        let (_, path) = mail(&world, number).await;
+        contact.expect(200, &format!("GET {path}"), "").await;
+        match number {
+            1 => database::execute(world.dir.path(), "UPDATE meter_requests SET expires_at_ms = expires_at_ms - 14 * 86400000").await,
+            2 => drop(clerk.expect(204, "DELETE /api/v1/sites/Berlin/meter-requests", "").await),
+            3 => drop(world.root.expect(204, "DELETE /api/v1/users/clerk@example.com", "").await),
+            _ => drop(world.root.expect(200, "PATCH /api/v1/sites/Berlin", r#"{"customer": "Other"}"#).await),
+        }
+        contact.expect(404, &format!("GET {path}"), "").await;
+        contact.expect(404, &format!("POST {path}"), &format!("device={first}&mono=800&color=310")).await;
+    }
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn the_schedule_asks_once_in_a_period_and_a_refused_mail_is_shown() {
+    let (world, _) = two_unread().await;
+    // The period ends within two days, whatever day it is.
+    let soon = "UPDATE customers SET ends_ms = (SELECT max(typed_at_ms) FROM typed_meters) + 2 * 86400000";
+    database::execute(world.dir.path(), soon).await;
+    for status in [204, 409] {
+        world.root.expect(200, "PUT /api/v1/meter-requests/schedule", r#"{"days_before_end": 3}"#).await;
+        mail(&world, 1).await;
+        world.root.expect(status, "DELETE /api/v1/sites/Berlin/meter-requests", "").await;
+    }
+    world.root.expect(200, REQUEST, r#"{"site": "Berlin", "email": "unknown@example.com"}"#).await;
+    newest_when(&world, |request| request["error"].as_str().is_some_and(|why| why.contains("refused"))).await;
+    world.admin.stop().await;
+}

@@ -1,0 +1,55 @@
+//! A walk over every reading route as a customer's viewer.
+
+use std::collections::BTreeSet;
+
+use quire_admin::console::RouteAccess;
+use quire_admin::store::accounts::AdminRole;
+
+use super::probes::PROBES;
+use super::world::ScopeWorld;
+use crate::site::database;
+
+const STAFF: &str = "staff@example.com";
+
+/// Makes a member of staff the author of one of everything.
+const AUTHORED_SQL: &str = "UPDATE console SET company = 'Copy Corner';
+    UPDATE jobs SET created_by = 'staff@example.com', detail = 'cancelled by staff@example.com';
+    INSERT INTO typed_meters (site, device, day, at_ms, total, restarted, typed_by, typed_at_ms)
+        SELECT site, id, '2023-01-01', 1672574400000, 1, 0, 'staff@example.com', 1 FROM devices";
+
+#[tokio::test]
+async fn a_customers_viewer_keeps_the_api_and_sees_no_staff_and_none_of_their_pages() {
+    let world = ScopeWorld::new().await;
+    world.admin.add_user(STAFF, AdminRole::Operator, &["Ours"]).await;
+    world.admin.add_user("reader@example.com", AdminRole::Viewer, &["Ours"]).await;
+    let (staff, viewer) = (world.anonymous.log_in(STAFF).await, world.anonymous.log_in("reader@example.com").await);
+    staff.expect(303, "POST /alerts", "id=ours-alert&action=acknowledge&note=called").await;
+    staff.expect(303, "POST /supplies/order", "supply=ours-site/ours-device/1").await;
+    database::execute(world.dir.path(), AUTHORED_SQL).await;
+    // `<svg/>`, and the signature of PNG.
+    world.root().expect(400, "PUT /api/v1/company/logo", r#"{"file": "PHN2Zy8+"}"#).await;
+    world.root().expect(204, "PUT /api/v1/company/logo", r#"{"file": "iVBORw0KGgo="}"#).await;
+    assert_eq!(world.anonymous.send("GET /logo", "").await.headers["content-type"], "image/png");
+
+    let (mut masked, mut links) = (0, BTreeSet::new());
+    for probe in PROBES.iter().filter(|probe| probe.reads() && probe.access == RouteAccess::Viewer) {
+        let (full, seen) = (probe.send(&staff, &world.ours).await, probe.send(&viewer, &world.ours).await);
+        assert!(!seen.text.contains(STAFF), "{}: {}", probe.line, seen.text);
+        if probe.line.starts_with("GET /api/") {
+            assert_eq!(seen.status, full.status, "{}", probe.line);
+            masked += usize::from(full.text.contains(STAFF));
+        } else if seen.status == 200 && seen.text.starts_with("<!doctype") {
+            assert!(seen.text.contains(r#"src="/logo" alt="">Copy Corner"#), "{}", probe.line);
+            links.extend(seen.text.split("href=\"/").skip(1).map(|rest| rest.split(['"', '?', '#']).next().unwrap().to_owned()));
+        }
+    }
+    assert!(masked >= 5 && links.contains("usage/statement"), "{masked} {links:?}");
+    for link in links {
+        assert_ne!(viewer.send(&format!("GET /{link}"), "").await.status, 403, "a page links to /{link}");
+    }
+    for page in ["/jobs", "/settings", "/usage/checks", "/sites/ours-site/settings"] {
+        viewer.expect(403, &format!("GET {page}"), "").await;
+    }
+    assert_eq!(viewer.send("GET /", "").await.headers["location"], "/usage/machines");
+    world.admin.stop().await;
+}

@@ -1,0 +1,132 @@
+//! What leaves the dealer: a meter feed, a packing list, a meter request, and the pages of a customer's viewer.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+
+use anyhow::{Context as _, Result, ensure};
+use quire_tests::browser::TestBrowser;
+use quire_tests::cluster::TRANSITION_TIMEOUT;
+use quire_tests::process::wait;
+
+use super::{CUSTOMER, Office, PASSWORD, SITE};
+
+const UNREAD: &str = "CELLAR-0042";
+
+/// Saves a layout with one row for each meter, and downloads the feed in it. A row has the account number, the equipment ID,
+/// the serial number, the day, the meter's code and value, and the constant `QUIRE`.
+pub(crate) fn get_feed(browser: &TestBrowser) -> Result<String> {
+    browser.click("Billing");
+    browser.click("Month end");
+    browser.click("Export");
+    browser.click("Add one with meter codes");
+    browser.fill("Layout name", "Meter import");
+    browser.fill("Column 7", "constant");
+    browser.fill("Constant 7", "QUIRE");
+    browser.fill("Date pattern", "DD.MM.YYYY");
+    browser.inspect("feed-layout");
+    browser.click("Save layout");
+    browser.click("Meters as CSV");
+    Ok(String::from_utf8(browser.download().1)?)
+}
+
+/// Opens the packing list for the most urgent supply of a machine, and returns its text.
+pub(crate) fn get_packing_list(browser: &TestBrowser, serial: &str) -> String {
+    browser.click("Supplies");
+    browser.fill("Search supplies", serial);
+    browser.click("Search");
+    browser.wait_for_text("Packing list");
+    browser.eval("document.querySelector('[type=checkbox][name=supply]').click()");
+    browser.click("Packing list");
+    browser.wait_for_text("Send by mail");
+    browser.inspect("packing-list");
+    browser.text()
+}
+
+/// Accepts one mail, and returns it with its soft line breaks joined.
+fn receive_mail(listener: &TcpListener) -> Result<String> {
+    listener.set_nonblocking(true)?;
+    let mut stream = wait("a mail", TRANSITION_TIMEOUT, || Ok(listener.accept()?.0))?;
+    stream.set_read_timeout(Some(TRANSITION_TIMEOUT))?;
+    let mut lines = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok);
+    stream.write_all(b"220 relay\r\n")?;
+    while lines.next().context("no DATA")? != "DATA" {
+        stream.write_all(b"250 ok\r\n")?;
+    }
+    stream.write_all(b"354 go on\r\n")?;
+    let mail: Vec<String> = lines.by_ref().take_while(|line| line != ".").collect();
+    stream.write_all(b"250 taken\r\n")?;
+    Ok(mail.join("\n").replace("=\n", ""))
+}
+
+/// Asks for the meters of a manual device, and returns the link in the mail.
+fn request_meters(office: &Office, console: &str) -> Result<String> {
+    let (browser, relay) = (&office.browser, TcpListener::bind("127.0.0.1:0")?);
+    let port = relay.local_addr()?.port().to_string();
+    office.cluster.quire_admin(&["mail-relay", "set", "127.0.0.1", "--port", &port, "--security", "none", "--from", "q@example.com"])?.ok()?;
+    browser.goto(&format!("{console}/usage/devices"));
+    browser.eval(&format!("fetch('/usage/devices', {{method: 'POST', body: new URLSearchParams({{site: '{SITE}', serial: '{UNREAD}'}})}})"));
+    wait("the missing meter", TRANSITION_TIMEOUT, || {
+        browser.click("Checks");
+        ensure!(browser.text().contains(UNREAD), "it is not listed");
+        Ok(())
+    })?;
+    browser.within(UNREAD).click("Ask the contact");
+    browser.fill("Send to", "contact@example.com");
+    browser.click("Send requests");
+    let mail = receive_mail(&relay)?;
+    browser.inspect("meter-requests");
+    Ok(mail.lines().find(|line| line.contains("/meters/")).context("no link")?.to_owned())
+}
+
+pub(super) fn morning(office: &mut Office) -> Result<()> {
+    office.log_in("owner@example.com", "admin")?;
+    let (browser, serial) = (&office.browser, "KX7730555");
+    let _printer = office.add_printer(9, serial, 4_321, 3)?;
+    let console = format!("http://{}", office.cluster.admin().context("no Web Admin")?.console);
+    let feed = get_feed(browser)?;
+    ensure!(feed.lines().any(|row| row.contains(serial) && row.ends_with(",4321,QUIRE")), "{feed}");
+    browser.click("Send on a schedule");
+    browser.fill("Name", "Nightly meters");
+    browser.fill("Sent by", "Folder on the server (only meters)");
+    browser.fill("Folder", "erp");
+    browser.inspect("feed-destination");
+    browser.click("Save destination");
+    browser.within("Folder erp").click("Test");
+    browser.wait_for_text("the server has no feed directory");
+
+    browser.click("Supplies");
+    browser.click("Part numbers");
+    browser.within("Black Toner TK-4000K").fill("Part number", "OWN-4000");
+    browser.within("Black Toner TK-4000K").click("Save");
+    browser.inspect("part-numbers");
+    ensure!(get_packing_list(browser, serial).contains("OWN-4000"));
+    browser.click("Mark as ordered");
+    browser.click("Alerts");
+    browser.within(serial).wait_for_text("Ordered");
+
+    browser.goto(&format!("{console}/company/logo"));
+    browser.upload("Image", &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images/device.png").canonicalize()?);
+    browser.click("Save logo");
+    browser.wait_for_text("Saved the logo.");
+    let link = request_meters(office, &console)?;
+    browser.clear_cookies();
+    browser.goto(&link);
+    browser.fill("Total", "48 210");
+    browser.inspect("meter-link");
+    browser.click("Send meters");
+    browser.wait_for_text("Saved the meters of");
+
+    let password = format!("@{}", office.cluster.scratch("password").display());
+    office.cluster.quire_admin(&["user", "add", "reader@example.com", "--role", "viewer", "--customer", CUSTOMER, "--password", &password])?.ok()?;
+    browser.goto(&format!("{console}/login"));
+    browser.fill("Email", "reader@example.com");
+    browser.fill("Password", PASSWORD);
+    browser.click("Log in");
+    browser.wait_for_text(UNREAD);
+    browser.inspect("customer-machines");
+    ensure!(browser.eval("document.querySelector('.top .logo').naturalWidth > 0") == true);
+    browser.click("Statements");
+    browser.click("Get statements by mail");
+    browser.wait_for_text("Each statement is sent to reader@example.com");
+    Ok(())
+}
