@@ -7,18 +7,16 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use quire_web::stream_limit::EventStreamPermit;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::console::{AdminCaller, AdminConsoleState, PageError};
 use crate::database::AdminStoreError;
 use crate::store::AdminStore;
 
-/// Limit on pages with an open event stream, one connection each. Further pages update only on reload.
-pub(super) const MAX_LIVE_PAGES: usize = 128;
 /// The sustained interval between a page's events: rendering a page takes some milliseconds.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Events that a page may get ahead of that rate. A job causes about five changes.
@@ -32,8 +30,9 @@ pub(super) async fn events(
     State(console): State<AdminConsoleState>,
     caller: AdminCaller,
 ) -> Result<Response, PageError> {
-    let Ok(permit) = console.watchers.clone().try_acquire_owned() else {
-        return Ok((StatusCode::SERVICE_UNAVAILABLE, "too many pages watch\n").into_response());
+    let permit = match console.streams.admit(caller.name()) {
+        Ok(permit) => permit,
+        Err(refusal) => return Ok(refusal.into_response()),
     };
     let changes = caller.store.subscribe_changes();
     let seen = fingerprint(&caller.store).await?;
@@ -60,7 +59,7 @@ struct LivePage {
     seen: Option<u64>,
     /// When the next event would be due at the sustained rate.
     due: Instant,
-    _permit: OwnedSemaphorePermit,
+    _permit: EventStreamPermit,
 }
 
 impl LivePage {

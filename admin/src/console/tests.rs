@@ -239,7 +239,7 @@ async fn the_login_form_gives_a_cookie_to_a_token_alone() {
     };
     let welcome = log_in(&token, "same-origin").await;
     let cookie = welcome.headers()[header::SET_COOKIE].to_str().unwrap();
-    assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
+    assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Lax"), "{cookie}");
     let refused = log_in("qa_no_such", "same-origin").await;
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
     assert!(!refused.headers().contains_key(header::SET_COOKIE));

@@ -134,6 +134,7 @@ pub(crate) const TOKENS: &[Column] = &[
     ("EXPIRES", "expires_at"),
     ("READ ONLY", "read_only"),
     ("CREATED BY", "created_by"),
+    ("SUSPENDED", "suspended"),
 ];
 pub(crate) const AUDIT: &[Column] = &[
     ("AT", "at"),

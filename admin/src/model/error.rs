@@ -54,7 +54,7 @@ pub enum RegisterError {
     Wrong,
     /// It was right once.
     #[error(
-        "the code has expired: the site's Manage page in the Web Admin, or `quire-admin site code`, makes a new one"
+        "the code has expired or was cancelled: the site's Manage page in the Web Admin, or `quire-admin site code`, makes a new one"
     )]
     Expired,
     /// By another cluster, or by this one with other keys.

@@ -4,9 +4,10 @@ use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
 use crate::billing::calendar::begin_billing;
-use crate::database::{int, uint};
+use crate::database::int;
 use crate::model::RegisterError;
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::code_holds_sql;
 use crate::store::sites::put_node;
 use crate::{secret, sites};
 
@@ -140,7 +141,6 @@ struct CodeRow {
     id: String,
     name: String,
     code_sha256: Vec<u8>,
-    code_expires_ms: i64,
     request_sha256: Option<Vec<u8>>,
 }
 
@@ -148,7 +148,7 @@ struct CodeRow {
 async fn find_code(tx: &mut Transaction<'_, Any>, code: &str) -> Result<Option<CodeRow>, sqlx::Error> {
     let hash = secret::sha256(secret::ungrouped(code).as_bytes());
     let rows: Vec<CodeRow> = sqlx::query_as(
-        "SELECT key, id, name, code_sha256, code_expires_ms, request_sha256 FROM sites WHERE revoked_at_ms IS NULL",
+        "SELECT key, id, name, code_sha256, request_sha256 FROM sites WHERE revoked_at_ms IS NULL",
     )
     .fetch_all(&mut **tx)
     .await?;
@@ -192,8 +192,16 @@ pub(super) async fn register_as(
             return Ok((site.id, site.name));
         }
         Some(_) => return Err(RegisterError::Used),
-        None if uint(site.code_expires_ms) < now.0 => return Err(RegisterError::Expired),
         None => {}
+    }
+    // The update locks the row, so a move of the site either cancels the code first or waits for the enrolment.
+    let valid = format!(
+        "UPDATE sites SET code_made_by = code_made_by WHERE key = $1 AND code_sha256 = $2 AND code_expires_ms >= $3 AND {}",
+        code_holds_sql()
+    );
+    let valid = sqlx::query(sqlx::AssertSqlSafe(valid)).bind(site.key).bind(&site.code_sha256).bind(int(now.0)?);
+    if valid.execute(&mut *tx).await?.rows_affected() == 0 {
+        return Err(RegisterError::Expired);
     }
     if let Some(successor) = sites::replace_if_enrolled(&mut tx, site.key, now).await? {
         (site.key, site.id) = successor;

@@ -38,7 +38,7 @@ pub(crate) struct RecoveryState {
 /// A user, token or site that a restore has brought back.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ReturnedLine {
-    /// `user`, `token` or `site`.
+    /// `user`, `disabled user`, `token` or `site`.
     pub(crate) kind: &'static str,
     /// A user's email address, or the id of a token or site.
     pub(crate) id: String,
@@ -115,7 +115,9 @@ async fn came_back(
     let removed = sqlx::query_as("SELECT fingerprint, at_ms FROM removals WHERE kept = 0");
     let removed: HashMap<i64, i64> = removed.fetch_all(&store.read).await?.into_iter().collect();
     let (users, tokens) = (store.users().await?, store.api_tokens(now).await?);
+    let enabled = users.iter().filter(|user| !user.is_disabled() && !removed.contains_key(&Removal::User(user).fingerprint()));
     let existing = (users.iter().map(|user| ("user", Removal::User(user), &user.email, user.email.clone())))
+        .chain(enabled.map(|user| ("disabled user", Removal::DisabledUser(user), &user.email, user.email.clone())))
         .chain(tokens.iter().map(|token| ("token", Removal::Token(&token.id), &token.id, token.label())))
         .chain(sites.iter().map(|site| ("site", Removal::Site(&site.id), &site.id, site.name.clone())));
     let lines = existing.filter_map(|(kind, removal, id, name)| {
@@ -151,6 +153,10 @@ pub(crate) async fn decide(
             let line = find_returned(store, id?, now).await?;
             match line.kind {
                 "user" => store.remove_user(&line.id, false).await?,
+                "disabled user" => {
+                    store.set_user_disabled(&line.id, true, now).await?;
+                    return Ok(format!("Disabled {} again.", line.name));
+                }
                 "token" => store.revoke_api_token(&line.id, now).await?,
                 _ => revoke_site(store, &line.name, now).await.map(drop)?,
             }

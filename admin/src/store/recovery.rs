@@ -61,6 +61,10 @@ pub(crate) async fn notice_restore(
     if notice.bind(int(now.0)?).bind(backup_at_ms).execute(&mut **tx).await?.rows_affected() == 0 {
         return Ok(());
     }
+    // A reset link may have been used or cancelled after the backup.
+    let resets = "DELETE FROM password_links
+         WHERE owner IN (SELECT key FROM users WHERE password_hash IS NOT NULL OR sso_subject IS NOT NULL)";
+    sqlx::query(resets).execute(&mut **tx).await?;
     tracing::warn!(?sign, "the database was restored: billing periods wait until the sites have caught up");
     let (server, action) = (store.acting_as("Web Admin"), "recovery.notice");
     match sign {

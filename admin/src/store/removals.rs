@@ -1,4 +1,4 @@
-//! Fingerprints of removed users, revoked tokens and revoked sites.
+//! Fingerprints of removed or disabled users, revoked tokens and revoked sites.
 //!
 //! A restore brings such things back, and loses the record of their removal. So the sites keep the latest
 //! fingerprints (`link::notes`). Whatever exists although its fingerprint is here has come back.
@@ -14,6 +14,7 @@ use crate::store::accounts::users::UserLine;
 #[derive(Clone, Copy)]
 pub(crate) enum Removal<'a> {
     User(&'a UserLine),
+    DisabledUser(&'a UserLine),
     Token(&'a str),
     Site(&'a str),
 }
@@ -23,6 +24,7 @@ impl Removal<'_> {
     pub(crate) fn fingerprint(self) -> i64 {
         let name = match self {
             Removal::User(user) => format!("user {} {}", user.created_at, user.email),
+            Removal::DisabledUser(user) => format!("disabled {} {}", user.created_at, user.email),
             Removal::Token(id) => format!("token {id}"),
             Removal::Site(id) => format!("site {id}"),
         };

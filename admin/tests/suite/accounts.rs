@@ -1,5 +1,9 @@
 //! Tests of logins, links, tokens and site management through HTTP, and of the console's HTTPS.
 
+mod credentials;
+mod grants;
+mod sso;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +21,11 @@ use crate::site::{AdminFixture, MockSiteCluster, database, enrolled, entries, no
 /// The `POST` of the page that an invitation or reset link opens.
 fn post_to(link: &Value) -> String {
     format!("POST /welcome/{}", link["link"].as_str().unwrap().rsplit('/').next().unwrap())
+}
+
+/// The text of a page after the first `start`, up to `end`.
+fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
+    page.split_once(start).and_then(|(_, rest)| rest.split_once(end)).unwrap_or_else(|| panic!("no {start} in {page}")).0
 }
 
 #[tokio::test]
@@ -114,7 +123,7 @@ async fn guessing_is_limited_and_a_totp_code_works_once() {
     let app =
         totp_rs::Builder::new().with_secret(totp_rs::Secret::try_from_base32(key).unwrap()).build().unwrap();
     let [current, next] = [0, 30].map(|seconds| app.generate(now().0 / 1000 + seconds).to_string());
-    bob.expect(303, "POST /account/totp", &format!("code={current}")).await;
+    bob.expect(200, "POST /account/totp", &format!("code={current}")).await;
     let login = |code: &str| format!("email=bob@example.com&password={PASSWORD}&code={code}");
     let prompt = anonymous.send("POST /login", &login("")).await;
     assert_eq!((prompt.status, prompt.cookies().as_str()), (200, ""));
@@ -232,7 +241,7 @@ async fn https_follows_its_files_and_keeps_the_old_pair_until_the_new_one_fits()
     for _ in 0..4 {
         let response = log_in_over_tls(&server, old.cert.der()).await.unwrap();
         let cookie = response.lines().find(|line| line.starts_with("set-cookie: quire_admin=")).unwrap();
-        assert!(cookie.contains("; Secure") && cookie.contains("HttpOnly"), "{cookie}");
+        assert!(cookie.contains("; Secure") && cookie.contains("HttpOnly; SameSite=Lax"), "{cookie}");
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
     std::fs::write(&files.key, new.signing_key.serialize_pem()).unwrap();

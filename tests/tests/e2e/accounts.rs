@@ -1,6 +1,9 @@
 //! End-to-end tests of the Web Admin's accounts in Chromium: the first admin, a customer and its site, an invitation,
 //! two-step login, scope, a revoked session, and the commands that do the same.
 
+mod login_flood;
+mod sso;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -80,6 +83,10 @@ impl Dealer {
         run(&self.cluster.programs().path("quire-admin"), &self.arguments(args), TRANSITION_TIMEOUT)
     }
 
+    fn add_admin(&self) -> Result<()> {
+        self.command(&["user", "add", ADMIN, "--role", "admin", "--password", &self.file("password", PASSWORD)?])?.ok().map(drop)
+    }
+
     fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.console)
     }
@@ -121,6 +128,15 @@ fn create_the_first_admin(browser: &TestBrowser, log: &str) -> Result<()> {
     browser.inspect("admin-first");
     browser.fill("Email", ADMIN);
     choose_password(browser, "Create admin");
+    let address = browser.value("Public address");
+    browser.fill("Company", "Copy & Co");
+    browser.fill("Public address", "quire");
+    browser.click("Save");
+    browser.wait_for_text("The name quire has no dot");
+    browser.inspect("admin-company");
+    browser.fill("Public address", &address);
+    browser.click("Save");
+    browser.wait_for_no_text("has no dot");
     browser.inspect("admin-no-sites");
     ensure!(browser.fetch(link).0 == 404, "the link works twice");
     Ok(())
@@ -183,6 +199,7 @@ fn log_in_with_totp(browser: &TestBrowser, dealer: &Dealer, link: &str) -> Resul
     browser.fill("Code", &used);
     browser.click("Turn on");
     browser.wait_for_text("Two-step login is on.");
+    browser.inspect("admin-recovery-codes");
     browser.click("Log out");
 
     browser.goto(&dealer.url("/customers"));
@@ -213,6 +230,8 @@ fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     admin.inspect("admin-user");
     admin.click("End session");
     admin.wait_for_text("The session has ended.");
+    // The open page loses its content without a click.
+    browser.wait_for_text("Forgot your password?");
     browser.goto(&dealer.url("/usage"));
     ensure!(browser.url().contains("/login?"), "{}", browser.url());
 
@@ -230,6 +249,7 @@ fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     admin.click("Done");
     admin.inspect("admin-tokens");
     admin.confirm("Revoke");
+    browser.wait_for_text("Forgot your password?");
     ensure!(browser.fetch("/api/v1/sites").0 == 401, "the token still works");
 
     admin.goto(&dealer.url("/sites/Rival%20HQ/manage"));

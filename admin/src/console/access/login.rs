@@ -11,9 +11,10 @@ use serde::Deserialize;
 use crate::console::access::client::{self, HttpClient, SESSION_COOKIE};
 use crate::console::access::routes::{RouteAccess, RouteTable};
 use crate::console::access::throttle::AttemptSource;
-use crate::console::access::{self, AdminCaller, AdminConsoleState};
+use crate::console::access::{self, AdminCaller, AdminConsoleState, page_check, sso_login};
 use crate::console::{PageError, sentence};
 use crate::model::ActionError;
+use crate::sso::settings::sso_status;
 use crate::store::AdminStore;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::sessions::{LoginStage, SESSION_TTL_MS};
@@ -27,6 +28,10 @@ const BROWSER_COOKIE: &str = "quire_admin_browser";
 const BROWSER_COOKIE_SECONDS: u64 = 365 * 86_400;
 /// Length limit of the redirect target. URL encoding in the login form can triple it.
 const MAX_REDIRECT_BYTES: usize = 1000;
+/// The longest address, password and redirect target, URL-encoded.
+const MAX_LOGIN_BYTES: usize = 8 << 10;
+/// Logins that wait for a password check. Further ones get 429, except from a browser in which the user has logged in before.
+pub(super) const MAX_WAITING_LOGINS: usize = 64;
 
 type LoginResult = Result<Response, PageError>;
 
@@ -34,6 +39,9 @@ pub(crate) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/login", RouteAccess::Public, show_login)
         .post("/login", RouteAccess::Public, log_in)
+        .body_limit(MAX_LOGIN_BYTES)
+        .get(page_check::CHECK_PATH, RouteAccess::Viewer, page_check::check)
+        .merge(sso_login::routes())
         .post("/logout", RouteAccess::Public, log_out)
         .get("/welcome/{code}", RouteAccess::Public, show_link)
         .post("/welcome/{code}", RouteAccess::Public, use_link)
@@ -55,7 +63,7 @@ pub(crate) async fn reject_cross_site(mut request: Request, next: Next) -> Respo
 
 /// The target of the redirect after login: `to` if it is a path on this console, otherwise `/`. Browsers
 /// take `//` and `/\` as the start of another server's name, even with a tab or line break in between.
-fn safe_redirect_target(to: &str) -> &str {
+pub(super) fn safe_redirect_target(to: &str) -> &str {
     let is_local = to.starts_with('/')
         && !to.starts_with("//")
         && to.len() <= MAX_REDIRECT_BYTES
@@ -66,14 +74,14 @@ fn safe_redirect_target(to: &str) -> &str {
 /// The fields of the three forms of the login page: password, TOTP code, and API token.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LoginForm {
+pub(super) struct LoginForm {
     email: String,
     password: String,
     code: String,
     /// The session that awaits the code.
     ticket: String,
     token: String,
-    to: String,
+    pub(super) to: String,
 }
 
 #[derive(Template)]
@@ -85,31 +93,33 @@ struct LoginPage<'a> {
     ticket: &'a str,
     with_token: bool,
     has_admin: bool,
+    has_sso: bool,
     to: &'a str,
 }
 
 /// One request to log in.
-struct LoginAttempt {
+pub(super) struct LoginAttempt {
     console: AdminConsoleState,
     /// Unrestricted, with the client's address for the audit log.
-    store: AdminStore,
+    pub(super) store: AdminStore,
     client: HttpClient,
-    form: LoginForm,
+    pub(super) form: LoginForm,
 }
 
 impl LoginAttempt {
-    fn new(console: AdminConsoleState, client: HttpClient, form: LoginForm) -> Self {
+    pub(super) fn new(console: AdminConsoleState, client: HttpClient, form: LoginForm) -> Self {
         let actor = AuditActor { name: "not logged in".to_owned(), address: client.address.to_string() };
         LoginAttempt { store: console.store.restricted(CustomerScope::All, actor), console, client, form }
     }
 
-    async fn page(&self, status: StatusCode, problem: &str) -> LoginResult {
+    pub(super) async fn page(&self, status: StatusCode, problem: &str) -> LoginResult {
         let page = LoginPage {
             problem,
             email: &self.form.email,
             ticket: &self.form.ticket,
             with_token: !self.form.token.is_empty(),
             has_admin: self.store.has_admin().await?,
+            has_sso: sso_status(&self.store).await?.configured,
             to: safe_redirect_target(&self.form.to),
         };
         Ok((status, Html(page.render()?)).into_response())
@@ -142,6 +152,11 @@ impl LoginAttempt {
             true => AttemptSource::KnownBrowser,
             false => AttemptSource::Address(self.client.address),
         };
+        let place = self.console.waiting_logins.clone().try_acquire_owned();
+        if place.is_err() && source != AttemptSource::KnownBrowser {
+            let page = self.page(StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again in a moment.").await?;
+            return Ok(([(header::RETRY_AFTER, "5")], page).into_response());
+        }
         if let Err(seconds) = self.console.throttle.attempt(&self.form.email, source, clock::now()) {
             return self.throttled(seconds).await;
         }
@@ -154,6 +169,15 @@ impl LoginAttempt {
             return self.page(StatusCode::FORBIDDEN, "The email address or the password is wrong.").await;
         };
         self.console.throttle.forgive(&self.form.email, source);
+        self.after_first_factor(user).await
+    }
+
+    /// Continues once the password or the provider has identified the user.
+    pub(super) async fn after_first_factor(&mut self, user: &UserLine) -> LoginResult {
+        if user.is_disabled() {
+            self.store.audit_failed_login(user, "the user is disabled").await?;
+            return self.page(StatusCode::FORBIDDEN, "Your account is disabled. Ask your admin.").await;
+        }
         if !user.totp {
             return self
                 .complete(user, Redirect::to(safe_redirect_target(&self.form.to)).into_response())
@@ -176,14 +200,20 @@ impl LoginAttempt {
         if let Err(seconds) = self.console.throttle.attempt(&user.email, AttemptSource::CodePrompt, now) {
             return self.throttled(seconds).await;
         }
-        if !self.store.accept_totp(user, &self.form.code, now).await? {
+        let to = safe_redirect_target(&self.form.to);
+        let redirect = if self.store.accept_totp(user, &self.form.code, now).await? {
+            Redirect::to(to).into_response()
+        } else if self.store.spend_recovery_code(user, &self.form.code).await? {
+            let left = self.store.count_recovery_codes(user).await?;
+            Notice::warning(format!("You used a recovery code, and have {left} left. Your account page makes new ones.")).redirect(to)
+        } else {
             self.store.audit_failed_login(user, "wrong TOTP code").await?;
             return self
                 .page(StatusCode::FORBIDDEN, "This code is wrong or was used already. Enter the next one.")
                 .await;
-        }
+        };
         self.console.throttle.forgive(&user.email, AttemptSource::CodePrompt);
-        self.complete(user, Redirect::to(safe_redirect_target(&self.form.to)).into_response()).await
+        self.complete(user, redirect).await
     }
 
     /// Opens a session, and adds its cookies to `redirect`.
@@ -274,11 +304,20 @@ struct WelcomePage {
     owner: Option<UserLine>,
     email: String,
     problem: String,
+    /// The link's code, if it can also connect a company account.
+    sso_link: Option<String>,
+}
+
+impl WelcomePage {
+    async fn new(store: &AdminStore, code: String) -> Result<Self, ActionError> {
+        let owner = store.link_owner(&code, clock::now()).await?;
+        let sso_link = (owner.is_some() && sso_status(store).await?.configured).then_some(code);
+        Ok(WelcomePage { owner, email: String::new(), problem: String::new(), sso_link })
+    }
 }
 
 async fn show_link(State(console): State<AdminConsoleState>, Path(code): Path<String>) -> LoginResult {
-    let owner = console.store.link_owner(&code, clock::now()).await?;
-    Ok(Html(WelcomePage { owner, email: String::new(), problem: String::new() }.render()?).into_response())
+    Ok(Html(WelcomePage::new(&console.store, code).await?.render()?).into_response())
 }
 
 async fn use_link(
@@ -298,9 +337,12 @@ async fn use_link(
         Ok(user) if user.totp => {
             Ok(Notice::success("Your password is set. Log in with it.").redirect("/login"))
         }
-        Ok(user) => attempt.complete(&user, Notice::success("Your password is set.").redirect("/")).await,
+        Ok(user) => {
+            let next = if owner.is_none() { "/company" } else { "/" };
+            attempt.complete(&user, Notice::success("Your password is set.").redirect(next)).await
+        }
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
-            let page = WelcomePage { owner, email: form.email, problem: sentence(&why) };
+            let page = WelcomePage { email: form.email, problem: sentence(&why), ..WelcomePage::new(&attempt.store, code).await? };
             Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
         }
         Err(error) => Err(error.into()),

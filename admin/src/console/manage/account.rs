@@ -1,4 +1,5 @@
-//! A user's own account page: password, two-step login, and sessions. Changing a credential needs the password.
+//! A user's own account page: password, two-step login, recovery codes and sessions.
+//! Changing a credential needs the password.
 
 use askama::Template;
 use axum::extract::{Form, State};
@@ -14,6 +15,7 @@ use crate::console::manage::users::SessionChoice;
 use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, RouteTable};
 use crate::model::ActionError;
+use crate::sso::settings::sso_status;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::sessions::SessionLine;
 use crate::store::accounts::users::UserLine;
@@ -26,6 +28,7 @@ pub(super) fn routes() -> RouteTable {
         .get("/account/totp", RouteAccess::User, show_totp)
         .post("/account/totp", RouteAccess::User, confirm_totp)
         .post("/account/totp/remove", RouteAccess::User, remove_totp)
+        .post("/account/recovery-codes", RouteAccess::User, renew_recovery_codes)
         .post("/account/end-sessions", RouteAccess::User, end_sessions)
 }
 
@@ -47,6 +50,8 @@ struct AccountPage {
     user: UserLine,
     sessions: Vec<SessionLine>,
     own_session: String,
+    recovery_codes: i64,
+    has_sso: bool,
 }
 
 async fn show(caller: AdminCaller) -> FormResult {
@@ -54,6 +59,8 @@ async fn show(caller: AdminCaller) -> FormResult {
     let sessions = caller.store.sessions(&user, now).await?;
     render(&AccountPage {
         frame: caller.frame(),
+        recovery_codes: caller.store.count_recovery_codes(&user).await?,
+        has_sso: sso_status(&caller.store).await?.configured,
         now,
         user,
         sessions,
@@ -74,7 +81,7 @@ async fn change_password(
         let password = HashedPassword::new(&form.password).await?;
         Ok(caller
             .store
-            .change_password(&user, &password, caller.session.as_deref().unwrap_or_default())
+            .change_password(&user, &password, caller.session_id())
             .await?)
     };
     match changed.await {
@@ -92,7 +99,7 @@ async fn begin_totp(
     Form(form): Form<AccountForm>,
 ) -> FormResult {
     match console.confirm_password(&caller, &form.current).await {
-        Ok(user) => caller.store.begin_totp(&user).await?,
+        Ok(user) => caller.store.begin_totp(&user, caller.session_id()).await?,
         Err(error) => return refuse_at("/account", error),
     }
     Ok(Redirect::to("/account/totp").into_response())
@@ -109,7 +116,7 @@ struct TotpPage {
 
 async fn show_totp(caller: AdminCaller) -> FormResult {
     let user = caller.store.user(caller.name()).await?;
-    let Some(pending) = caller.store.pending_totp(&user).await? else {
+    let Some(pending) = caller.store.pending_totp(&user, caller.session_id()).await? else {
         return Ok(Redirect::to("/account").into_response());
     };
     let code = QrCode::new(&pending.url).map_err(|error| anyhow::anyhow!("make a QR code: {error}"))?;
@@ -118,12 +125,25 @@ async fn show_totp(caller: AdminCaller) -> FormResult {
     render(&TotpPage { frame: caller.frame(), key: pending.key, qr_svg })
 }
 
+#[derive(Template)]
+#[template(path = "manage/recovery_codes.html")]
+struct RecoveryCodesPage {
+    frame: PageFrame,
+    codes: Vec<String>,
+}
+
+async fn renew_recovery_codes(State(console): State<AdminConsoleState>, caller: AdminCaller, Form(form): Form<AccountForm>) -> FormResult {
+    let renewed = async { caller.store.renew_recovery_codes(&console.confirm_password(&caller, &form.current).await?).await };
+    match renewed.await {
+        Ok(codes) => render(&RecoveryCodesPage { frame: caller.frame(), codes }),
+        Err(error) => refuse_at("/account", error),
+    }
+}
+
 async fn confirm_totp(caller: AdminCaller, Form(form): Form<AccountForm>) -> FormResult {
     let user = caller.store.user(caller.name()).await?;
-    match caller.store.confirm_totp(&user, &form.code, clock::now()).await {
-        Ok(()) => {
-            Ok(Notice::success("Two-step login is on. Each login now asks for a code.").redirect("/account"))
-        }
+    match caller.store.confirm_totp(&user, caller.session_id(), &form.code, clock::now()).await {
+        Ok(codes) => render(&RecoveryCodesPage { frame: caller.frame(), codes }),
         Err(error) => refuse_at("/account/totp", error),
     }
 }
@@ -134,7 +154,7 @@ async fn remove_totp(
     Form(form): Form<AccountForm>,
 ) -> FormResult {
     match console.confirm_password(&caller, &form.current).await {
-        Ok(user) => caller.store.remove_totp(&user).await?,
+        Ok(user) => caller.store.remove_own_totp(&user).await?,
         Err(error) => return refuse_at("/account", error),
     }
     Ok(Notice::success("Two-step login is off.").redirect("/account"))

@@ -12,6 +12,7 @@ use crate::clock;
 use crate::console::error::ManageResult;
 use crate::console::list::{CustomerParams, ListRequest};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
+use crate::delivery::invitation::{UserLink, send_user_link};
 use crate::model::ActionError;
 use crate::store::accounts::sessions::SessionLine;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, TokenLine, parse_ttl};
@@ -29,6 +30,7 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Admin, routes!(end_session))
         .api(RouteAccess::Admin, routes!(list_tokens, create_token))
         .api(RouteAccess::Admin, routes!(revoke_token))
+        .api(RouteAccess::Admin, routes!(take_over_token))
 }
 
 /// Access to all customers must be asked for by name, so that a forgotten key grants nothing.
@@ -84,23 +86,11 @@ struct UserInvitation {
     all_customers: bool,
 }
 
-/// A one-time link with which a user sets a password. It is returned only once.
-#[derive(Serialize, ToSchema)]
-struct UserLink {
-    email: String,
-    link: String,
-    /// RFC 3339.
-    #[schema(format = DateTime)]
-    expires_at: String,
-}
-
 async fn user_link(caller: &AdminCaller, user: UserLine) -> ManageResult<Json<UserLink>> {
-    let made = caller.store.create_password_link(&user, clock::now()).await?;
-    let link = format!("{}{}", caller.console_url(), made.path);
-    Ok(Json(UserLink { email: user.email, link, expires_at: made.expires_at.rfc3339() }))
+    Ok(Json(send_user_link(&caller.store, &user, caller.console_url()).await?))
 }
 
-/// Add a user. No mail is sent: pass the link on.
+/// Add a user. The invitation is mailed if there is a relay.
 #[utoipa::path(post, path = "/api/v1/users", tag = "users", request_body = UserInvitation,
     responses((status = 201, description = "The invitation link", body = UserLink),
               (status = 404, description = "No such customer", body = ApiErrorBody),
@@ -129,9 +119,11 @@ struct UserChange {
     role: Option<AdminRole>,
     customers: Option<Vec<String>>,
     all_customers: Option<bool>,
+    /// A disabled user cannot log in, and keeps rights and credentials.
+    disabled: Option<bool>,
 }
 
-/// Change a user's role or customers.
+/// Change a user's role or customers, or disable or enable the user.
 #[utoipa::path(patch, path = "/api/v1/users/{email}", tag = "users", request_body = UserChange,
     params(("email" = String, Path, description = "The user's email address")),
     responses((status = 200, description = "The user", body = UserLine),
@@ -146,7 +138,11 @@ async fn change_user(
     let kept = if all_customers { Vec::new() } else { user.granted.customers };
     let rights =
         requested_rights(body.role.unwrap_or(user.role), all_customers, body.customers.unwrap_or(kept))?;
-    Ok(Json(caller.store.set_user_rights(&email, &rights).await?))
+    let user = caller.store.set_user_rights(&email, &rights).await?;
+    Ok(Json(match body.disabled {
+        Some(disabled) => caller.store.set_user_disabled(&email, disabled, clock::now()).await?,
+        None => user,
+    }))
 }
 
 /// Remove a user.
@@ -162,7 +158,8 @@ async fn remove_user(caller: AdminCaller, Path(email): Path<String>) -> ManageRe
 /// Make a new invitation or reset link, in place of the earlier one.
 #[utoipa::path(post, path = "/api/v1/users/{email}/link", tag = "users",
     params(("email" = String, Path, description = "The user's email address")),
-    responses((status = 200, description = "The link", body = UserLink)))]
+    responses((status = 200, description = "The link", body = UserLink),
+              (status = 409, description = "The user is disabled", body = ApiErrorBody)))]
 async fn renew_user_link(caller: AdminCaller, Path(email): Path<String>) -> ManageResult<Json<UserLink>> {
     user_link(&caller, caller.store.user(&email).await?).await
 }
@@ -264,4 +261,12 @@ async fn create_token(
 async fn revoke_token(caller: AdminCaller, Path(id): Path<String>) -> ManageResult<StatusCode> {
     caller.store.revoke_api_token(&id, clock::now()).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Make a token depend on the caller's user in place of its owner, which ends a suspension.
+#[utoipa::path(post, path = "/api/v1/tokens/{token}/take-over", tag = "tokens",
+    params(("token" = String, Path, description = "The token's id")),
+    responses((status = 200, description = "The token", body = TokenLine)))]
+async fn take_over_token(caller: AdminCaller, Path(id): Path<String>) -> ManageResult<Json<TokenLine>> {
+    Ok(Json(caller.store.take_over_api_token(&id, clock::now()).await?))
 }

@@ -7,10 +7,13 @@
 mod account;
 mod accounts_api;
 mod audit;
+pub(super) mod company;
 mod customers;
+mod details;
 pub(super) mod rights;
 mod sites;
 mod sites_api;
+mod sso;
 mod tokens;
 mod users;
 
@@ -22,9 +25,12 @@ pub(super) fn routes() -> RouteTable {
         .merge(account::routes())
         .merge(accounts_api::routes())
         .merge(audit::routes())
+        .merge(company::routes())
         .merge(customers::routes())
+        .merge(details::routes())
         .merge(sites::routes())
         .merge(sites_api::routes())
+        .merge(sso::routes())
         .merge(tokens::routes())
         .merge(users::routes())
 }

@@ -29,6 +29,7 @@ pub(super) fn routes() -> RouteTable {
         .get("/tokens", RouteAccess::Admin, list)
         .post("/tokens", RouteAccess::Admin, create)
         .post("/tokens/{token}/revoke", RouteAccess::Admin, revoke)
+        .post("/tokens/{token}/take-over", RouteAccess::Admin, take_over)
 }
 
 #[derive(Template)]
@@ -98,4 +99,9 @@ async fn create(caller: AdminCaller, list: ListRequest, Form(fields): Form<Poste
 async fn revoke(caller: AdminCaller, Path(id): Path<String>) -> FormResult {
     caller.store.revoke_api_token(&id, clock::now()).await?;
     Ok(Notice::success("The token is revoked.").redirect("/tokens"))
+}
+
+async fn take_over(caller: AdminCaller, Path(id): Path<String>) -> FormResult {
+    caller.store.take_over_api_token(&id, clock::now()).await?;
+    Ok(Notice::success("The token now depends on your rights.").redirect("/tokens"))
 }

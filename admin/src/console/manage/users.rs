@@ -1,4 +1,4 @@
-//! The pages on which admins invite, change and remove users, and end their sessions.
+//! The pages on which admins invite, change, disable and remove users, and end their sessions.
 
 use askama::Template;
 use axum::extract::{Form, Path};
@@ -11,9 +11,11 @@ use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, RightsFields, field};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::delivery::invitation::{UserLink, send_user_link};
 use crate::list::columns::USERS;
 use crate::model::href::percent_encode;
 use crate::store::accounts::sessions::SessionLine;
+use crate::store::accounts::tokens::TokenLine;
 use crate::store::accounts::users::UserLine;
 
 const COLUMNS: &[TableColumn] = &[
@@ -33,6 +35,8 @@ pub(super) fn routes() -> RouteTable {
         .post("/users/{email}/link", RouteAccess::Admin, renew_link)
         .post("/users/{email}/remove-totp", RouteAccess::Admin, remove_totp)
         .post("/users/{email}/end-sessions", RouteAccess::Admin, end_sessions)
+        .post("/users/{email}/disable", RouteAccess::Admin, |caller, email| set_disabled(caller, email, true))
+        .post("/users/{email}/enable", RouteAccess::Admin, |caller, email| set_disabled(caller, email, false))
         .post("/users/{email}/remove", RouteAccess::Admin, remove)
 }
 
@@ -86,14 +90,12 @@ async fn invite(caller: AdminCaller, list: ListRequest, Form(fields): Form<Poste
 struct LinkPage {
     frame: PageFrame,
     user: UserLine,
-    url: String,
-    expires_at: String,
+    link: UserLink,
 }
 
 async fn show_link(caller: &AdminCaller, user: UserLine) -> FormResult {
-    let link = caller.store.create_password_link(&user, clock::now()).await?;
-    let url = format!("{}{}", caller.console_url(), link.path);
-    render(&LinkPage { frame: caller.frame(), user, url, expires_at: link.expires_at.rfc3339() })
+    let link = send_user_link(&caller.store, &user, caller.console_url()).await?;
+    render(&LinkPage { frame: caller.frame(), user, link })
 }
 
 #[derive(Template)]
@@ -106,12 +108,19 @@ struct UserPage {
     rights: RightsFields,
     sessions: Vec<SessionLine>,
     own_session: String,
+    is_own: bool,
+    /// Those that the user owns or has created.
+    tokens: Vec<TokenLine>,
     problem: String,
 }
 
 async fn user_page(caller: &AdminCaller, email: &str) -> Result<UserPage, PageError> {
     let (user, now) = (caller.store.user(email).await?, clock::now());
+    let mut tokens = caller.store.api_tokens(now).await?;
+    tokens.retain(|token| !token.expired && token.owner.as_ref().or(token.created_by.as_ref()) == Some(&user.email));
     Ok(UserPage {
+        tokens,
+        is_own: user.email == caller.name(),
         frame: caller.frame(),
         now,
         href: user_href(&user.email),
@@ -176,6 +185,14 @@ async fn end_sessions(
     caller.store.end_sessions(&user, form.session.as_deref(), "session.revoke").await?;
     let ended = if form.session.is_some() { "The session has ended." } else { "All sessions have ended." };
     Ok(Notice::success(ended).redirect(&user_href(&email)))
+}
+
+async fn set_disabled(caller: AdminCaller, Path(email): Path<String>, disabled: bool) -> FormResult {
+    let done = if disabled { "Disabled" } else { "Enabled" };
+    match caller.store.set_user_disabled(&email, disabled, clock::now()).await {
+        Ok(user) => Ok(Notice::success(format!("{done} {}.", user.email)).redirect(&user_href(&email))),
+        Err(error) => refuse_at(&user_href(&email), error),
+    }
 }
 
 async fn remove(caller: AdminCaller, Path(email): Path<String>) -> FormResult {

@@ -3,13 +3,14 @@
 //! A new link replaces the earlier one of the same user. Only a hash of its code is stored.
 
 use quire_proto::id::Millis;
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::database::{AdminStoreError, int};
 use crate::model::ActionError;
 use crate::model::period::DAY_MS;
 use crate::secret;
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::lapsed_link_sql;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::users::{COUNT_ADMINS_SQL, NewUserRow, UserLine, check_email, count_admins};
 use crate::store::accounts::{AdminRole, GrantedCustomers};
@@ -28,7 +29,7 @@ pub(crate) struct PasswordLink {
 
 fn invalid_link() -> ActionError {
     ActionError::NotFound(
-        "this link was used already or has expired: ask your admin for a new one".to_owned(),
+        "this link was used already or has expired, or it was cancelled: ask your admin for a new one".to_owned(),
     )
 }
 
@@ -36,23 +37,25 @@ fn invalid_link() -> ActionError {
 async fn insert_link(
     tx: &mut Transaction<'_, Any>,
     owner: Option<i64>,
+    grantor: Option<String>,
     expires_at: Millis,
 ) -> Result<String, AdminStoreError> {
     let code = secret::random_word(32).map_err(AdminStoreError::Random)?;
     let earlier = sqlx::query("DELETE FROM password_links WHERE coalesce(owner, 0) = $1");
     earlier.bind(owner.unwrap_or(0)).execute(&mut **tx).await?;
     let link =
-        sqlx::query("INSERT INTO password_links (secret_sha256, owner, expires_at_ms) VALUES ($1, $2, $3)");
+        sqlx::query("INSERT INTO password_links (secret_sha256, owner, expires_at_ms, made_by) VALUES ($1, $2, $3, $4)");
     link.bind(secret::sha256(code.as_bytes()))
         .bind(owner)
         .bind(int(expires_at.0)?)
+        .bind(grantor)
         .execute(&mut **tx)
         .await?;
     Ok(code)
 }
 
 /// Deletes a link, and fails if another request has done so first.
-async fn spend_link(tx: &mut Transaction<'_, Any>, code: &str) -> Result<(), ActionError> {
+pub(super) async fn spend_link(tx: &mut Transaction<'_, Any>, code: &str) -> Result<(), ActionError> {
     let link = sqlx::query("DELETE FROM password_links WHERE secret_sha256 = $1");
     let deleted = link.bind(secret::sha256(code.as_bytes())).execute(&mut **tx).await?;
     if deleted.rows_affected() == 1 { Ok(()) } else { Err(invalid_link()) }
@@ -85,7 +88,7 @@ impl AdminStore {
             return Ok(None);
         }
         let expires_at = Millis(now.0 + RESET_TTL_MS);
-        let code = insert_link(&mut tx, None, expires_at).await?;
+        let code = insert_link(&mut tx, None, None, expires_at).await?;
         tx.commit().await?;
         Ok(Some(PasswordLink { path: format!("/welcome/{code}"), expires_at }))
     }
@@ -95,14 +98,18 @@ impl AdminStore {
         &self,
         user: &UserLine,
         now: Millis,
-    ) -> Result<PasswordLink, AdminStoreError> {
-        let (action, ttl_ms) = match user.password {
-            None => ("user.invite", INVITATION_TTL_MS),
-            Some(_) => ("user.reset-link", RESET_TTL_MS),
+    ) -> Result<PasswordLink, ActionError> {
+        self.refuse_own_credentials(user)?;
+        if user.is_disabled() {
+            return Err(ActionError::Conflict(format!("the user {} is disabled: enable the user first", user.email)));
+        }
+        let (action, ttl_ms) = match user.state {
+            "invited" => ("user.invite", INVITATION_TTL_MS),
+            _ => ("user.reset-link", RESET_TTL_MS),
         };
         let expires_at = Millis(now.0 + ttl_ms);
         let mut tx = self.begin_account_change().await?;
-        let code = insert_link(&mut tx, Some(user.key), expires_at).await?;
+        let code = insert_link(&mut tx, Some(user.key), self.grantor(), expires_at).await?;
         self.audit_user_in(&mut tx, user, action, "").await?;
         tx.commit().await?;
         Ok(PasswordLink { path: format!("/welcome/{code}"), expires_at })
@@ -110,10 +117,11 @@ impl AdminStore {
 
     /// The user whose password a valid link sets; `None` for the first admin's link.
     pub(crate) async fn link_owner(&self, code: &str, now: Millis) -> Result<Option<UserLine>, ActionError> {
-        let link = sqlx::query_scalar(
-            "SELECT u.email FROM password_links l LEFT JOIN users u ON u.key = l.owner
-             WHERE l.secret_sha256 = $1 AND l.expires_at_ms > $2",
-        );
+        let link = sqlx::query_scalar(AssertSqlSafe(format!(
+            "SELECT u.email FROM password_links LEFT JOIN users u ON u.key = owner
+             WHERE secret_sha256 = $1 AND expires_at_ms > $2 AND u.disabled_at_ms IS NULL AND NOT {}",
+            lapsed_link_sql()
+        )));
         let link = link.bind(secret::sha256(code.as_bytes())).bind(int(now.0)?);
         let owner: Option<Option<String>> = link.fetch_optional(&self.read).await?;
         match owner.ok_or_else(invalid_link)? {
@@ -140,7 +148,12 @@ impl AdminStore {
         let mut tx = self.begin_account_change().await?;
         spend_link(&mut tx, code).await?;
         match &owner {
-            Some(user) => store.set_password_in(&mut tx, user, &password, "").await?,
+            Some(user) => {
+                // The password replaces the company account, which may be the credential that was lost.
+                let disconnect = sqlx::query("UPDATE users SET sso_issuer = NULL, sso_subject = NULL WHERE key = $1");
+                disconnect.bind(user.key).execute(&mut *tx).await?;
+                store.set_password_in(&mut tx, user, &password, "").await?;
+            }
             None => {
                 let granted = &GrantedCustomers { all_customers: true, ..GrantedCustomers::default() };
                 let row = NewUserRow { email, role: AdminRole::Admin, granted, password: Some(&password) };

@@ -1,13 +1,18 @@
 //! Accounts: who may use the console and its API, in which role, and for which customers.
 //!
-//! `users` and `tokens` keep the two kinds of account. `sessions`, `password`, `totp` and `links` serve a user's
-//! login. This file has what they share: roles, and the grant of customers.
+//! `users` and `tokens` keep the two kinds of account. `sessions`, `password`, `totp`, `recovery_codes`, `identities` and
+//! `links` serve a user's login. `grantor` ends what an account handed out when it loses its rights.
+//! This file has what they share: roles, and the grant of customers.
 //!
 //! Invariant: a handle grants only customers in its own scope. Secrets are stored as hashes, except for TOTP
-//! secrets, which the server needs to compute codes.
+//! secrets, which the server needs to compute codes, and which `cipher` encrypts.
 
+pub(crate) mod cipher;
+pub(crate) mod grantor;
+pub(crate) mod identities;
 pub(crate) mod links;
 pub(crate) mod password;
+mod recovery_codes;
 pub mod sessions;
 pub mod tokens;
 pub(crate) mod totp;
@@ -76,6 +81,7 @@ pub(crate) struct Principal {
     pub(crate) name: String,
     pub(crate) role: AdminRole,
     pub(crate) scope: CustomerScope,
+    pub(crate) account: grantor::ActingAccount,
     /// `None` for a token.
     pub(crate) session: Option<String>,
 }

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use argon2::Argon2;
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
+use argon2::password_hash::phc::{Output, ParamsString, PasswordHash, Salt};
+use argon2::{Algorithm, Argon2, Block, Params, Version};
 use tokio::sync::Semaphore;
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -13,8 +12,12 @@ use crate::model::ActionError;
 
 const MIN_CHARS: usize = 8;
 const MAX_CHARS: usize = 256;
-/// A hash takes 19 MiB and a core. Further requests wait in order; the console's connection limit bounds them.
+/// A hash takes 19 MiB and a core. Further requests wait in order; the login page bounds them.
 static HASHING: Semaphore = Semaphore::const_new(2);
+/// The capacity that a hash reserves, in blocks of 1 KiB. glibc returns allocations above 32 MiB to the system. Smaller ones
+/// stay in the arena of each thread, where a flood of logins leaves hundreds of megabytes. Untouched pages take no memory.
+const RESERVED_BLOCKS: usize = 33 << 10;
+const SALT_BYTES: usize = 16;
 
 /// A password's hash as a PHC string.
 #[derive(Clone, PartialEq, Eq)]
@@ -34,21 +37,23 @@ impl HashedPassword {
             return Err(ActionError::Invalid(why));
         }
         let password = normalize(password);
-        let hash =
-            run(move || Argon2::default().hash_password(password.as_bytes()).map(|hash| hash.to_string()));
-        Ok(HashedPassword(hash.await?.map_err(|error| AdminStoreError::Hash(error.to_string()))?))
+        let mut salt = [0; SALT_BYTES];
+        getrandom::fill(&mut salt).map_err(AdminStoreError::Random)?;
+        let hash = run(move || hash_password(&password, &salt, Params::default())).await?;
+        Ok(HashedPassword(hash.map_err(|error| AdminStoreError::Hash(error.to_string()))?.to_string()))
     }
 
     /// Whether `password` is that of `hash`. Without a hash it takes as long, so that the time does not reveal
     /// whether a user exists.
     pub(crate) async fn verify(hash: Option<&Self>, password: &str) -> Result<bool, AdminStoreError> {
         let (hash, password) = (hash.cloned(), normalize(password));
-        run(move || match hash.and_then(|hash| PasswordHash::new(&hash.0).ok()) {
-            Some(hash) => Argon2::default().verify_password(password.as_bytes(), &hash).is_ok(),
-            None => {
-                let _ = std::hint::black_box(Argon2::default().hash_password(password.as_bytes()));
-                false
-            }
+        run(move || {
+            let stored = hash.and_then(|hash| PasswordHash::new(&hash.0).ok());
+            let params = stored.as_ref().and_then(|stored| Params::try_from(stored).ok()).unwrap_or_default();
+            let salt = stored.as_ref().and_then(|stored| stored.salt.as_deref()).unwrap_or(&[0; SALT_BYTES]);
+            let computed = std::hint::black_box(hash_password(&password, salt, params));
+            // `Output` compares in constant time.
+            computed.is_ok_and(|computed| stored.is_some_and(|stored| stored.hash == computed.hash))
         })
         .await
     }
@@ -59,6 +64,21 @@ impl HashedPassword {
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.0.as_bytes());
         data_encoding::HEXLOWER.encode(ring::hmac::sign(&key, b"known browser").as_ref())
     }
+}
+
+fn hash_password(password: &str, salt: &[u8], params: Params) -> argon2::password_hash::Result<PasswordHash> {
+    let (algorithm, version) = (Algorithm::Argon2id, Version::V0x13);
+    let mut memory = Vec::with_capacity(RESERVED_BLOCKS);
+    memory.resize(params.block_count(), Block::default());
+    let (encoded, mut output) = (ParamsString::try_from(&params)?, [0; Params::DEFAULT_OUTPUT_LEN]);
+    Argon2::new(algorithm, version, params).hash_password_into_with_memory(password.as_bytes(), salt, &mut output, memory)?;
+    Ok(PasswordHash {
+        algorithm: algorithm.ident(),
+        version: Some(version.into()),
+        params: encoded,
+        salt: Some(Salt::new(salt)?),
+        hash: Some(Output::new(&output)?),
+    })
 }
 
 /// Keyboards and files encode `ü` as one character or as two.

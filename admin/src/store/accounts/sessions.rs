@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use crate::database::{AdminStoreError, int, strip_nul, uint};
 use crate::model::{ActionError, format_time};
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::ActingAccount;
 use crate::store::accounts::users::UserLine;
 use crate::store::accounts::{BearerSecret, Principal};
 use crate::store::audit::AuditEvent;
@@ -15,6 +16,8 @@ use crate::store::audit::AuditEvent;
 const PREFIX: &str = "qs";
 /// How long a login lasts.
 pub(crate) const SESSION_TTL_MS: u64 = 7 * 86_400_000;
+/// The same with single sign-on, where the provider can refuse a user only at a login.
+const SSO_SESSION_TTL_MS: u64 = 12 * 3_600_000;
 /// Time between the password and the TOTP code.
 const CODE_TIMEOUT_MS: u64 = 5 * 60_000;
 /// `last_seen_ms` is written at most this often.
@@ -69,6 +72,7 @@ impl AdminStore {
     ) -> Result<String, AdminStoreError> {
         let (secret, text) = BearerSecret::generate(PREFIX)?;
         let awaits_code = stage == LoginStage::AwaitsCode;
+        let ttl_ms = if user.sso { SSO_SESSION_TTL_MS } else { SESSION_TTL_MS };
         let mut tx = self.begin().await?;
         sqlx::query(
             "DELETE FROM sessions WHERE expires_at_ms <= $1 OR (owner = $2 AND awaits_code = 1)
@@ -91,7 +95,7 @@ impl AdminStore {
         .bind(&self.actor.address)
         .bind(strip_nul(&browser[..browser.floor_char_boundary(MAX_BROWSER_BYTES)]))
         .bind(int(now.0)?)
-        .bind(int(now.0 + if awaits_code { CODE_TIMEOUT_MS } else { SESSION_TTL_MS })?)
+        .bind(int(now.0 + if awaits_code { CODE_TIMEOUT_MS } else { ttl_ms })?)
         .execute(&mut *tx)
         .await?;
         if !awaits_code {
@@ -128,7 +132,7 @@ impl AdminStore {
         let Some(secret) = BearerSecret::parse(PREFIX, text) else { return Ok(None) };
         let row: Option<(Vec<u8>, String, i64)> = sqlx::query_as(
             "SELECT s.secret_sha256, u.email, s.last_seen_ms FROM sessions s JOIN users u ON u.key = s.owner
-             WHERE s.id = $1 AND s.awaits_code = $2 AND s.expires_at_ms > $3",
+             WHERE s.id = $1 AND s.awaits_code = $2 AND s.expires_at_ms > $3 AND u.disabled_at_ms IS NULL",
         )
         .bind(&secret.id)
         .bind(i64::from(stage == LoginStage::AwaitsCode))
@@ -158,6 +162,7 @@ impl AdminStore {
             scope: user.granted.scope(),
             name: user.email,
             role: user.role,
+            account: ActingAccount { user: Some(user.key), token: None },
             session: Some(id),
         }))
     }

@@ -1,5 +1,7 @@
 //! API tokens, each with a name, a role, customers and an expiry.
 //!
+//! A token that a user made, directly or through another token, is suspended while that owner could not make it.
+//!
 //! A token that was made before tokens could act is marked `read_only`, and counts as a viewer whatever its role.
 
 use std::time::Duration;
@@ -11,6 +13,7 @@ use utoipa::ToSchema;
 use crate::database::{AdminStoreError, int, strip_nul, uint};
 use crate::model::{ActionError, format_time};
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::{ActingAccount, end_lapsed_grants};
 use crate::store::accounts::{
     AccountRights, AdminRole, BearerSecret, GrantedCustomers, Principal, take_grant,
 };
@@ -61,6 +64,13 @@ pub struct TokenLine {
     /// Who made it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The user on whose rights it depends. Absent if there is none, or the caller does not see that user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// True while its owner is removed, disabled, or no admin of its customers. It is refused then.
+    pub suspended: bool,
+    #[serde(skip)]
+    owner_key: Option<i64>,
     /// Of its secret part.
     #[serde(skip)]
     secret_sha256: Vec<u8>,
@@ -101,6 +111,9 @@ struct TokenRow {
     expires_at_ms: Option<i64>,
     name: Option<String>,
     created_by: Option<String>,
+    owner: Option<i64>,
+    owner_email: Option<String>,
+    suspensions: i64,
 }
 
 impl AdminStore {
@@ -126,8 +139,8 @@ impl AdminStore {
         let mut tx = self.begin_account_change().await?;
         sqlx::query(
             "INSERT INTO api_tokens (id, secret_sha256, role, created_at_ms, read_only, all_customers, expires_at_ms,
-                                     name, created_by)
-             VALUES ($1, $2, $3, $4, 0, $5, $6, $7, $8)",
+                                     name, created_by, owner)
+             VALUES ($1, $2, $3, $4, 0, $5, $6, $7, $8, $9)",
         )
         .bind(&secret.id)
         .bind(&secret.sha256)
@@ -137,6 +150,7 @@ impl AdminStore {
         .bind(expires)
         .bind(name)
         .bind(self.actor())
+        .bind(self.account.user)
         .execute(&mut *tx)
         .await?;
         for customer in concerns.keys() {
@@ -165,7 +179,9 @@ impl AdminStore {
     }
 
     async fn find_tokens(&self, id: Option<&str>, now: Millis) -> Result<Vec<TokenLine>, AdminStoreError> {
-        let sql = "SELECT * FROM api_tokens WHERE $1 IS NULL OR id = $1 ORDER BY created_at_ms, id";
+        let sql = "SELECT a.*, (SELECT u.email FROM users u WHERE u.key = a.owner) AS owner_email,
+                 (SELECT count(*) FROM suspended_tokens s WHERE s.id = a.id) AS suspensions
+             FROM api_tokens a WHERE $1 IS NULL OR id = $1 ORDER BY created_at_ms, id";
         let rows: Vec<TokenRow> = sqlx::query_as(self.scoped(sql)).bind(id).fetch_all(&self.read).await?;
         let mut grants = self.grants("token_customers", id).await?;
         let line = |row: TokenRow| TokenLine {
@@ -178,6 +194,9 @@ impl AdminStore {
             expired: row.expires_at_ms.is_some_and(|at_ms| uint(at_ms) <= now.0),
             read_only: row.read_only != 0,
             created_by: row.created_by,
+            owner: row.owner_email,
+            suspended: row.suspensions > 0,
+            owner_key: row.owner,
             secret_sha256: row.secret_sha256,
         };
         Ok(rows.into_iter().map(line).collect())
@@ -189,15 +208,28 @@ impl AdminStore {
     /// [`ActionError::NotFound`] if no token in scope has this id.
     pub async fn revoke_api_token(&self, id: &str, now: Millis) -> Result<(), ActionError> {
         let token = self.api_token(id, now).await?;
-        let mut tx = self.begin().await?;
+        let mut tx = self.begin_account_change().await?;
         sqlx::query("DELETE FROM api_tokens WHERE id = $1").bind(&token.id).execute(&mut *tx).await?;
+        end_lapsed_grants(&mut tx).await?;
         Removal::Token(&token.id).record(&mut tx, now).await?;
         let (target, concerns) = (&token.label(), &token.granted.scope());
         self.audit_in(&mut tx, AuditEvent { action: "token.revoke", target, detail: "", concerns }).await?;
         Ok(tx.commit().await?)
     }
 
-    /// The account of a token; `None` if the token is unknown or has expired.
+    /// Makes the acting user a token's owner. A command leaves it without one.
+    pub(crate) async fn take_over_api_token(&self, id: &str, now: Millis) -> Result<TokenLine, ActionError> {
+        let token = self.api_token(id, now).await?;
+        let mut tx = self.begin_account_change().await?;
+        let update = sqlx::query("UPDATE api_tokens SET owner = $1 WHERE id = $2");
+        update.bind(self.account.user).bind(&token.id).execute(&mut *tx).await?;
+        let (target, concerns) = (&token.label(), &token.granted.scope());
+        self.audit_in(&mut tx, AuditEvent { action: "token.take-over", target, detail: "", concerns }).await?;
+        tx.commit().await?;
+        self.api_token(id, now).await
+    }
+
+    /// The account of a token; `None` if the token is unknown, expired or suspended.
     pub(crate) async fn token_principal(
         &self,
         text: &str,
@@ -205,11 +237,12 @@ impl AdminStore {
     ) -> Result<Option<Principal>, AdminStoreError> {
         let Some(secret) = BearerSecret::parse(PREFIX, text) else { return Ok(None) };
         let token = self.find_tokens(Some(&secret.id), now).await?.pop();
-        Ok(token.filter(|token| secret.matches(&token.secret_sha256) && !token.expired).map(|token| {
+        Ok(token.filter(|token| secret.matches(&token.secret_sha256) && !token.expired && !token.suspended).map(|token| {
             Principal {
                 name: token.label(),
                 role: if token.read_only { AdminRole::Viewer } else { token.role },
                 scope: token.granted.scope(),
+                account: ActingAccount { user: token.owner_key, token: Some(token.id) },
                 session: None,
             }
         }))

@@ -1,6 +1,6 @@
-//! Users: adding, listing, changing and removing them.
+//! Users: adding, listing, changing, disabling and removing them.
 //!
-//! Invariant: no change removes the last admin of all customers who can log in, unless it is forced.
+//! Invariant: no change removes the last admin of all customers who can log in with a password, unless it is forced.
 
 use quire_proto::id::Millis;
 use serde::Serialize;
@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 use crate::database::{AdminStoreError, fold_case, int};
 use crate::model::{ActionError, format_time};
 use crate::store::AdminStore;
+use crate::store::accounts::grantor::end_lapsed_grants;
 use crate::store::accounts::password::HashedPassword;
 use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers, take_grant};
 use crate::store::audit::AuditEvent;
@@ -29,10 +30,12 @@ pub struct UserLine {
     /// The user's customers.
     #[serde(flatten)]
     pub granted: GrantedCustomers,
-    /// `invited` until a password is set, then `active`.
+    /// `invited` until a password is set or a company account is connected, then `active`; or `disabled`.
     pub state: &'static str,
     /// Whether a login needs a TOTP code.
     pub totp: bool,
+    /// Whether a company account is connected for single sign-on.
+    pub sso: bool,
     /// RFC 3339.
     #[schema(format = DateTime)]
     pub created_at: String,
@@ -43,9 +46,27 @@ pub struct UserLine {
     /// Its row.
     #[serde(skip)]
     pub(crate) key: i64,
-    /// `None` while invited.
+    /// `None` while invited, and with single sign-on.
     #[serde(skip)]
     pub(crate) password: Option<HashedPassword>,
+}
+
+impl UserLine {
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.state == "disabled"
+    }
+
+    /// Whether [`COUNT_ADMINS_SQL`] counts this user.
+    pub(super) fn is_local_admin(&self) -> bool {
+        self.role == AdminRole::Admin && self.granted.all_customers && self.password.is_some() && !self.is_disabled()
+    }
+
+    pub(super) async fn end_sessions_and_links(&self, tx: &mut Transaction<'_, Any>) -> Result<(), sqlx::Error> {
+        for delete in ["DELETE FROM sessions WHERE owner = $1", "DELETE FROM password_links WHERE owner = $1"] {
+            sqlx::query(delete).bind(self.key).execute(&mut **tx).await?;
+        }
+        Ok(())
+    }
 }
 
 #[derive(sqlx::FromRow)]
@@ -58,9 +79,11 @@ struct UserRow {
     totp_secret: Option<Vec<u8>>,
     created_at_ms: i64,
     last_login_ms: Option<i64>,
+    disabled_at_ms: Option<i64>,
+    sso_subject: Option<String>,
 }
 
-/// Checks the form of an email address. Nothing is ever sent to it.
+/// Checks the form of an email address.
 pub(super) fn check_email(email: &str) -> Result<(), ActionError> {
     let is_plain = |c: char| !c.is_control() && !c.is_whitespace() && !"/\\?#<>,;:\"".contains(c);
     let has_parts = matches!(email.split('@').collect::<Vec<_>>()[..], [name, host] if !name.is_empty() && !host.is_empty());
@@ -70,9 +93,10 @@ pub(super) fn check_email(email: &str) -> Result<(), ActionError> {
     }
 }
 
-/// Counts the users who can log in and manage everything.
+/// Counts the users who can log in with a password and manage everything.
 pub(super) const COUNT_ADMINS_SQL: &str =
-    "SELECT count(*) FROM users WHERE role = 'admin' AND all_customers = 1 AND password_hash IS NOT NULL";
+    "SELECT count(*) FROM users WHERE role = 'admin' AND all_customers = 1 AND password_hash IS NOT NULL
+         AND disabled_at_ms IS NULL";
 
 pub(super) async fn count_admins(tx: &mut Transaction<'_, Any>) -> Result<i64, sqlx::Error> {
     sqlx::query_scalar(COUNT_ADMINS_SQL).fetch_one(&mut **tx).await
@@ -81,7 +105,7 @@ pub(super) async fn count_admins(tx: &mut Transaction<'_, Any>) -> Result<i64, s
 fn last_admin(user: &UserLine) -> ActionError {
     let email = &user.email;
     ActionError::Conflict(format!(
-        "the last admin of all customers is {email}: make another user admin first"
+        "the last admin of all customers is {email}: make another user admin first, one who has a password"
     ))
 }
 
@@ -134,7 +158,12 @@ impl AdminStore {
             email: row.email,
             role: AdminRole::from_column(&row.role),
             granted: take_grant(&mut grants, &row.key.to_string(), row.all_customers),
-            state: if row.password_hash.is_some() { "active" } else { "invited" },
+            state: match (row.disabled_at_ms, &row.password_hash, &row.sso_subject) {
+                (Some(_), ..) => "disabled",
+                (None, None, None) => "invited",
+                _ => "active",
+            },
+            sso: row.sso_subject.is_some(),
             totp: row.totp_secret.is_some(),
             created_at: format_time(row.created_at_ms),
             last_login: row.last_login_ms.map(format_time),
@@ -174,7 +203,7 @@ impl AdminStore {
         tx: &mut Transaction<'_, Any>,
         user: NewUserRow<'_>,
         now: Millis,
-    ) -> Result<(), ActionError> {
+    ) -> Result<i64, ActionError> {
         let (target, concerns) = (user.email, &user.granted.scope());
         let key: i64 = sqlx::query_scalar(
             "INSERT INTO users (email, folded, role, all_customers, password_hash, created_at_ms)
@@ -194,7 +223,8 @@ impl AdminStore {
             sqlx::query("DELETE FROM password_links WHERE owner IS NULL").execute(&mut **tx).await?;
         }
         let detail = &format!("{} for {}", user.role, user.granted);
-        Ok(self.audit_in(tx, AuditEvent { action: "user.add", target, detail, concerns }).await?)
+        self.audit_in(tx, AuditEvent { action: "user.add", target, detail, concerns }).await?;
+        Ok(key)
     }
 
     /// Changes a user's role and customers, with effect on the next request of each session.
@@ -216,6 +246,7 @@ impl AdminStore {
         if admins > 0 && count_admins(&mut tx).await? == 0 {
             return Err(last_admin(&user));
         }
+        end_lapsed_grants(&mut tx).await?;
         // An open password link would give the user's new rights to the admin who created it.
         sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut *tx).await?;
         let detail = &format!("{} for {granted}; was {} for {}", rights.role, user.role, user.granted);
@@ -224,6 +255,42 @@ impl AdminStore {
             .await?;
         tx.commit().await?;
         Ok(UserLine { role: rights.role, granted, ..user })
+    }
+
+    /// Disables a user, which ends the user's sessions and grants, or enables one again with the same credentials.
+    pub(crate) async fn set_user_disabled(&self, email: &str, disabled: bool, now: Millis) -> Result<UserLine, ActionError> {
+        let user = self.user(email).await?;
+        if user.is_disabled() == disabled {
+            return Ok(user);
+        }
+        let mut tx = self.begin_account_change().await?;
+        let admins = count_admins(&mut tx).await?;
+        let update = sqlx::query("UPDATE users SET disabled_at_ms = $1 WHERE key = $2");
+        update.bind(disabled.then_some(int(now.0)?)).bind(user.key).execute(&mut *tx).await?;
+        if admins > 0 && count_admins(&mut tx).await? == 0 {
+            return Err(last_admin(&user));
+        }
+        user.end_sessions_and_links(&mut tx).await?;
+        if disabled {
+            end_lapsed_grants(&mut tx).await?;
+            Removal::DisabledUser(&user).record(&mut tx, now).await?;
+        } else {
+            let keep = sqlx::query("UPDATE removals SET kept = 1 WHERE fingerprint = $1");
+            keep.bind(Removal::DisabledUser(&user).fingerprint()).execute(&mut *tx).await?;
+        }
+        self.audit_user_in(&mut tx, &user, if disabled { "user.disable" } else { "user.enable" }, "").await?;
+        tx.commit().await?;
+        self.user(email).await
+    }
+
+    /// Keeps admins, and their tokens, from resetting their own credentials without the password.
+    pub(super) fn refuse_own_credentials(&self, user: &UserLine) -> Result<(), ActionError> {
+        match self.account.user == Some(user.key) {
+            true => Err(ActionError::Forbidden(
+                "change your own login on your account page, which asks for your password, or ask another admin".to_owned(),
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Removes a user with all sessions and links. `force` also removes the last admin.
@@ -235,6 +302,7 @@ impl AdminStore {
         if !force && admins > 0 && count_admins(&mut tx).await? == 0 {
             return Err(last_admin(&user));
         }
+        end_lapsed_grants(&mut tx).await?;
         Removal::User(&user).record(&mut tx, crate::clock::now()).await?;
         self.audit_user_in(&mut tx, &user, "user.remove", "").await?;
         Ok(tx.commit().await?)

@@ -1,25 +1,27 @@
 //! Server-sent events for live pages.
 //!
 //! A page reloads on an event, which is sent only if rows that the page shows were touched, and at most once a second.
+//! The stream ends with the login, and `/login/check` tells every open page of that.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use quire_coordinator::store::tables::Table;
+use quire_web::stream_limit::{EventStreamLimit, EventStreamPermit};
 use serde::Deserialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::cluster::ChangeSet;
 use crate::console::ConsoleState;
+use crate::console::guard::{Caller, LoginKind};
 
 /// The shortest time between two events for a page, however much is applied.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,11 +29,13 @@ const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait after a change, so that one event covers the entries that follow it at once.
 const BATCH_DELAY: Duration = Duration::from_millis(30);
 
-/// Live pages at a time; each holds a connection. Further pages do not update until they are reloaded.
-pub(in crate::console) const MAX_EVENT_STREAMS: usize = 128;
-
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/events", get(events).layer(Extension(Arc::new(Semaphore::new(MAX_EVENT_STREAMS)))))
+    Router::new().route("/events", get(events).layer(Extension(EventStreamLimit::default()))).route("/login/check", get(check_login))
+}
+
+/// Answers a page that was rendered for a login. After 205 or a redirect, `app.js` empties the page.
+async fn check_login(Extension(caller): Extension<Caller>) -> StatusCode {
+    if caller.login == LoginKind::None { StatusCode::RESET_CONTENT } else { StatusCode::NO_CONTENT }
 }
 
 /// Whether the page at `path` follows changes.
@@ -80,19 +84,24 @@ fn affects_page(path: &str, seen: &ChangeSet, reach_changed: bool) -> bool {
 
 async fn events(
     State(site): State<Arc<ConsoleState>>,
-    Extension(streams): Extension<Arc<Semaphore>>,
+    Extension(streams): Extension<EventStreamLimit>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
     Query(query): Query<LiveQuery>,
 ) -> Response {
-    let Ok(permit) = streams.try_acquire_owned() else {
-        return (StatusCode::SERVICE_UNAVAILABLE, "too many live pages are open\n").into_response();
+    let permit = match streams.admit(&caller.by) {
+        Ok(permit) => permit,
+        Err(refusal) => return refusal.into_response(),
     };
-    Sse::new(change_events(&site, query.of, permit)).keep_alive(KeepAlive::default()).into_response()
+    let events = change_events(&site, query.of, permit);
+    let has_access = move || caller.login == LoginKind::None || site.authenticate(&headers).is_some();
+    Sse::new(events.take_while(move |_| std::future::ready(has_access()))).keep_alive(KeepAlive::default()).into_response()
 }
 
 fn change_events(
     site: &ConsoleState,
     path: String,
-    permit: OwnedSemaphorePermit,
+    permit: EventStreamPermit,
 ) -> impl Stream<Item = Result<Event, Infallible>> + use<> {
     let mut changes = site.cluster.changes();
     let _ = changes.take();

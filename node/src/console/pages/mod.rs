@@ -36,8 +36,6 @@ use super::ConsoleState;
 use super::control::ApiError;
 use super::guard::{Caller, LoginKind, TokenRole};
 
-#[cfg(test)]
-pub(super) use live::MAX_EVENT_STREAMS;
 use login::Operator;
 
 /// Rows on one page: about a screenful of scrolling, and a bound on what one request renders.

@@ -51,6 +51,7 @@ fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
     add_and_remove_a_node(&browser, &mut cluster)?;
     log_in_again(&browser);
     check_listings(&cluster)?;
+    revoke_the_open_pages_token(&browser, &cluster)?;
     cluster.finish()
 }
 
@@ -202,6 +203,7 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
     browser.click("Add a node");
     browser.click("Create a join line");
     let line = browser.value("Join line");
+    assert_eq!(browser.value("On Windows, in PowerShell as administrator"), line.replace("sudo ", ""));
     browser.inspect("add-node");
 
     browser.goto(&cluster.start_setup("n2")?);
@@ -251,6 +253,16 @@ fn log_in_again(browser: &TestBrowser) {
     browser.goto(&format!("{}nothing", browser.url()));
     browser.wait_for_text("Page not found");
     browser.inspect("not-found");
+}
+
+fn revoke_the_open_pages_token(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+    browser.goto(&browser.url().replace("nothing", "access"));
+    browser.wait_for_text("Create a token");
+    for token in cluster.list(&["api-token", "list"])? {
+        cluster.quire("n1", &["api-token", "revoke", token["id"].as_str().unwrap_or_default()])?.ok()?;
+    }
+    browser.wait_for_text("Log in as an operator");
+    Ok(())
 }
 
 fn check_listings(cluster: &TestCluster) -> Result<()> {

@@ -1,0 +1,151 @@
+//! The routes of a login with a company account.
+//!
+//! The state of a login is an encrypted cookie, so any server can finish it, and logins that are never finished cost no memory.
+//! The callback is a GET that opens a session, as the protocol requires. It needs that cookie and its `state`.
+
+use askama::Template;
+use axum::extract::{Form, Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{AppendHeaders, IntoResponse as _};
+use data_encoding::BASE64URL_NOPAD;
+use serde::{Deserialize, Serialize};
+
+use crate::clock;
+use crate::console::access::client::{self, HttpClient, SESSION_COOKIE};
+use crate::console::access::login::{LoginAttempt, LoginForm, safe_redirect_target};
+use crate::console::pages::{FormResult, refuse_at, render};
+use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable, sentence};
+use crate::model::ActionError;
+use crate::sso::CALLBACK_PATH;
+use crate::sso::flow::{AuthorizationSecrets, provider_error};
+use crate::sso::settings::SsoProvider;
+use crate::store::AdminStore;
+use crate::store::accounts::cipher::AccountCipher;
+use crate::store::accounts::sessions::LoginStage;
+use crate::store::accounts::users::UserLine;
+
+const LOGIN_COOKIE: &str = "quire_admin_sso";
+/// The time that a user has at the provider.
+const LOGIN_SECONDS: u64 = 15 * 60;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .post("/login/sso", RouteAccess::Public, begin_login)
+        .get(CALLBACK_PATH, RouteAccess::Public, finish_login)
+        .post("/account/sso", RouteAccess::User, begin_connecting)
+}
+
+#[derive(Serialize, Deserialize)]
+enum LoginPurpose {
+    LogIn,
+    /// With the code of an invitation or reset link.
+    UseLink(String),
+    /// With the id of the session that has entered its password.
+    Connect(String),
+}
+
+#[derive(Serialize, Deserialize)]
+struct PendingLogin {
+    secrets: AuthorizationSecrets,
+    purpose: LoginPurpose,
+    to: String,
+    expires_at_ms: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BeginForm {
+    to: String,
+    link: String,
+    /// The password, on the account page.
+    current: String,
+}
+
+#[derive(Template)]
+#[template(path = "sso_forward.html")]
+struct ForwardPage<'a> {
+    url: &'a str,
+}
+
+async fn require_provider(store: &AdminStore) -> Result<SsoProvider, ActionError> {
+    let off = || ActionError::Conflict("single sign-on is not set up: log in with your password".to_owned());
+    SsoProvider::load(store).await?.ok_or_else(off)
+}
+
+/// Sends the browser to the provider with a `Refresh` header: `form-action 'self'` also blocks the redirects after a form.
+async fn forward(store: &AdminStore, client: &HttpClient, purpose: LoginPurpose, to: &str) -> FormResult {
+    let (url, secrets) = require_provider(store).await?.begin_login(&client.console_url).await?;
+    let pending = PendingLogin { secrets, purpose, to: safe_redirect_target(to).to_owned(), expires_at_ms: clock::now().0 + LOGIN_SECONDS * 1000 };
+    let encrypted = AccountCipher::of(store)?.encrypt(LOGIN_COOKIE, serde_json::json!(pending).to_string().as_bytes())?;
+    let cookie = client.cookie(LOGIN_COOKIE, &BASE64URL_NOPAD.encode(&encrypted), LOGIN_SECONDS);
+    let headers = [(header::SET_COOKIE, cookie), (header::REFRESH, format!("0; url={url}"))];
+    Ok((headers, render(&ForwardPage { url: &url })?).into_response())
+}
+
+async fn begin_login(State(console): State<AdminConsoleState>, client: HttpClient, Form(form): Form<BeginForm>) -> FormResult {
+    let purpose = if form.link.is_empty() {
+        LoginPurpose::LogIn
+    } else {
+        console.store.link_owner(&form.link, clock::now()).await?;
+        LoginPurpose::UseLink(form.link)
+    };
+    forward(&console.store, &client, purpose, &form.to).await
+}
+
+async fn begin_connecting(State(console): State<AdminConsoleState>, caller: AdminCaller, Form(form): Form<BeginForm>) -> FormResult {
+    if let Err(error) = console.confirm_password(&caller, &form.current).await {
+        return refuse_at("/account", error);
+    }
+    forward(&console.store, &caller.client, LoginPurpose::Connect(caller.session_id().to_owned()), "/account").await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CallbackQuery {
+    state: String,
+    code: String,
+    error: String,
+    error_description: String,
+}
+
+/// The user who has logged in at the provider, and the page to show next.
+async fn identify(store: &AdminStore, headers: &HeaderMap, answer: CallbackQuery) -> Result<(UserLine, String), ActionError> {
+    let (provider, cipher, now) = (require_provider(store).await?, AccountCipher::of(store)?, clock::now());
+    let stale = || ActionError::Forbidden("the login took too long, or began in another window: start again".to_owned());
+    let pending = client::cookie(headers, LOGIN_COOKIE)
+        .and_then(|text| cipher.decrypt(LOGIN_COOKIE, &BASE64URL_NOPAD.decode(text.as_bytes()).ok()?))
+        .and_then(|json| serde_json::from_slice::<PendingLogin>(&json).ok())
+        .filter(|pending| now.0 < pending.expires_at_ms && pending.secrets.is_answered_by(&provider, &answer.state))
+        .ok_or_else(stale)?;
+    if answer.code.is_empty() {
+        return Err(provider_error("the provider refused the login", &format!("{} {}", answer.error, answer.error_description)));
+    }
+    let identity = provider.finish_login(store, pending.secrets, answer.code).await?;
+    let user = match pending.purpose {
+        LoginPurpose::LogIn => store.user_of_identity(&identity, provider.settings.add_users, now).await?,
+        LoginPurpose::UseLink(code) => store.connect_by_link(&code, &identity, now).await?,
+        LoginPurpose::Connect(id) => {
+            let secret = client::cookie(headers, SESSION_COOKIE).unwrap_or_default();
+            let session = store.find_session(secret, LoginStage::Complete, now).await?;
+            let session = session.filter(|session| session.id == id).ok_or_else(stale)?;
+            store.connect_own_account(&session.user, &identity).await?
+        }
+    };
+    Ok((user, pending.to))
+}
+
+async fn finish_login(State(console): State<AdminConsoleState>, client: HttpClient, headers: HeaderMap, Query(answer): Query<CallbackQuery>) -> FormResult {
+    let (address, cleared) = (client.address, client.cookie(LOGIN_COOKIE, "", 0));
+    let mut attempt = LoginAttempt::new(console, client, LoginForm::default());
+    match identify(&attempt.store, &headers, answer).await {
+        Ok((user, to)) => {
+            attempt.form.to = to;
+            Ok((AppendHeaders([(header::SET_COOKIE, cleared)]), attempt.after_first_factor(&user).await?).into_response())
+        }
+        Err(ActionError::Store(error)) => Err(error.into()),
+        Err(error) => {
+            tracing::warn!(%address, %error, "single sign-on refused");
+            attempt.page(StatusCode::FORBIDDEN, &sentence(&error.to_string())).await
+        }
+    }
+}

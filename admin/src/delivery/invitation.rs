@@ -1,0 +1,48 @@
+//! Invitation and reset links, which are mailed to their user where there is a relay.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::clock;
+use crate::delivery::{has_relay, mail_now};
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::accounts::users::UserLine;
+
+/// A one-time link with which a user sets a password or connects a company account. It is returned only once.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct UserLink {
+    pub(crate) email: String,
+    pub(crate) link: String,
+    /// RFC 3339.
+    #[schema(format = DateTime)]
+    pub(crate) expires_at: String,
+    /// Whether the mail relay accepted a mail with the link. If not, pass the link on.
+    pub(crate) mailed: bool,
+    /// Why it was not mailed although there is a relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mail_error: Option<String>,
+}
+
+/// Makes a user's link and tries to mail it. The link is valid even if the mail fails.
+pub(crate) async fn send_user_link(store: &AdminStore, user: &UserLine, console_url: &str) -> Result<UserLink, ActionError> {
+    let made = store.create_password_link(user, clock::now()).await?;
+    let (link, expires_at) = (format!("{console_url}{}", made.path), made.expires_at.rfc3339());
+    let mut sent = None;
+    if has_relay(store).await? {
+        let company = store.dealer().await?.company.map(|name| format!(" at {name}")).unwrap_or_default();
+        let (subject, reason) = match user.state {
+            "invited" => ("Your invitation to Quire", "You are invited to"),
+            _ => ("Reset your Quire password", "An admin has made a reset link for your account in"),
+        };
+        let text = format!(
+            "{reason} Quire, the printer fleet console{company}.\n\nOpen this link to set up your login as {}:\n\n{link}\n\n\
+             It works once, until {}. If you did not expect this mail, tell your admin.\n",
+            user.email,
+            quire_web::exact(&expires_at)
+        );
+        sent = Some(mail_now(store, &user.email, subject, &text).await);
+    }
+    let (mailed, mail_error) = (matches!(sent, Some(Ok(()))), sent.and_then(Result::err).map(|error| error.to_string()));
+    Ok(UserLink { email: user.email.clone(), link, expires_at, mailed, mail_error })
+}

@@ -1,0 +1,103 @@
+//! The HTTP client through which `openidconnect` reaches the provider, and discovery.
+//!
+//! It follows no redirect, has the timeouts of webhooks, and uses TLS except for a provider on this machine.
+
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use openidconnect::core::CoreProviderMetadata;
+use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse, IssuerUrl};
+use quire_web::outgoing::{root_cause, webhook};
+use reqwest::{Client, Url};
+
+use crate::model::ActionError;
+
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+/// Anybody can begin a login, so the result of discovery is reused. Providers publish a new key long before they use it.
+const DISCOVERY_TTL: Duration = Duration::from_secs(60);
+
+static DISCOVERED: Mutex<Option<(Instant, DiscoveredProvider)>> = Mutex::new(None);
+
+/// A provider's endpoints and keys, and the client for it.
+#[derive(Clone)]
+pub(super) struct DiscoveredProvider {
+    pub(super) metadata: CoreProviderMetadata,
+    pub(super) http: ProviderHttp,
+}
+
+#[derive(Clone)]
+pub(super) struct ProviderHttp {
+    client: Client,
+    is_local: bool,
+}
+
+fn is_local(url: &Url) -> bool {
+    url.scheme() == "http" && url.host_str().is_some_and(quire_web::is_loopback_host)
+}
+
+impl ProviderHttp {
+    fn new(issuer: &Url) -> reqwest::Result<Self> {
+        // Fails only if the process has installed a provider already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let (builder, is_local) = (webhook::client_builder(), is_local(issuer));
+        let builder = if is_local { builder.no_proxy().tls_certs_only([]) } else { builder };
+        Ok(ProviderHttp { client: builder.build()?, is_local })
+    }
+
+    fn check_scheme(&self, url: &Url) -> io::Result<()> {
+        match url.scheme() == "https" || (self.is_local && is_local(url)) {
+            true => Ok(()),
+            false => Err(io::Error::other("its addresses must begin with https://")),
+        }
+    }
+
+    async fn send(&self, request: HttpRequest) -> io::Result<HttpResponse> {
+        let failed = |error: reqwest::Error| io::Error::other(root_cause(&error.without_url()));
+        let request = reqwest::Request::try_from(request).map_err(failed)?;
+        self.check_scheme(request.url())?;
+        let mut answer = self.client.execute(request).await.map_err(failed)?;
+        let mut response = HttpResponse::default();
+        *response.status_mut() = answer.status();
+        response.headers_mut().clone_from(answer.headers());
+        while let Some(chunk) = answer.chunk().await.map_err(failed)? {
+            if response.body().len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(io::Error::other(format!("its answer is larger than {} KB", MAX_RESPONSE_BYTES >> 10)));
+            }
+            response.body_mut().extend_from_slice(&chunk);
+        }
+        Ok(response)
+    }
+}
+
+impl<'c> AsyncHttpClient<'c> for ProviderHttp {
+    type Error = io::Error;
+    type Future = BoxFuture<'c, io::Result<HttpResponse>>;
+
+    fn call(&'c self, request: HttpRequest) -> Self::Future {
+        Box::pin(self.send(request))
+    }
+}
+
+/// Fetches the discovery document and the keys of an issuer.
+pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionError> {
+    let cached = DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    if let Some((at, provider)) = cached
+        && at.elapsed() < DISCOVERY_TTL
+        && provider.metadata.issuer().as_str() == issuer
+    {
+        return Ok(provider);
+    }
+    let unusable = |error: &dyn std::error::Error| {
+        let why = root_cause(error);
+        ActionError::Conflict(format!("the provider `{issuer}` cannot be used: {why}. Check the issuer URL, and that this server can reach it"))
+    };
+    let url = IssuerUrl::new(issuer.to_owned()).map_err(|error| unusable(&error))?;
+    let http = ProviderHttp::new(url.url()).map_err(|error| unusable(&error))?;
+    let metadata = CoreProviderMetadata::discover_async(url, &http).await.map_err(|error| unusable(&error))?;
+    http.check_scheme(metadata.authorization_endpoint().url()).map_err(|error| unusable(&error))?;
+    let provider = DiscoveredProvider { metadata, http };
+    *DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), provider.clone()));
+    Ok(provider)
+}

@@ -1,0 +1,128 @@
+//! Links, connection strings, jobs, tokens and open pages end with the rights that they were made with.
+
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::upstream::to_site;
+use serde_json::Value;
+
+use super::{between, post_to};
+use crate::site::http::{ConsoleClient, PASSWORD};
+use crate::site::{AdminFixture, MockSiteCluster, database, enrolled, now};
+
+/// Adds an admin of all customers, and the customer Other.
+async fn root_of(admin: &AdminFixture) -> ConsoleClient {
+    admin.store.add_customer("Other", now()).await.unwrap();
+    admin.add_user("root@example.com", AdminRole::Admin, &[]).await;
+    ConsoleClient::new(admin).log_in("root@example.com").await
+}
+
+async fn assert_cancelled(admin: &AdminFixture, string: &Value) {
+    let refused = MockSiteCluster::new(8, 1).try_enroll(admin, string["code"].as_str().unwrap()).await.unwrap_err();
+    assert!(refused.message().contains("was cancelled"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_move_ends_the_connection_string_waiting_jobs_and_open_pages() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let root = root_of(&admin).await;
+    admin.add_user("ann@example.com", AdminRole::Admin, &["Default"]).await;
+    let ann = ConsoleClient::new(&admin).log_in("ann@example.com").await;
+    // Whoever made the string, the first customer has it.
+    let string = root.expect(200, "POST /api/v1/sites/acme-berlin/code", "").await;
+    let sweep = r#"{"site": "acme-berlin", "kind": "sweep"}"#;
+    let (lapsed, kept) = (ann.expect(202, "POST /api/v1/jobs", sweep).await, root.expect(202, "POST /api/v1/jobs", sweep).await);
+    let page = ann.send("GET /sites/acme-berlin/manage", "").await.text;
+    let check = format!("GET {}", between(&page, "data-access=\"", "\"").replace("&#38;", "&"));
+    ann.expect(204, &check, "").await;
+
+    root.expect(200, "PATCH /api/v1/sites/acme-berlin", r#"{"customer": "Other"}"#).await;
+    assert_cancelled(&admin, &string).await;
+    ann.expect(205, &check, "").await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let sent = link.next().await;
+    assert!(matches!(&sent, Some(to_site::What::Job(job)) if kept["id"] == job.id), "{sent:?}");
+    let lapsed = root.expect(200, &format!("GET /api/v1/jobs/{}", lapsed["id"].as_str().unwrap()), "").await;
+    assert!(lapsed["detail"].as_str().unwrap().contains("no longer has access"), "{lapsed}");
+
+    root.expect(200, "PATCH /api/v1/sites/acme-berlin", r#"{"customer": "Default"}"#).await;
+    assert_cancelled(&admin, &string).await;
+    root.expect(200, "PATCH /api/v1/users/ann@example.com", r#"{"role": "viewer"}"#).await;
+    ann.with("accept", "text/html").expect(205, &check, "").await;
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn what_an_admin_handed_out_ends_with_each_loss_of_rights() {
+    let (_dir, admin, _) = enrolled().await;
+    let (root, anonymous) = (root_of(&admin).await, ConsoleClient::new(&admin));
+    admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
+    let order = r#"{"name": "ci", "role": "admin", "all_customers": true}"#;
+    let holder = |token: &Value| anonymous.with_token(token["token"].as_str().unwrap());
+    let losses = [("PATCH", r#"{"role": "operator"}"#), ("PATCH", r#"{"customers": ["Other"]}"#), ("PATCH", r#"{"disabled": true}"#), ("DELETE", "")];
+    for (method, loss) in losses {
+        let ann = anonymous.log_in("ann@example.com").await;
+        let token = holder(&ann.expect(201, "POST /api/v1/tokens", order).await);
+        let derived = token.expect(201, "POST /api/v1/tokens", order).await;
+        let reset = ann.expect(200, "POST /api/v1/users/root@example.com/link", "").await;
+        let string = token.expect(200, "POST /api/v1/sites/acme-berlin/code", "").await;
+        let show_reset = post_to(&reset).replace("POST", "GET");
+        anonymous.expect(200, &show_reset, "").await;
+
+        assert!(root.send(&format!("{method} /api/v1/users/ann@example.com"), loss).await.status < 300);
+        anonymous.expect(404, &post_to(&reset), &format!("password={PASSWORD}&repeated={PASSWORD}")).await;
+        for suspended in [&token, &holder(&derived)] {
+            suspended.expect(401, "GET /api/v1/sites", "").await;
+        }
+        root.expect(200, &format!("POST /api/v1/tokens/{}/take-over", derived["id"].as_str().unwrap()), "").await;
+        holder(&derived).expect(200, "GET /api/v1/sites", "").await;
+
+        if method == "DELETE" {
+            admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
+        }
+        let restore = r#"{"role": "admin", "all_customers": true, "disabled": false}"#;
+        root.expect(200, "PATCH /api/v1/users/ann@example.com", restore).await;
+        token.expect(if method == "DELETE" { 401 } else { 200 }, "GET /api/v1/sites", "").await;
+        anonymous.expect(404, &show_reset, "").await;
+        assert_cancelled(&admin, &string).await;
+    }
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn grants_outlast_other_changes_but_not_their_token() {
+    let (dir, admin, mut cluster) = enrolled().await;
+    let (root, anonymous) = (root_of(&admin).await, ConsoleClient::new(&admin));
+    admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
+    let ann = anonymous.log_in("ann@example.com").await;
+    let token = ann.expect(201, "POST /api/v1/tokens", r#"{"name": "ci", "role": "admin", "customers": ["Default"]}"#).await;
+    let token = anonymous.with_token(token["token"].as_str().unwrap());
+    let invitation = r#"{"email": "bob@example.com", "role": "viewer", "customers": ["Default"]}"#;
+    let show_link = post_to(&token.expect(201, "POST /api/v1/users", invitation).await).replace("POST", "GET");
+    let string = ann.expect(200, "POST /api/v1/sites/acme-berlin/code", "").await;
+    root.expect(200, "PATCH /api/v1/users/ann@example.com", r#"{"customers": ["Default"]}"#).await;
+    root.expect(200, "PATCH /api/v1/sites/acme-berlin", r#"{"site": "Berlin"}"#).await;
+    anonymous.expect(200, &show_link, "").await;
+    cluster.enroll(&admin, string["code"].as_str().unwrap()).await;
+
+    let string = token.expect(201, "POST /api/v1/sites", r#"{"site": "Bonn"}"#).await;
+    database::execute(dir.path(), "UPDATE api_tokens SET expires_at_ms = 1").await;
+    anonymous.expect(404, &show_link, "").await;
+    assert_cancelled(&admin, &string).await;
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn one_viewer_cannot_hold_all_event_streams() {
+    let (_dir, admin, _) = enrolled().await;
+    let root = root_of(&admin).await;
+    admin.add_user("ann@example.com", AdminRole::Viewer, &[]).await;
+    let ann = ConsoleClient::new(&admin).log_in("ann@example.com").await;
+    let mut streams = Vec::new();
+    for _ in 0..20 {
+        streams.push(ann.open("GET /events", "").await);
+    }
+    assert_eq!(streams.iter().filter(|stream| stream.status() == 200).count(), 16);
+    ConsoleClient::new(&admin).log_in("ann@example.com").await.expect(429, "GET /events", "").await;
+    root.expect(200, "GET /events", "").await;
+    drop(streams);
+    admin.stop().await;
+}

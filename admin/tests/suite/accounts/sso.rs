@@ -1,0 +1,212 @@
+//! Single sign-on with a mock provider that signs any claims. `tests/tests/e2e/accounts/sso.rs` uses a real one.
+
+use std::collections::HashMap;
+
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use axum::{Form, Json, Router};
+use data_encoding::BASE64URL_NOPAD;
+use quire_admin::store::accounts::AdminRole;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+
+use super::post_to;
+use crate::site::http::{ConsoleClient, ConsoleReply, PASSWORD};
+use crate::site::{AdminFixture, now};
+
+const SECRET: &str = "client~secret";
+
+fn new_key() -> EcdsaKeyPair {
+    let random = SystemRandom::new();
+    EcdsaKeyPair::from_pkcs8(&ES256, EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap().as_ref(), &random).unwrap()
+}
+
+fn merged(mut base: Value, more: &Value) -> String {
+    base.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    base.to_string()
+}
+
+/// The token endpoint, which returns the code as the ID token.
+async fn exchange(Form(form): Form<HashMap<String, String>>) -> (StatusCode, Json<Value>) {
+    if form["client_secret"] != SECRET {
+        let why = format!("{} is wrong", form["client_secret"]);
+        return (StatusCode::UNAUTHORIZED, Json(json!({ "error": "invalid_client", "error_description": why })));
+    }
+    (StatusCode::OK, Json(json!({ "access_token": "unused", "token_type": "Bearer", "id_token": form["code"] })))
+}
+
+/// A provider, and a Web Admin whose only user is the admin Ann.
+struct SsoWorld {
+    _dir: tempfile::TempDir,
+    admin: AdminFixture,
+    anonymous: ConsoleClient,
+    root: ConsoleClient,
+    issuer: String,
+    key: EcdsaKeyPair,
+}
+
+impl SsoWorld {
+    async fn new(settings: Value) -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (issuer, key) = (format!("http://{}", listener.local_addr().unwrap()), new_key());
+        let discovery = json!({
+            "issuer": issuer, "authorization_endpoint": format!("{issuer}/authorize"), "token_endpoint": format!("{issuer}/token"),
+            "jwks_uri": format!("{issuer}/keys"), "response_types_supported": ["code"], "subject_types_supported": ["public"],
+            "id_token_signing_alg_values_supported": ["ES256"], "token_endpoint_auth_methods_supported": ["client_secret_post"],
+        });
+        let [x, y] = [1..33, 33..65].map(|part| BASE64URL_NOPAD.encode(&key.public_key().as_ref()[part]));
+        let provider = Router::new()
+            .route("/.well-known/openid-configuration", get(Json(discovery.clone())))
+            .route("/other/.well-known/openid-configuration", get(Json(discovery)))
+            .route("/large/.well-known/openid-configuration", get(" ".repeat(1 << 20)))
+            .route("/keys", get(Json(json!({ "keys": [{ "kty": "EC", "crv": "P-256", "x": x, "y": y }] }))))
+            .route("/token", post(exchange));
+        tokio::spawn(async move { axum::serve(listener, provider).await });
+        let dir = tempfile::tempdir().unwrap();
+        let admin = AdminFixture::start(dir.path()).await;
+        let anonymous = ConsoleClient::new(&admin);
+        let root = anonymous.with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
+        let world = SsoWorld { _dir: dir, admin, anonymous, root, issuer, key };
+        world.configure(409, &settings).await;
+        world.admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
+        world.configure(200, &settings).await;
+        world
+    }
+
+    async fn configure(&self, status: u16, settings: &Value) -> Value {
+        let body = merged(json!({ "issuer": self.issuer, "client_id": "quire", "client_secret": SECRET }), settings);
+        self.root.expect(status, "PUT /api/v1/sso", &body).await
+    }
+
+    /// The request with which the browser returns from the provider.
+    fn callback(&self, begun: &ConsoleReply, claims: &Value) -> String {
+        let url = reqwest::Url::parse(begun.headers["refresh"].to_str().unwrap().strip_prefix("0; url=").unwrap()).unwrap();
+        let (asked, seconds): (HashMap<_, _>, _) = (url.query_pairs().collect(), now().0 / 1000);
+        let usual = json!({ "iss": self.issuer, "aud": "quire", "iat": seconds, "exp": seconds + 600, "nonce": asked["nonce"] });
+        let signed = [r#"{"alg":"ES256"}"#, &merged(usual, claims)].map(|part| BASE64URL_NOPAD.encode(part.as_bytes())).join(".");
+        let signature = BASE64URL_NOPAD.encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap().as_ref());
+        format!("GET /login/sso/callback?state={}&code={signed}.{signature}", asked["state"])
+    }
+
+    /// Sends a form, and returns from the provider. Gives the new session, or the page of the refusal.
+    async fn through(&self, client: &ConsoleClient, (line, body): (&str, &str), claims: Value) -> Result<ConsoleClient, String> {
+        let begun = client.send(line, body).await;
+        let reply = client.with("cookie", &begun.cookies()).send(&self.callback(&begun, &claims), "").await;
+        if reply.cookies().contains("quire_admin=qs_") { Ok(self.anonymous.with("cookie", &reply.cookies())) } else { Err(reply.text) }
+    }
+
+    async fn log_in(&self, claims: Value) -> Result<ConsoleClient, String> {
+        self.through(&self.anonymous, ("POST /login/sso", ""), claims).await
+    }
+
+    async fn assert_refused(&self, claims: Value, why: &str) {
+        let page = self.log_in(claims.clone()).await.err().unwrap_or_default();
+        assert!(page.contains(why), "{claims}: {page}");
+    }
+
+    async fn invite(&self, email: &str) -> Value {
+        let invitation = json!({ "email": email, "role": "operator", "customers": ["Default"] });
+        self.root.expect(201, "POST /api/v1/users", &invitation.to_string()).await
+    }
+}
+
+async fn name_and_role(client: &ConsoleClient) -> Value {
+    let me = client.expect(200, "GET /api/v1/me", "").await;
+    json!([me["name"], me["role"]])
+}
+
+#[tokio::test]
+async fn the_role_follows_the_claim_and_the_user_the_subject() {
+    let world = SsoWorld::new(json!({ "role_claim": "roles", "admin_value": "Quire.Admin", "add_users": true })).await;
+    world.assert_refused(json!({ "sub": "1", "email": "bob@example.com", "roles": ["admin"] }), "has no role").await;
+    let claims = json!({ "sub": "1", "preferred_username": "bob@example.com", "roles": ["viewer", "Quire.Admin"] });
+    let bob = world.log_in(claims.clone()).await.unwrap();
+    assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "admin"]));
+    bob.expect(409, "DELETE /api/v1/users/ann@example.com", "").await;
+    for email in ["ann@example.com", "bob@example.com"] {
+        world.assert_refused(json!({ "sub": "2", "email": email, "email_verified": true, "roles": "viewer" }), "not connected").await;
+    }
+    world.log_in(json!({ "sub": "1", "email": "ann@example.com", "roles": "operator" })).await.unwrap();
+    assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "operator"]));
+    world.assert_refused(json!({ "sub": "1" }), "has no role").await;
+    bob.expect(401, "GET /api/v1/me", "").await;
+    world.root.expect(200, "PATCH /api/v1/users/bob@example.com", r#"{"disabled": true}"#).await;
+    world.assert_refused(claims, "is disabled").await;
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
+    let world = SsoWorld::new(json!({})).await;
+    let (anonymous, bob) = (&world.anonymous, json!({ "sub": "1", "email": "Bob@example.com", "email_verified": true }));
+    world.assert_refused(bob.clone(), "not connected").await;
+    world.invite("bob@example.com").await;
+    world.assert_refused(json!({ "sub": "1", "email": "bob@example.com" }), "not connected").await;
+    let bob = world.log_in(bob).await.unwrap();
+    assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "operator"]));
+
+    let link = post_to(&world.invite("cy@example.com").await).replace("POST /welcome/", "link=");
+    let taken = world.through(anonymous, ("POST /login/sso", &link), json!({ "sub": "1" })).await;
+    assert!(taken.is_err_and(|page| page.contains("another user")));
+    let cy = world.through(anonymous, ("POST /login/sso", &link), json!({ "sub": "2" })).await.unwrap();
+    assert_eq!(name_and_role(&cy).await, json!(["cy@example.com", "operator"]));
+    anonymous.expect(404, "POST /login/sso", &link).await;
+    let reset = world.root.expect(200, "POST /api/v1/users/cy@example.com/link", "").await;
+    anonymous.expect(303, &post_to(&reset), &format!("password={PASSWORD}&repeated={PASSWORD}")).await;
+    world.assert_refused(json!({ "sub": "2" }), "not connected").await;
+
+    // Only the last admin with a password keeps it.
+    world.admin.add_user("di@example.com", AdminRole::Admin, &[]).await;
+    for (email, status) in [("di@example.com", 403), ("ann@example.com", 303)] {
+        let user = anonymous.log_in(email).await;
+        user.expect(303, "POST /account/sso", "current=guessing").await;
+        world.through(&user, ("POST /account/sso", &format!("current={PASSWORD}")), json!({ "sub": email })).await.unwrap();
+        assert_eq!(name_and_role(&world.log_in(json!({ "sub": email })).await.unwrap()).await, json!([email, "admin"]));
+        anonymous.expect(status, "POST /login", &format!("email={email}&password={PASSWORD}")).await;
+    }
+    world.configure(200, &json!({ "role_claim": "roles", "client_secret": null })).await;
+    world.assert_refused(json!({ "sub": "ann@example.com", "roles": "viewer" }), "last admin").await;
+    world.root.expect(204, "DELETE /api/v1/sso", "").await;
+    bob.expect(401, "GET /api/v1/me", "").await;
+    anonymous.expect(409, "POST /login/sso", "").await;
+    world.admin.stop().await;
+}
+
+#[tokio::test]
+async fn wrong_tokens_callbacks_and_settings_are_refused() {
+    let mut world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
+    let (good, other) = (json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer" }), format!("{}/other", world.issuer));
+    for wrong in [json!({ "aud": "other" }), json!({ "iss": other }), json!({ "exp": 1 }), json!({ "nonce": "other" }), json!({ "sub": "" })] {
+        world.assert_refused(merged(good.clone(), &wrong).parse().unwrap(), "is not valid").await;
+    }
+    let (begun, another) = (world.anonymous.send("POST /login/sso", "to=/usage").await, world.anonymous.send("POST /login/sso", "").await);
+    let callback = world.callback(&begun, &good);
+    for cookie in ["", "quire_admin_sso=AAAA", &another.cookies()] {
+        let reply = world.anonymous.with("cookie", cookie).send(&callback, "").await;
+        assert!(reply.status == 403 && reply.text.contains("start again"), "{reply:?}");
+    }
+    assert_eq!(world.anonymous.with("cookie", &begun.cookies()).send(&callback, "").await.headers["location"], "/usage");
+    world.key = new_key();
+    world.assert_refused(good.clone(), "is not valid").await;
+
+    for (status, settings, why) in [
+        (400, json!({ "issuer": "provider" }), "is written like"),
+        (400, json!({ "add_users": true }), "needs a role claim"),
+        (400, json!({ "client_id": "other", "client_secret": null }), "enter the client secret"),
+        (409, json!({ "issuer": other }), "unexpected issuer"),
+        (409, json!({ "issuer": format!("{}/large", world.issuer) }), "larger than"),
+        (409, json!({ "issuer": world.issuer.replace("http", "ftp") }), "must begin with https"),
+    ] {
+        let refusal = world.configure(status, &settings).await.to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+    world.configure(200, &json!({ "client_secret": "expired" })).await;
+    world.assert_refused(good, "invalid_client: … is wrong").await;
+    world.configure(200, &json!({})).await;
+    for line in ["GET /sso", "GET /api/v1/sso", "GET /audit.csv"] {
+        let text = world.root.send(line, "").await.text;
+        assert!(text.contains(&world.issuer) && !text.contains(SECRET), "{text}");
+    }
+    world.admin.stop().await;
+}
