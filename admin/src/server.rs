@@ -332,12 +332,13 @@ async fn follow_company(store: AdminStore, options: ServerOptions, mut public_ho
     ("company", Ok(()))
 }
 
-/// Thins out old readings to save disk space. It can be
+/// Thins out and packs old readings to save disk space. It can be
 /// cancelled at any point: each step is a transaction.
 async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let thinning = async {
         loop {
-            let more = compact(&store, clock::now()).await.unwrap_or_else(|error| {
+            let step = async { Ok::<_, AdminStoreError>(compact(&store, clock::now()).await? | store.pack_old_readings().await?) };
+            let more = step.await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "old readings cannot be thinned out: trying again in a minute");
                 false
             });

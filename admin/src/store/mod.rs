@@ -18,6 +18,7 @@ mod devices;
 pub(crate) mod faces;
 pub(crate) mod links;
 mod list_scope;
+pub mod reading_bases;
 pub mod readings;
 pub(crate) mod recovery;
 mod refold;

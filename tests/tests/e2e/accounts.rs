@@ -237,6 +237,7 @@ fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
 
     admin.click("API tokens");
     admin.fill("Token name", "billing");
+    admin.fill("Role", "operator");
     admin.check("Rival", true);
     admin.click("Create token");
     admin.inspect("admin-new-token");
@@ -267,12 +268,12 @@ fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
 fn commands(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     let list = |what: &str| dealer.command(&[what, "list", "--format", "json"])?.json();
     let password = dealer.file("password", &format!("\u{feff}{PASSWORD}\r\n"))?;
-    let add = ["user", "add", "cy@example.com", "--role", "viewer", "--customer", CUSTOMER, "--customer"];
+    let add = ["user", "add", "cy@example.com", "--role", "operator", "--customer", CUSTOMER, "--customer"];
     let refused = dealer.command(&[&add[..], &["Nobody", "--password", &password]].concat())?;
     ensure!(refused.code == 1 && refused.stderr.contains("no customer named `Nobody`"), "{refused:?}");
     dealer.command(&[&add[..], &["Rival", "--password", &password]].concat())?.ok()?;
     let cy = list("user")?.pop().context("no user is listed")?;
-    ensure!(cy["customers"] == json!([CUSTOMER, "Rival"]) && cy["role"] == "viewer", "{cy}");
+    ensure!(cy["customers"] == json!([CUSTOMER, "Rival"]) && cy["role"] == "operator", "{cy}");
     browser.goto(&dealer.url("/customers"));
     log_in(browser, "cy@example.com");
     browser.wait_for_text("Rival");
