@@ -105,7 +105,7 @@ enum BillingCommand {
 }
 
 pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyhow::Result<()> {
-    store.zone = options.time_zone.clone().unwrap_or(store.zone);
+    store.override_zone(options.time_zone.clone());
     let now = clock::now();
     let done = match &options.command {
         BillingCommand::Periods { format } => {
@@ -138,7 +138,7 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             effect_text(&end_contract(&store, customer, end, now).await.map_err(with_hint("customer list"))?)
         }
         BillingCommand::MonthEnd { month, list } => {
-            let month = month.unwrap_or_else(|| period::Month::last_complete(&store.zone, now));
+            let month = month.unwrap_or_else(|| period::Month::last_complete(&store.zone(), now));
             return print(
                 list.format,
                 MONTH_END_COLUMNS,

@@ -73,7 +73,7 @@ pub(super) struct HistoryOptions {
 }
 
 pub(super) async fn print_home(mut store: AdminStore, options: &HomeOptions) -> anyhow::Result<()> {
-    store.zone = options.zone.time_zone.clone().unwrap_or(store.zone);
+    store.override_zone(options.zone.time_zone.clone());
     refresh_supplies(&store, clock::now()).await?;
     let home = serde_json::to_value(home::home(&store, clock::now()).await?)?;
     let lines = [
@@ -101,7 +101,7 @@ pub(super) async fn list_devices(store: &AdminStore, options: &DeviceListOptions
 }
 
 pub(super) async fn list_history(mut store: AdminStore, options: &HistoryOptions) -> anyhow::Result<()> {
-    store.zone = options.zone.time_zone.clone().unwrap_or(store.zone);
+    store.override_zone(options.zone.time_zone.clone());
     let (device, days) =
         ((options.site.as_str(), options.device.as_str()), period_days(Some(&options.period))?);
     if let Some(site) = store.site_key(&options.site).await? {

@@ -51,7 +51,7 @@ fn refuse(why: impl std::fmt::Display) -> ! {
 }
 
 pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow::Result<()> {
-    store.zone = options.zone.time_zone.clone().unwrap_or(store.zone);
+    store.override_zone(options.zone.time_zone.clone());
     let output = options.output.choose(options.sums).unwrap_or_else(|why| refuse(why));
     let report = report(&store, options).await?;
     let lines = match output {
@@ -70,7 +70,7 @@ pub(super) async fn run(mut store: AdminStore, options: &UsageOptions) -> anyhow
 
 /// Resolves the options, and says on stderr which periods they mean and whether those are final.
 async fn report(store: &AdminStore, options: &UsageOptions) -> anyhow::Result<UsageReport> {
-    let (zone, now) = (&store.zone, clock::now());
+    let (zone, now) = (&store.zone(), clock::now());
     let month = options.month.unwrap_or_else(|| Month::last_complete(zone, now));
     let exact = options.from.or(options.to).map(|_| Period::between(options.from, options.to, zone, now));
     let exact = exact.transpose().unwrap_or_else(|why| refuse(why));

@@ -45,12 +45,30 @@ impl fmt::Display for PublicAddress {
 }
 
 impl PublicAddress {
+    /// `HOST:PORT`.
+    pub(crate) fn authority(&self) -> &str {
+        &self.0
+    }
+
+    /// Makes this the address in connection strings.
+    pub(crate) fn record(&self, dir: &Path) -> anyhow::Result<()> {
+        authority::write_private(&dir.join(ADDRESS_FILE), &format!("{self}\n"))
+    }
+
+    /// Why a customer's network will probably not reach this address.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let (host, _) = self.host_and_port();
+        (!host.trim_end_matches('.').contains(['.', ':'])).then(|| {
+            format!("The name {host} has no dot, so customers' networks will not find it. Use a full name, such as quire.example.com.")
+        })
+    }
+
     pub(crate) fn host_and_port(&self) -> (&str, &str) {
         self.0.rsplit_once(':').unwrap_or_default()
     }
 
     /// The listen address, or the host's name if that is the wildcard address.
-    fn of_listener(listen: SocketAddr) -> PublicAddress {
+    pub(crate) fn of_listener(listen: SocketAddr) -> PublicAddress {
         if !listen.ip().is_unspecified() {
             return PublicAddress(listen.to_string());
         }
@@ -66,7 +84,7 @@ pub(crate) fn record_address(
     listen: SocketAddr,
 ) -> anyhow::Result<()> {
     let address = public.cloned().unwrap_or_else(|| PublicAddress::of_listener(listen));
-    authority::write_private(&dir.join(ADDRESS_FILE), &format!("{address}\n"))
+    address.record(dir)
 }
 
 /// The address in connection strings. Before the first `serve` it assumes the default listen address.

@@ -168,7 +168,7 @@ async fn render(
     let page = AlertListPage {
         frame: caller.frame(),
         now,
-        zone: &store.zone,
+        zone: &store.zone(),
         address: list.address.clone(),
         view: filter.state.unwrap_or(AlertView::Todo),
         counts: count_alert_work(&list.scope, &filter, now).await?,
@@ -214,7 +214,7 @@ async fn act(
     let duration = if verb == AlertVerb::Snooze { fields.get("for") } else { "" }.to_owned();
     let action = AlertAction { ids, action: verb, duration, note: fields.get("note").to_owned() };
     match act_on_alerts(&caller.store, &action, now).await {
-        Ok(result) => Ok(notice(verb, &result, &caller.store.zone).redirect(&list.address.href(&[]))),
+        Ok(result) => Ok(notice(verb, &result, &caller.store.zone()).redirect(&list.address.href(&[]))),
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
             let why = if action.ids.is_empty() { "select at least one alert" } else { &why };
             Ok((StatusCode::UNPROCESSABLE_ENTITY, render(&caller, &list, &fields, sentence(why)).await?)
@@ -267,5 +267,5 @@ pub(crate) async fn device_alerts(
         now,
     )
     .await?;
-    Ok(DeviceAlertsCard { now, zone: store.zone.clone(), alerts, href })
+    Ok(DeviceAlertsCard { now, zone: store.zone(), alerts, href })
 }

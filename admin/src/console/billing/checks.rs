@@ -92,7 +92,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let customers = customer_choices(store).await?;
     render(&ChecksPage {
         frame: caller.frame(),
-        zone: store.zone.clone(),
+        zone: store.zone(),
         customers,
         open,
         is_cut,

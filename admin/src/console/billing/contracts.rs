@@ -23,7 +23,7 @@ pub(super) fn routes() -> RouteTable {
 
 async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
     let (store, site) = (&caller.store, find_site(&caller, &name).await?);
-    input.suggest("date", period::local(clock::now(), &store.zone).date());
+    input.suggest("date", period::local(clock::now(), &store.zone()).date());
     let (customer, mut outcome) = (input.text("customer"), None);
     if !input.is_new {
         outcome = Some(change_site_on(store, &name, None, customer, input.date()).await.map(|moved| moved.1));

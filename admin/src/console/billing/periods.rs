@@ -88,7 +88,7 @@ async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: Ch
     input.suggest("large_twice", line.billing_meters.large_twice);
     input.suggest("unclassified_as_mono", line.billing_meters.unclassified_as_mono);
     let zone_hint =
-        format!("For example America/Denver. Empty for {}.", store.zone.iana_name().unwrap_or("UTC"));
+        format!("For example America/Denver. Empty for {}.", store.zone().iana_name().unwrap_or("UTC"));
     let mut fields = vec![
         ChangeField::select("day", "Billing day", (1..=31).map(|day| (day, day))),
         ChangeField::select("period", "Period", LENGTHS),

@@ -184,7 +184,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     list.prefer_managed();
     let (store, now) = (&caller.store, clock::now());
     let (params, mut address) = (list.address.parse::<UsageParams>()?, list.address);
-    let (query, zone) = (params.query(store, &list.filter)?, &store.zone);
+    let (query, zone) = (params.query(store, &list.filter)?, &store.zone());
     let (month, period) = match query.period {
         UsagePeriod::Exact(period) => (Month::of_period_end(period.to, zone), period),
         _ => {

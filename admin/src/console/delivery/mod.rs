@@ -63,7 +63,7 @@ async fn list(caller: AdminCaller, list: ListRequest) -> FormResult {
     let has_mail = lines.iter().any(|line| line.kind == DestinationKind::Mail);
     let page = DestinationsPage {
         frame: caller.frame(),
-        zone: caller.store.zone.clone(),
+        zone: caller.store.zone(),
         table: TableView::new(lines, &list, DESTINATION_HEADS).await?,
         lacks_relay: has_mail && !mail_relay(&caller.store).await?.configured,
     };
@@ -97,7 +97,7 @@ async fn log(caller: AdminCaller, list: ListRequest) -> FormResult {
     destinations
         .extend(destinations::destinations(store, None).await?.into_iter().map(|line| (line.id, line.name)));
     let page =
-        DeliveryLogPage { frame: caller.frame(), zone: store.zone.clone(), table, destinations, is_cut };
+        DeliveryLogPage { frame: caller.frame(), zone: store.zone(), table, destinations, is_cut };
     page.table.export("deliveries", DELIVERY_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 

@@ -1,12 +1,10 @@
 //! Forms for a device's managed flag and equipment ID: on its page, for several devices at once, and the import of
 //! a spreadsheet. `api` offers the same.
-//!
-//! The preview of an import carries the file's rows in its form, so any server can complete the import.
 
 mod api;
 
 use askama::Template;
-use axum::extract::multipart::{MultipartError, MultipartRejection};
+use axum::extract::multipart::MultipartRejection;
 use axum::extract::{Form, Multipart, Path};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse as _, Response};
@@ -18,9 +16,10 @@ use crate::clock;
 use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
 use crate::console::job_view::return_href;
 use crate::console::list::CsvDownload;
+use crate::console::upload::{ImportTurn, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::equipment::import::{EquipmentImport, ImportedRow, import_equipment};
-use crate::equipment::sheet::{self, MAX_SHEET_BYTES, MAX_SHEET_ROWS, SheetRow};
+use crate::equipment::sheet::read_sheet;
 use crate::equipment::{EquipmentEdit, equipment_of, set_equipment};
 use crate::list::columns::IMPORTED_ROWS;
 use crate::model::href::device_href;
@@ -28,12 +27,8 @@ use crate::model::{ActionError, period};
 use crate::store::AdminStore;
 
 const IMPORT_PATH: &str = "/equipment/import";
-/// Room for a file in base64, or for its rows as JSON.
-const MAX_IMPORT_BYTES: usize = MAX_SHEET_BYTES / 2 * 3;
 /// Room for 10,000 selected devices.
 const MAX_SELECTION_BYTES: usize = 1 << 20;
-/// Rows of each kind that the page of an import lists. Its download has all.
-const LISTED_ROWS: usize = 500;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -138,7 +133,7 @@ async fn mark_selected(
     }
     let edit = EquipmentEdit { managed: Some(managed), equipment_id: None };
     if input.is_preview {
-        input.suggest("date", period::local(clock::now(), &caller.store.zone).date());
+        input.suggest("date", period::local(clock::now(), &caller.store.zone()).date());
         input.suggest("back", &back);
     }
     let outcome =
@@ -165,7 +160,7 @@ struct ImportPage {
     frame: PageFrame,
     /// `None` until a file is chosen.
     result: Option<EquipmentImport>,
-    /// The file's rows as JSON.
+    /// The packed file.
     rows: String,
 }
 
@@ -185,46 +180,19 @@ async fn choose_file(caller: AdminCaller) -> Result<Html<String>, PageError> {
     Ok(Html(ImportPage { frame: caller.frame(), result: None, rows: String::new() }.render()?))
 }
 
-/// Reads a file on a thread for blocking work: a large workbook takes seconds.
-async fn read_file(file: impl AsRef<[u8]> + Send + 'static) -> Result<Vec<SheetRow>, String> {
-    let reading = tokio::task::spawn_blocking(move || sheet::read_sheet(file.as_ref()));
-    reading.await.map_err(|_| "the file is damaged: save it again as .xlsx or CSV".to_owned())?
-}
-
-/// The rows of the uploaded file or of a preview, and the button that was pressed.
-async fn read_form(form: Option<Multipart>) -> Result<(Vec<SheetRow>, String), String> {
-    let unreadable = |error: MultipartError| match error.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => sheet::too_large(),
-        _ => "the file did not arrive completely: upload it again".to_owned(),
+async fn import(caller: AdminCaller, turn: ImportTurn, form: Result<Multipart, MultipartRejection>) -> Result<Response, PageError> {
+    let reading = async {
+        let mut form = UploadForm::receive(form.ok()).await?;
+        let (sheet, rows) = form.read(&turn, read_sheet).await?;
+        Ok::<_, String>((sheet?, rows, form.one("action").to_owned()))
     };
-    let no_file = "choose a CSV or .xlsx file";
-    let (mut form, mut rows, mut action) = (form.ok_or(no_file)?, None, String::new());
-    while let Some(field) = form.next_field().await.map_err(unreadable)? {
-        let name = field.name().unwrap_or_default().to_owned();
-        let content = field.bytes().await.map_err(unreadable)?;
-        match name.as_str() {
-            "file" if rows.is_none() => rows = Some(read_file(content).await?),
-            "rows" => rows = serde_json::from_slice(&content).ok(),
-            "action" => action = String::from_utf8_lossy(&content).into_owned(),
-            _ => {}
-        }
-    }
-    let rows: Vec<SheetRow> = rows.ok_or(no_file)?;
-    if rows.len() > MAX_SHEET_ROWS { Err(sheet::too_many_rows()) } else { Ok((rows, action)) }
-}
-
-async fn import(
-    caller: AdminCaller,
-    form: Result<Multipart, MultipartRejection>,
-) -> Result<Response, PageError> {
-    let (rows, action) = match read_form(form.ok()).await {
+    let (sheet, rows, action) = match reading.await {
         Ok(read) => read,
         Err(why) => return Ok(Notice::error(sentence(&why)).redirect(IMPORT_PATH)),
     };
-    let result = import_equipment(&caller.store, &rows, action == "import").await?;
+    let result = import_equipment(&caller.store, &sheet, action == "import").await?;
     if action == "download" {
         return CsvDownload::of(&caller.store, "import", IMPORTED_ROWS, &result.rows);
     }
-    let rows = serde_json::to_string(&rows).map_err(anyhow::Error::from)?;
     Ok(Html(ImportPage { frame: caller.frame(), result: Some(result), rows }.render()?).into_response())
 }

@@ -2,7 +2,6 @@
 
 use askama::Template;
 use axum::extract::{Form, Path, Query, State};
-use axum::http::uri::Authority;
 use quire_proto::enrollment::EnrollmentString;
 use quire_web::Notice;
 use serde::Deserialize;
@@ -27,20 +26,14 @@ pub(super) fn routes() -> RouteTable {
         .post("/sites/{site}/revoke", RouteAccess::Admin, revoke)
 }
 
-/// The connection string for a code. If the server does not know its public address, the string names the host
-/// under which the caller reached the console.
+/// The connection string for a code.
 pub(super) fn connection_string(
     console: &AdminConsoleState,
     caller: &AdminCaller,
     code: &SiteCode,
 ) -> anyhow::Result<EnrollmentString> {
     let mut connect = connect_string::for_code(&caller.store.dir, &code.code)?;
-    let authority =
-        caller.console_url().split_once("://").and_then(|(_, host)| host.parse::<Authority>().ok());
-    let authority = authority.filter(|authority| !quire_web::is_loopback_host(authority.host()));
-    if let (Some(authority), Some(port)) = (authority, console.link_port) {
-        connect.upstream = format!("https://{}:{port}", authority.host());
-    }
+    connect.upstream = super::company::public_address(console, caller).to_string();
     Ok(connect)
 }
 

@@ -114,8 +114,8 @@ pub(super) async fn show(
     render(&DevicePage {
         frame: caller.frame(),
         now,
-        why_silent: why_silent(&device, &head.site, &store.zone),
-        charts: DeviceCharts { history, zone: store.zone.clone(), days },
+        why_silent: why_silent(&device, &head.site, &store.zone()),
+        charts: DeviceCharts { history, zone: store.zone(), days },
         alerts,
         supplies: supplies.render()?,
         equipment,

@@ -1,0 +1,55 @@
+//! The dealer's company name, public address and time zone.
+
+use jiff::tz::TimeZone;
+use tokio::sync::watch;
+
+use crate::database::AdminStoreError;
+use crate::store::AdminStore;
+use crate::store::audit::AuditEvent;
+use crate::store::scope::CustomerScope;
+
+/// Both values are absent until an admin has entered them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DealerProfile {
+    pub(crate) company: Option<String>,
+    /// Where sites connect, as `HOST:PORT`.
+    pub(crate) public_host: Option<String>,
+}
+
+impl AdminStore {
+    pub(crate) async fn dealer(&self) -> Result<DealerProfile, AdminStoreError> {
+        let row = sqlx::query_as("SELECT company, public_address FROM console");
+        let (company, public_host) = row.fetch_one(&self.read).await?;
+        Ok(DealerProfile { company, public_host })
+    }
+
+    pub(crate) async fn set_dealer(&self, company: &str, public_host: &str) -> Result<(), AdminStoreError> {
+        let mut tx = self.begin().await?;
+        let update = sqlx::query("UPDATE console SET company = $1, public_address = $2");
+        update.bind(company).bind(public_host).execute(&mut *tx).await?;
+        let detail = &format!("{public_host}, {}", self.zone().iana_name().unwrap_or("UTC"));
+        self.audit_in(&mut tx, AuditEvent { action: "company.set", target: company, detail, concerns: &CustomerScope::All }).await?;
+        tx.commit().await?;
+        self.notify_changed();
+        Ok(())
+    }
+
+    /// By whose midnight days and months begin.
+    pub(crate) fn zone(&self) -> TimeZone {
+        self.zone.borrow().clone()
+    }
+
+    /// Gives this handle alone another time zone, without storing it.
+    pub(crate) fn override_zone(&mut self, zone: Option<TimeZone>) {
+        if let Some(zone) = zone {
+            self.zone = watch::Sender::new(zone);
+        }
+    }
+
+    /// Loads the stored time zone into this handle and all its clones.
+    pub(crate) async fn reload_zone(&self) -> Result<(), sqlx::Error> {
+        let name: Option<String> = sqlx::query_scalar("SELECT time_zone FROM history").fetch_one(&self.streams).await?;
+        self.zone.send_replace(name.and_then(|name| TimeZone::get(&name).ok()).unwrap_or(TimeZone::UTC));
+        Ok(())
+    }
+}
