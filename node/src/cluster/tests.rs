@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::raft::RaftTuning;
 use super::*;
 
+mod guard;
 mod isolation;
 mod members;
 mod resume;

@@ -12,10 +12,11 @@
 //! With openraft's default leader ids a term can have more than one leader, so a fencing token is always a
 //! log index, never a term.
 //!
-//! openraft is pinned to `=0.10.0-alpha.37`, because 0.10.0 could not be fetched. Outside `cluster`, the node
+//! openraft is pinned to `=0.10.0-alpha.37`, and `guard` rules out two of its races. Outside `cluster`, the node
 //! uses it only through `Cluster`.
 
 pub(super) mod compaction;
+pub(super) mod guard;
 pub(super) mod log_writer;
 pub(super) mod propose;
 pub(super) mod scaled_clock;

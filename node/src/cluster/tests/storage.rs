@@ -34,7 +34,7 @@ use crate::cluster::storage::db::{LOG, LiveTables, NodeDb, STATE, state_key};
 
 /// Remembers every store's threads, so that none outlives the test.
 #[derive(Clone, Default)]
-struct Builder(Arc<Mutex<Vec<LogWriterJoiner>>>);
+pub(super) struct Builder(pub(super) Arc<Mutex<Vec<LogWriterJoiner>>>);
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {

@@ -1,0 +1,137 @@
+//! Each race of `raft::guard`, without the guard and with it. Once openraft passes alone, the guard can go.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::RPCOption;
+use openraft::network::v2::RaftNetworkV2;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine as _};
+use openraft::testing::log::StoreBuilder as _;
+use openraft::type_config::alias::SnapshotOf;
+use openraft::{EntryPayload, LogState, RaftNetworkFactory, RaftSnapshotBuilder as _};
+
+use super::storage::Builder;
+use crate::cluster::raft::guard::ReplicationGuard;
+use crate::cluster::raft::log_writer::LogWriterJoiner;
+use crate::cluster::raft::snapshot::SnapshotPayload;
+use crate::cluster::raft::{Entry, LeaderId, LogId, LogReader, LogStore, Raft, RaftPeer, TypeConfig as C, Vote};
+
+/// A learner sends nothing.
+struct NoNetwork;
+
+impl RaftNetworkFactory<C> for NoNetwork {
+    type Network = Self;
+    async fn new_client(&mut self, _: u64, _: &RaftPeer) -> Self {
+        NoNetwork
+    }
+}
+
+impl RaftNetworkV2<C> for NoNetwork {
+    type SnapshotData = SnapshotPayload;
+    async fn append_entries(&mut self, _: AppendEntriesRequest<C>, _: RPCOption) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+        unreachable!()
+    }
+    async fn vote(&mut self, _: VoteRequest<C>, _: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        unreachable!()
+    }
+    async fn full_snapshot(&mut self, _: Vote, _: SnapshotOf<C, SnapshotPayload>, _: impl Future<Output = ReplicationClosed> + Send + 'static, _: RPCOption) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        unreachable!()
+    }
+}
+
+/// A log whose appends count as flushed only when the test says so.
+struct SlowLog(LogStore, Arc<Mutex<Option<IOFlushed<C>>>>);
+
+impl RaftLogStorage<C> for SlowLog {
+    type LogReader = LogReader;
+    async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
+        self.0.get_log_state().await
+    }
+    async fn get_log_reader(&mut self) -> LogReader {
+        self.0.get_log_reader().await
+    }
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.0.save_vote(vote).await
+    }
+    async fn append<I: IntoIterator<Item = Entry, IntoIter: Send> + Send>(&mut self, entries: I, flushed: IOFlushed<C>) -> io::Result<()> {
+        *self.1.lock().unwrap() = Some(flushed);
+        self.0.append(entries, IOFlushed::noop()).await
+    }
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.0.truncate_after(last).await
+    }
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.0.purge(upto).await
+    }
+}
+
+fn id(term: u64, index: u64) -> LogId {
+    LogId { leader_id: LeaderId { term, node_id: 1 }, index }
+}
+
+/// The leader of term 1 sends its entries up to `last`.
+fn request(last: u64, leader_commit: Option<LogId>) -> AppendEntriesRequest<C> {
+    let entries = (0..=last).map(|index| Entry { log_id: id(1, index), payload: EntryPayload::Blank }).collect();
+    AppendEntriesRequest { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit }
+}
+
+/// What Raft has accepted for its state machine, once it has handled everything that was sent to it.
+async fn accepted(raft: &Raft) -> Option<LogId> {
+    for _ in 0..20 {
+        raft.with_raft_state(|_| ()).await.unwrap();
+    }
+    raft.watch_commit_progress().get()
+}
+
+async fn stop(raft: Raft, stores: Builder) {
+    raft.shutdown().await.unwrap();
+    drop(raft);
+    let joiners = std::mem::take(&mut *stores.0.lock().unwrap());
+    tokio::task::spawn_blocking(|| joiners.into_iter().for_each(LogWriterJoiner::join)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_later_leaders_commit_does_not_commit_an_earlier_leaders_entries() {
+    let (stores, guard) = (Builder::default(), ReplicationGuard::default());
+    let (_dir, log, machine) = stores.build().await.unwrap();
+    let raft = Raft::new(2, Arc::default(), NoNetwork, log, machine).await.unwrap();
+    guard.append(&raft, request(1, Some(id(1, 1)))).await.unwrap();
+    guard.append(&raft, request(2, Some(id(3, 5)))).await.unwrap();
+    assert_eq!(accepted(&raft).await, Some(id(1, 1)));
+    raft.append_entries(request(2, Some(id(3, 5)))).await.unwrap();
+    assert_eq!(accepted(&raft).await, Some(id(1, 2)), "without the guard");
+    stop(raft, stores).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_is_not_accepted_while_earlier_requests_wait_for_the_disk() {
+    for is_guarded in [true, false] {
+        let (stores, guard, flush) = (Builder::default(), ReplicationGuard::default(), Arc::default());
+        let (_leader_dir, _, mut leader) = stores.build().await.unwrap();
+        let AppendEntriesRequest { vote, entries, .. } = request(9, None);
+        leader.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
+        let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let (_dir, log, machine) = stores.build().await.unwrap();
+        let raft = Raft::new(2, Arc::default(), NoNetwork, SlowLog(log, Arc::clone(&flush)), machine).await.unwrap();
+        // The leader cancels its request, which Raft still works on.
+        tokio::select! {
+            biased;
+            _ = guard.append(&raft, request(2, None)) => panic!("answered before the flush"),
+            _ = accepted(&raft) => {}
+        }
+        let installing = async {
+            match is_guarded {
+                true => guard.install(&raft, vote, snapshot).await.unwrap(),
+                false => raft.install_full_snapshot(vote, snapshot).await.unwrap(),
+            }
+        };
+        tokio::join!(installing, async {
+            assert_eq!(accepted(&raft).await, (!is_guarded).then_some(id(1, 9)));
+            flush.lock().unwrap().take().unwrap().io_completed(Ok(()));
+        });
+        assert_eq!(accepted(&raft).await, Some(id(1, 9)));
+        stop(raft, stores).await;
+    }
+}
