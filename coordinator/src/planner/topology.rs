@@ -8,7 +8,7 @@
 //! partition. The nodes that the leader hears share the rate. Every other node has a small reserve until it
 //! is removed. Renewals of the claim say which nodes are heard: a node that gets none for five seconds falls
 //! back to its reserve, and after seven the others get the rest of its share. [`RateShare`] lists the
-//! exceptions.
+//! exceptions. With `rate_per = "node"` the ceiling holds for each node and each unit instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,6 +18,7 @@ use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{self, Member, Meta};
 
+use crate::settings::RatePer;
 use crate::store::rows;
 
 /// Milliseconds between a node's checks of whether known devices answer it.
@@ -161,6 +162,7 @@ pub struct RateShare {
     /// The part of this node while it is heard, and while it is not.
     heard: f64,
     away: f64,
+    per: RatePer,
     /// There are settings.
     sends: bool,
     /// What is in force; `None` while nobody sends.
@@ -170,6 +172,12 @@ pub struct RateShare {
 }
 
 impl RateShare {
+    /// Follows `rate_per` from the next [`Self::handle_tables`] on. With [`RatePer::Node`], each node that is heard has the whole
+    /// rate less the reserves, so a unit's owner and a former owner that is cut off together keep to the rate.
+    pub fn set_rate_per(&mut self, per: RatePer) {
+        self.per = per;
+    }
+
     /// Takes in the tables as node `me` of `zone` has them; members in the order of their ids. `now` is a steady clock's,
     /// `today` the calendar's.
     pub fn handle_tables(
@@ -186,6 +194,10 @@ impl RateShare {
             self.heard_until = Millis((now.0 + SHARE_LEASE_MS).saturating_sub(age));
         }
         (self.heard, self.away) = fractions(members, meta, me, zone);
+        if self.per == RatePer::Node {
+            let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
+            self.heard *= mates.filter(|mate| mate.id == me || rows::node_liveness(meta, mate.id).is_some()).count().max(1) as f64;
+        }
         self.sends = meta.settings_index > 0;
     }
 
@@ -297,6 +309,20 @@ mod tests {
     fn renewed(at: u64, named: impl Iterator<Item = u64>) -> Meta {
         let heard = named.map(|node| Heard { node, ..Heard::default() }).collect();
         Meta { claim_renewed_at_ms: at, heard, settings_index: 1, ..Meta::default() }
+    }
+
+    #[test]
+    fn with_a_rate_for_each_node_a_unit_still_gets_no_more_than_the_rate() {
+        let members: Vec<_> = (1..=3).map(member).collect();
+        let fraction = |per, me, heard| {
+            let mut share = RateShare::default();
+            share.set_rate_per(per);
+            share.handle_tables(&members, &renewed(1, 1..=heard), (me, "hq"), (Millis(1), Millis(1)));
+            share.fraction(Millis(2))
+        };
+        assert_eq!([RatePer::Zone, RatePer::Node].map(|per| fraction(per, 1, 3)), [1.0 / 3.0, 1.0]);
+        let (owner, cut_off) = (fraction(RatePer::Node, 1, 2), fraction(RatePer::Node, 3, 2));
+        assert!(owner > 0.9 && (owner + cut_off - 1.0).abs() < 1e-9, "{owner} {cut_off}");
     }
 
     #[test]

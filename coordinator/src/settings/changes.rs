@@ -97,6 +97,7 @@ impl Settings {
         let (old_zone, new_zone) = (old_d.schedule.time_zone(), new_d.schedule.time_zone());
         diff_value("discovery.time_zone", old_zone.name(), new_zone.name(), &mut said);
         diff_value("discovery.rate", old_d.rate, new_d.rate, &mut said);
+        diff_value("discovery.rate_per", old_d.rate_per.as_str(), new_d.rate_per.as_str(), &mut said);
         diff_value("discovery.local", old_d.local, new_d.local, &mut said);
         diff_value("discovery.port", old_d.port, new_d.port, &mut said);
         diff_value("discovery.without_snmp", old_d.without_snmp, new_d.without_snmp, &mut said);

@@ -121,8 +121,10 @@ pub struct DiscoverySettings {
     pub hide: Vec<IpNet>,
     /// When sweeps begin.
     pub schedule: Schedule,
-    /// Packets a second, whole cluster, per zone; 0 is unlimited.
+    /// Packets a second; 0 is unlimited.
     pub rate: u32,
+    /// What `rate` limits.
+    pub rate_per: RatePer,
     /// Whether each node looks for printers that hang on itself.
     pub local: bool,
     /// UDP port of the SNMP agents (ours, not in every file: fleets behind port mappings).
@@ -275,6 +277,7 @@ impl Default for Settings {
                 hide: Vec::new(),
                 schedule: Schedule::default(),
                 rate: 500,
+                rate_per: RatePer::Zone,
                 local: true,
                 port: 161,
                 without_snmp: false,
@@ -401,6 +404,8 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
         into.schedule.set_time_zone(zone);
     }
     set_if_some(&mut into.rate, form.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
+    let per = form.take_since(crate::raft::upgrade::VERSION_10, "rate_per");
+    set_if_some(&mut into.rate_per, per.and_then(|field| field.parsed("\"node\"", RatePer::parse)));
     set_if_some(&mut into.local, form.take("local").and_then(|field| field.boolean()));
     let port = form.take("port").and_then(|field| field.number(1..=65535));
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
@@ -417,10 +422,32 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
         "schedule",
         "time_zone",
         "rate",
+        "rate_per",
         "local",
         "port",
         "without_snmp",
     ]);
+}
+
+/// What `discovery.rate` limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RatePer {
+    /// All nodes of a zone together.
+    #[default]
+    Zone,
+    /// Each node.
+    Node,
+}
+
+impl RatePer {
+    fn as_str(self) -> &'static str {
+        if self == RatePer::Zone { "zone" } else { "node" }
+    }
+
+    fn parse(text: &str) -> Result<RatePer, String> {
+        let found = [RatePer::Zone, RatePer::Node].into_iter().find(|per| per.as_str() == text);
+        found.ok_or_else(|| format!("`{text}` is not a choice: write \"zone\" or \"node\""))
+    }
 }
 
 fn accept(text: &str) -> Result<AcceptPolicy, String> {

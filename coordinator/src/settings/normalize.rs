@@ -30,13 +30,14 @@ enum Shape {
 }
 
 /// Section, key and shape of each value that has several spellings.
-const KEYS: [(&str, &str, Shape); 25] = [
+const KEYS: [(&str, &str, Shape); 26] = [
     ("discovery", "segments", Shape::Targets),
     ("discovery", "exclude", Shape::Targets),
     ("discovery", "hide", Shape::Targets),
     ("discovery", "schedule", Shape::Text(schedule)),
     ("discovery", "accept", Shape::Text(keyword)),
     ("discovery", "hops", Shape::Bare(number)),
+    ("discovery", "rate_per", Shape::Text(keyword)),
     ("discovery", "rate", Shape::Bare(number)),
     ("discovery", "port", Shape::Bare(number)),
     ("discovery", "local", Shape::Bare(boolean)),

@@ -48,6 +48,7 @@ impl Collector {
         let me = self.cluster.me();
         let (who, times) = ((me.id.0, me.zone.as_str()), (clock::monotonic_millis(), clock::now()));
         let members = rows::members(&tables)?;
+        self.share.set_rate_per(self.tools.settings.discovery.rate_per);
         self.share.handle_tables(&members, &meta, who, times);
         let peers = members.iter().filter(|member| member.zone == me.zone && member.id != me.id.0);
         let peers = peers.map(|member| member.id).collect();

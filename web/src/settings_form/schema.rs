@@ -268,9 +268,10 @@ const SEARCH: SectionSpec = SectionSpec {
         field("accept", "Networks found that way", Choice(ACCEPT), "The others wait until you accept them.")
             .or("private")
             .advanced(),
-        field("rate", "Packets a second", Number, "The limit in each zone. 0 means no limit.")
+        field("rate", "Packets a second", Number, "0 means no limit.")
             .or("500")
             .advanced(),
+        field("rate_per", "That limit holds for", Choice(&[("zone", "All nodes of a zone together"), ("node", "Each node")]), "").or("zone").advanced(),
         field("port", "SNMP port", Number, "The same UDP port on all printers.").or("161").advanced(),
         field("local", "Report printers on the nodes' own USB and parallel ports", Flag, "")
             .or("true")
