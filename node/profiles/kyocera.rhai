@@ -1,5 +1,5 @@
 //! name: kyocera
-//! version: 5
+//! version: 6
 //! match: family kyocera
 //! about: Toners are named by part number (TK-8527C), whose last letter is the colour. Asks the device nothing.
 //! about: Colour is one column, or two for pages of one colour and of all.
@@ -8,7 +8,8 @@
 //! model: E.1347.43.5.1.1.1.1
 //! serial: E.1347.43.5.1.1.28.1
 //! firmware: E.1347.43.5.4.1.5.1.1
-//! total: E.1347.43.10.1.1.12.1.1
+//! total: E.1347.43.10.1.1.12.1.1 | E.1347.42.2.5.1.1.3.1
+//! quirk: total-is-billed
 //! mono: E.1347.42.3.1.2.1.1.1.1 + E.1347.42.3.1.2.1.1.2.1? + E.1347.42.3.1.2.1.1.4.1? | E.1347.42.2.2.1.1.3.1.1
 //! color: E.1347.42.3.1.2.1.1.1.2? + E.1347.42.3.1.2.1.1.1.3? + E.1347.42.3.1.2.1.1.2.2? + E.1347.42.3.1.2.1.1.2.3? | E.1347.42.2.2.1.1.3.1.2? + E.1347.42.2.2.1.1.3.1.3?
 //! prints: E.1347.42.3.1.1.1.1.1

@@ -8,6 +8,11 @@ use crate::address::Mac;
 use crate::oid::Oid;
 use crate::shared::{Shared, SharedStr, Sources};
 
+/// The key in a reading's sources that names where the device shows that its totals count a large page twice.
+pub const LARGE_TWICE: &str = "large_twice";
+/// The same for a device that counts it once. With neither key, the device does not say.
+pub const LARGE_ONCE: &str = "large_once";
+
 /// What one read of one device found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reading {

@@ -87,7 +87,7 @@ pub(crate) struct SitePayer {
 
 /// A stored time zone; `None` is the Web Admin's.
 pub(super) fn stored_zone(store: &AdminStore, name: Option<&str>) -> TimeZone {
-    name.and_then(|name| period::parse_time_zone(name).ok()).unwrap_or_else(|| store.zone.clone())
+    name.and_then(|name| period::parse_time_zone(name).ok()).unwrap_or_else(|| store.zone())
 }
 
 impl PayerRow {
@@ -415,7 +415,7 @@ pub(crate) async fn site_billing(
 }
 
 /// Locks out finalisation and all changes of schedules and placements. It is taken before the lock of any site.
-pub(super) async fn lock_billing(db: &mut AnyConnection) -> Result<(), sqlx::Error> {
+pub(crate) async fn lock_billing(db: &mut AnyConnection) -> Result<(), sqlx::Error> {
     sqlx::query("UPDATE history SET ended_ms = ended_ms").execute(db).await.map(drop)
 }
 

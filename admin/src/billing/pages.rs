@@ -139,7 +139,7 @@ impl BillingMeters {
 
     pub(crate) fn describe(self) -> String {
         let rest = if self.unclassified_as_mono { ", unclassified pages as mono" } else { "" };
-        format!("A3 counts {}{rest}", if self.large_twice { "twice" } else { "once" })
+        format!("A3 counts {}{rest}", if self.large_twice { "twice" } else { "as on the machine" })
     }
 
     /// What they add to total, mono and colour. Totals that are not impressions stay as they are.

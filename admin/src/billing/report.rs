@@ -145,7 +145,7 @@ pub async fn usage_report(
     }
     if let UsagePeriod::Month(month) = query.period
         && sites.is_empty()
-        && !month.period(&store.zone).has_begun(now)
+        && !month.period(&store.zone()).has_begun(now)
     {
         return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
     }

@@ -230,7 +230,7 @@ pub(crate) async fn change_schedule(
 }
 
 /// Stores the Web Admin's time zone. Final periods keep the one in which they were billed.
-pub(crate) async fn set_time_zone(store: &mut AdminStore, zone: &TimeZone) -> Result<(), sqlx::Error> {
+pub(crate) async fn set_time_zone(store: &AdminStore, zone: &TimeZone) -> Result<(), sqlx::Error> {
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
     for statement in [
@@ -242,6 +242,6 @@ pub(crate) async fn set_time_zone(store: &mut AdminStore, zone: &TimeZone) -> Re
     ] {
         sqlx::query(statement).bind(zone.iana_name().unwrap_or("UTC")).execute(&mut *tx).await?;
     }
-    store.zone = zone.clone();
-    tx.commit().await
+    tx.commit().await?;
+    store.reload_zone().await
 }

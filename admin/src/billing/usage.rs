@@ -215,6 +215,7 @@ impl UsageLine {
             key: of.site.key,
         };
         let adjusted = line.adjusted.as_ref().map_or([0; 3], |it| [it.total, it.mono, it.color]);
+        let meters = meters.with(tally::counts_large_twice(&end).then_some(false), None);
         for more in [meters.extra_pages(&line.used), adjusted]
             .map(|more| more.map(|pages| (pages != 0).then_some(pages)))
         {

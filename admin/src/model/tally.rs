@@ -6,7 +6,7 @@
 
 use prost::Message as _;
 use quire_coordinator::metering::meters;
-use quire_proto::reading::{Counters, Reading};
+use quire_proto::reading::{Counters, LARGE_TWICE, Reading};
 use quire_proto::store::{Meter, Meters, Stand, Tally};
 
 use crate::model::units::{self, UsageByUnit};
@@ -16,6 +16,9 @@ use crate::model::{period, restored_count};
 pub(crate) const TOTAL: u32 = 0;
 /// `Stand::counter` of the mono count.
 pub(super) const MONO: u32 = 1;
+/// `Stand::counter` of the large pages, and its `Stand::unit` where the device's totals count each of them twice.
+const LARGE: u32 = 8;
+const COUNTED_TWICE: &str = "twice";
 /// The history from which a device's rate is known.
 const MIN_HISTORY_MS: u64 = 14 * period::DAY_MS;
 
@@ -42,6 +45,10 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
     restored_count::skip_restored(meters, last, reading, at_ms);
     meters::advance(meters, reading, at_ms);
     let fields = meters::fields(&Counters::default());
+    let is_twice = match reading.counters.large.and(reading.counters.total) {
+        Some(_) => reading.sources.contains_key(LARGE_TWICE),
+        None => counts_large_twice(last),
+    };
     let stand = |meter: &Meter| {
         let (counter, _) = (0..).zip(fields).find(|(_, (field, _))| *field == meter.field)?;
         let shown = meters::confirmed_state(meter);
@@ -51,7 +58,7 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
             value: shown.value,
             epoch: shown.epoch,
             wraps: shown.wraps,
-            unit: shown.unit.clone(),
+            unit: if counter == LARGE && is_twice { COUNTED_TWICE.to_owned() } else { shown.unit.clone() },
         })
     };
     let mut tally = Tally { at_ms, stands: meters.iter().filter_map(stand).collect() };
@@ -59,6 +66,11 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
     units::book_mono(&mut tally, last, reading);
     restored_count::remember_old_count(&mut tally, last, meters);
     tally
+}
+
+/// Whether the device's own totals count a large page twice.
+pub(crate) fn counts_large_twice(tally: &Tally) -> bool {
+    stand_of(tally, LARGE).is_some_and(|large| large.unit == COUNTED_TWICE)
 }
 
 /// The values of one reading, as a tally without usage.

@@ -20,7 +20,7 @@ const SHEETS: &str = "sheets";
 
 /// The units by their stored numbers, from [`FIRST_UNIT`] on. New ones go to the end. The first one stands for
 /// every unit that a profile names and this list lacks.
-const UNITS: [&str; 12] = [
+const UNITS: [&str; 14] = [
     "other units",
     SHEETS,
     "labels",
@@ -33,6 +33,8 @@ const UNITS: [&str; 12] = [
     "characters",
     "dot-rows",
     "hours",
+    "centimeters",
+    "inches",
 ];
 
 /// `Stand::counter` of the first unit, well above that of any counter.

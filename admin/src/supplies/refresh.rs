@@ -17,6 +17,7 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint, value_rows};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
@@ -50,7 +51,7 @@ const STALE_SITES_SQL: &str = "SELECT key, latest FROM (
     WHERE through_key IS NULL OR through_key < latest OR key IN (SELECT site FROM supply_rebuilds) ORDER BY key";
 
 /// The readings of device `$2` of site `$1` after time `$3`: all after time `$4`, and the last of each day before.
-const HISTORY_SQL: &str = "SELECT at_ms, reading, tally FROM readings WHERE key IN (
+const HISTORY_SQL: &str = "SELECT at_ms, reading, tally FROM packed_readings WHERE key IN (
     SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND at_ms > $3
     GROUP BY CASE WHEN at_ms > $4 THEN at_ms ELSE at_ms / 86400000 END)";
 
@@ -149,7 +150,7 @@ async fn refresh_step(store: &AdminStore, site: i64, latest: i64) -> Result<bool
             return Ok(false);
         }
         let readings: Vec<NewReading> = sqlx::query_as(
-            "SELECT key, device, at_ms, reading, tally FROM readings WHERE site = $1 AND key > $2 AND key <= $3
+            "SELECT key, device, at_ms, reading, tally FROM packed_readings WHERE site = $1 AND key > $2 AND key <= $3
              ORDER BY key LIMIT $4",
         )
         .bind(site)
@@ -246,7 +247,7 @@ async fn compute_device(
     let earliest_ms = new.iter().map(|reading| uint(reading.0)).min().unwrap_or(0);
     let mut history = stored.unwrap_or_default();
     for (at_ms, reading, tally) in new {
-        history.add(uint(at_ms), reading, &tally);
+        history.add(uint(at_ms), unpack(reading), &tally);
     }
     history.thin_out(latest_ms);
     let Reading { mut supplies, counters, .. } = convert::decode(&reading).unwrap_or_default();

@@ -1,5 +1,7 @@
 //! Tests of machines across sites and collectors, of dated changes, and of their pages.
 
+mod opening;
+
 use quire_admin::billing::adjustments::{NewAdjustment, adjust};
 use quire_admin::billing::changes::{
     ChangeDate, MachineChange, MachineChangeKind, change_equipment, change_machine,
@@ -13,7 +15,7 @@ use quire_admin::equipment::{EquipmentEdit, set_equipment};
 use quire_admin::sim::{EnrolledSite, SiteStream};
 use quire_admin::sites::{change_site_on, revoke_site};
 use quire_admin::store::accounts::AdminRole;
-use quire_proto::reading::{Counters, Reading};
+use quire_proto::reading::{AlternativeValue, Counters, LARGE_ONCE, LARGE_TWICE, Reading};
 
 use super::bills::{BillingFixture, at};
 use crate::site::http::ConsoleClient;
@@ -288,4 +290,47 @@ async fn unread_pages_wait_for_a_user_who_sees_both_customers() {
     root.expect(303, "POST /sites/acme/devices/d/change", "kind=meters&unclassified_as_mono=false").await;
     assert_eq!(mono("2024-01").await, None);
     admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_change_to_the_makers_total_loses_no_page() {
+    let mut world = BillingFixture::new().await;
+    for (day, life_count, own) in [(6, 7_432, None), (7, 7_532, None), (8, 7_572, Some(7_480)), (9, 7_775, Some(7_680))] {
+        let (total, source) = (own.or(Some(life_count)), if own.is_some() { "1.3.2" } else { "1.3.1" });
+        let outranked = AlternativeValue { field: "counters.total".into(), value: life_count, source: "1.3.1".into(), why: String::new() };
+        let reading = Reading {
+            counters: Counters { total, mono: total, ..Counters::default() },
+            sources: ["counters.total", "counters.mono"].map(|key| (key.to_owned(), source.to_owned())).into_iter().collect(),
+            others: own.map(|_| outranked).into_iter().collect(),
+            ..crate::site::reading(1)
+        };
+        let day = format!("2023-12-0{day}");
+        world.deliver_one(&day, ("d", "d"), (&day, false), &reading).await;
+    }
+    let line = december(&world).await;
+    assert_eq!((line.used.total, line.used.mono, line.end.counters.total), (Some(340), Some(340), Some(7_680)));
+}
+
+async fn december(world: &BillingFixture) -> quire_admin::billing::usage::UsageLine {
+    let query = UsageQuery::new(UsagePeriod::Month("2023-12".parse().unwrap()));
+    usage_report(&world.store, &query, at("2025-01-01")).await.unwrap().page(None, 1).await.unwrap().remove(0)
+}
+
+#[tokio::test]
+async fn a_large_page_is_billed_twice_however_the_machine_counts_it() {
+    for (key, weight) in [(LARGE_ONCE, 1), (LARGE_TWICE, 2)] {
+        let mut world = BillingFixture::new().await;
+        for (day, large) in [("2023-12-06", 100), ("2023-12-07", 130)] {
+            let mut reading = crate::site::reading(1);
+            reading.counters = Counters { total: Some(1_000 + large * weight), large: Some(large), ..Counters::default() };
+            reading.sources.insert(key.to_owned(), "1.3.1".to_owned());
+            world.deliver_one(day, ("d", "d"), (day, false), &reading).await;
+        }
+        let twice = ScheduleChange { large_twice: Some(true), ..ScheduleChange::default() };
+        let customer = december(&world).await.customer.unwrap();
+        set_billing_schedule(&world.store, &customer, &twice, at("2023-12-08")).await.unwrap();
+        assert_eq!(december(&world).await.used.total, Some(60), "{key}");
+        while world.end_month("2024-01-08").await {}
+        assert_eq!(december(&world).await.used.total, Some(60), "{key}, final");
+    }
 }

@@ -26,9 +26,11 @@ pub(crate) use counters::metered_samples;
 pub use counters::{COUNTER_COUNT, fields, fields_mut};
 pub(crate) use thinning::advance_and_detect_turn;
 pub use thinning::is_redundant;
+pub(crate) use usual_source::finish_replaced_sources;
 pub use usual_source::{defer_lower_counters, omit_substitute_counters};
 
 use crate::metering::jump_limit::{self, WEEK_MS, max_increase};
+use crate::raft::upgrade::VERSION_10;
 
 /// Where a Counter32 starts over (RFC 2578 section 7.1.6).
 const WRAP: u64 = 1 << 32;
@@ -132,6 +134,10 @@ pub(crate) fn advance_at_version(
     cluster_version: u32,
 ) -> Vec<EventRow> {
     let samples = metered_samples(meters, samples_of(reading), cluster_version);
+    if cluster_version >= VERSION_10 {
+        let outranked = reading.others.iter().map(|other| (&*other.field, &*other.source, other.value));
+        finish_replaced_sources(meters, &samples, outranked, at_ms);
+    }
     advance_samples(meters, &samples, at_ms)
 }
 

@@ -1,4 +1,4 @@
-//! Detection of supply replacements: a level that rises and stays up, or a new serial number.
+//! Detection of supply replacements before cluster version 10: a level that rises and stays up, or a new serial number.
 //!
 //! Sensors jitter, booting devices report 0, and an open cover makes a cartridge absent for one reading. So a
 //! jump in level counts only when the next reading confirms it, and a level that drops in one reading and is
@@ -15,7 +15,7 @@ use crate::store::projection::SupplyView;
 const MIN_JUMP_PERCENT: u32 = 20;
 
 /// Supplies tracked per device. The largest device in the recordings has 30.
-const MAX_SUPPLIES: usize = 64;
+pub(super) const MAX_SUPPLIES: usize = 64;
 
 /// A supply as one reading reports it. The fields are those of [`Part`].
 struct SupplySample<'r> {
@@ -109,7 +109,7 @@ fn accept_sample(part: &mut Part, seen: &SupplySample<'_>) {
     *part = Part { replaced_at_ms: part.replaced_at_ms, ..seen.part() };
 }
 
-fn record_replacement(part: &mut Part, before: Option<u32>, at_ms: u64) -> Option<EventRow> {
+pub(super) fn record_replacement(part: &mut Part, before: Option<u32>, at_ms: u64) -> Option<EventRow> {
     part.replaced_at_ms = at_ms;
     Some(EventRow {
         at_ms,

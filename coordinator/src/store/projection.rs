@@ -106,6 +106,8 @@ pub(crate) struct ReadingView {
     pub(crate) supplies: Vec<SupplyView>,
     #[prost(message, repeated, tag = "7")]
     sources: Vec<wire::Source>,
+    #[prost(message, repeated, tag = "30")]
+    pub(crate) others: Vec<wire::Other>,
 }
 
 impl ReadingView {
@@ -133,9 +135,12 @@ impl ReadingView {
 
 /// The fields of a `reading::Supply` that replacement detection needs.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct SupplyView {
+pub struct SupplyView {
+    /// The supply's number in its device.
     #[prost(uint32, tag = "1")]
-    pub(crate) index: u32,
+    pub index: u32,
+    #[prost(uint32, tag = "3")]
+    pub(crate) kind: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) name: Bytes,
     #[prost(uint64, optional, tag = "5")]

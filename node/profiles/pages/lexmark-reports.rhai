@@ -1,5 +1,5 @@
 //! name: lexmark-reports
-//! version: 1
+//! version: 2
 //! pages: lexmark | dell | toshiba
 //! about: The device information and status pages of Lexmark's models up to about 2015, in English.
 
@@ -43,4 +43,12 @@ for cell in html(status.body).select("b") {
     let color = parts[0].split(" ")[0].to_lower();
     if percent == () || percent > 100 || !["black", "cyan", "magenta", "yellow"].contains(color) { continue; }
     supply(#{ name: parts[0], kind: "toner", color: color, percent: percent, source: STATUS });
+}
+// `Imaging Unit Life Remaining:`, `84%`
+for cells in html(status.body).rows("tr") {
+    if cells.len() != 2 || !cells[0].contains(" Life Remaining") || !cells[1].ends_with("%") { continue; }
+    let name = cells[0].split(" Life Remaining")[0];
+    let kinds = #{ "Imaging Unit": "drum", "Imaging Kit": "drum", "PC Kit": "drum", "Maintenance Kit": "maintenance-kit" };
+    let percent = count(cells[1].split("%")[0]);
+    if percent != () && percent <= 100 { supply(#{ name: name, kind: kinds[name] ?? "other", percent: percent, source: STATUS }); }
 }

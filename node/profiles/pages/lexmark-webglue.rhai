@@ -1,5 +1,5 @@
 //! name: lexmark-webglue
-//! version: 1
+//! version: 2
 //! pages: lexmark | xerox | toshiba
 //! about: The status document of Lexmark's models since about 2016, and of Xerox's that Lexmark builds. It has no counters.
 
@@ -14,13 +14,22 @@ set_fact("serial", nodes?.nodes?.DeviceSerialNumberUnq?.text?.text, STATUS);
 set_fact("firmware", nodes?.nodes?.DeviceFirmwareLevel?.text?.text, STATUS);
 
 let supplies = nodes?.supplies ?? #{};
+let parts = [];
 for name in supplies.keys() {
     let color = name.split(" ")[0].to_lower();
-    if !name.contains("Toner") || !["black", "cyan", "magenta", "yellow"].contains(color) { continue; }
+    if !["black", "cyan", "magenta", "yellow"].contains(color) { color = (); }
+    let kind = if color != () && (name.contains("Toner") || name.contains("Cartridge")) { "toner" } else { () };
+    for pair in [["Imaging", "drum"], ["Photoconductor", "drum"], ["Drum", "drum"], ["Fuser", "fuser"], ["Transfer", "transfer"], ["Maintenance", "maintenance-kit"]] {
+        if name.contains(pair[0]) { kind = pair[1]; }
+    }
+    if kind == () || type_of(supplies[name]) != "map" { continue; }
     let percent = count(`${supplies[name].curlevel}`);
     if percent != () && percent > 100 { percent = (); }
-    supply(#{ name: name, kind: "toner", color: color, percent: percent, source: STATUS });
+    let found = #{ name: name, kind: kind, color: color, percent: percent, source: STATUS };
+    if kind == "toner" { supply(found); } else { parts.push(found); }
 }
+// Toners come first: a supply's history follows its index.
+for part in parts { supply(part); }
 
 let start = http_get("/");
 if start.status != 200 { return; }

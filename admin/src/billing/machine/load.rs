@@ -6,6 +6,7 @@ use futures::TryStreamExt as _;
 use quire_proto::store::Tally;
 use sqlx::AnyConnection;
 
+use crate::model::packed_reading::unpack;
 use crate::billing::machine::history::MeterHistory;
 use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
 use crate::billing::typed_chain::TypedChain;
@@ -42,7 +43,7 @@ pub(super) use own_registrations_sql;
 
 /// The readings of device `$2` of site `$1` from its last three up to time `$3`, until time `$4`.
 const READINGS_SQL: &str = concat!(
-    "SELECT at_ms, reading FROM readings WHERE site IN (SELECT o.key",
+    "SELECT at_ms, reading FROM packed_readings WHERE site IN (SELECT o.key",
     own_registrations_sql!(),
     ") AND device = $2 AND at_ms <= $4 AND at_ms >= (SELECT coalesce(max((SELECT l.at_ms FROM readings l
          WHERE l.site = o.key AND l.device = $2 AND l.at_ms <= $3 ORDER BY l.at_ms DESC LIMIT 1 OFFSET 2)), 0)",
@@ -131,7 +132,7 @@ pub(crate) async fn shown_meters(
         .bind(until_ms);
     let (mut rows, mut meters) = (rows.fetch(db), Vec::new());
     while let Some((at_ms, stored)) = rows.try_next().await? {
-        let reading = decode_reading(&stored);
+        let reading = decode_reading(&unpack(stored));
         if reading.counters.total > Some(0) {
             meters.push(tally::shown(&reading, uint(at_ms)));
         }

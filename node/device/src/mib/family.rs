@@ -73,6 +73,10 @@ pub(crate) struct FamilyObjects {
     pub(crate) zero_is_no_total: bool,
     /// prtMarkerLifeCount in impressions is the family's mono plus colour.
     pub(crate) life_count_is_sum: bool,
+    /// The family's total is the one on the panel, so it takes precedence over prtMarkerLifeCount.
+    pub(crate) total_is_billed: bool,
+    /// A total in which a large page counts once, whatever the device is set to.
+    pub(crate) single_count: Vec<VendorOid>,
     /// The SN of an IEEE 1284 id is the hexadecimal of the serial number.
     pub(crate) hex_serial: bool,
     /// sysObjectID below this ends in the ASCII of the model...
@@ -131,6 +135,7 @@ impl FamilyObjects {
             "name-from" => &mut self.name,
             "asset" => &mut self.asset,
             "display" => &mut self.display,
+            "single-count" => &mut self.single_count,
             _ => return self.parse_counter_line(key, value),
         };
         list.extend(objects()?);
@@ -183,10 +188,11 @@ impl FamilyObjects {
     fn parse_quirk(&mut self, value: &str) -> Result<(), String> {
         match value {
             "zero-is-no-total" => self.zero_is_no_total = true,
+            "total-is-billed" => self.total_is_billed = true,
             "hex-serial" => self.hex_serial = true,
             "life-count-is-sum" => self.life_count_is_sum = true,
             _ => {
-                let known = "zero-is-no-total, hex-serial and life-count-is-sum";
+                let known = "zero-is-no-total, total-is-billed, hex-serial and life-count-is-sum";
                 return Err(format!("`{value}` is no quirk: there are {known}"));
             }
         }
@@ -208,6 +214,7 @@ impl FamilyObjects {
             &self.name,
             &self.asset,
             &self.display,
+            &self.single_count,
         ];
         let texts = texts.into_iter().flatten().map(|entry| &entry.0);
         let ways = COUNTERS.iter().filter_map(|name| self.counters.get(name)).flatten();

@@ -486,6 +486,16 @@ fn register_setters(engine: &mut Engine, host: &Shared) {
         lock(&h).meter(name, &value, source)
     });
     let h = Arc::clone(host);
+    engine.register_fn("meter", move |name: &str, value: Dynamic, source: &str, unit: &str| {
+        if name != "total" || !(1..=20).contains(&unit.len()) || !unit.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(script_error("meter: only the total has a unit, which is one word such as `labels`"));
+        }
+        let mut host = lock(&h);
+        host.meter(name, &value, source)?;
+        host.draft.counters.unit = (unit != "impressions").then(|| unit.to_owned());
+        Ok(())
+    });
+    let h = Arc::clone(host);
     engine.register_fn("supply", move |said: Map| lock(&h).supply(&said));
     let h = Arc::clone(host);
     engine.register_fn("status", move |word: &str, source: &str| lock(&h).status(word, source));

@@ -83,3 +83,25 @@ fn every_reported_device_is_read_right() {
     assert!(cases > 0, "no case was found");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
+#[test]
+fn the_makers_total_is_read_with_its_unit_and_the_weight_of_large_pages() {
+    let read = |object_id: &str, objects: &[&str]| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lines = format!("1.3.6.1.2.1.1.2.0|6|E.{object_id}\n{}\n", objects.join("\n"));
+        std::fs::write(&file, lines.replace("E.", "1.3.6.1.4.1.")).unwrap();
+        MemoryResponder::load(file.path()).read(Via::SnmpV2c, None).0.reading.unwrap()
+    };
+    let life_count = "1.3.6.1.2.1.43.10.2.1.4.1.1|65|1020";
+    let kyocera = read("1347.41", &[life_count, "E.1347.43.10.1.1.12.1.1|2|1000"]);
+    assert_eq!((kyocera.counters.total, kyocera.others[0].value), (Some(1_000), 1_020));
+    let pantum = read("40093.1.1", &[life_count, "E.40093.1.1.3.9|2|3", "E.40093.10.3.1.1|2|1000"]).counters;
+    assert_eq!((pantum.total, pantum.copies), (Some(1_000), None));
+    let zebra = read("10642.1.1", &["E.10642.200.17.7.0|4|100 INCHES, 254 CENTIMETERS"]).counters;
+    assert_eq!((zebra.total, zebra.unit.as_deref()), (Some(254), Some("centimeters")));
+    for (total, key) in [(1_002, "large_once"), (1_302, "large_twice")] {
+        let objects = [&format!("1.1.0|2|{total}"), "1.10.0|2|1000", "2.1.7.1.2|2|100", "2.1.7.2.2|2|200"];
+        let objects = objects.map(|object| format!("E.18334.1.1.1.5.7.2.{object}"));
+        assert!(read("18334.1.1.1.2.1.1", &objects.each_ref().map(String::as_str)).sources.contains_key(key), "{key}");
+    }
+}

@@ -121,6 +121,7 @@ fn shows_color(row: &Json) -> bool {
 
 fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
     let counters = &reading.counters;
+    let is_billed = row["vendor_total"].is_u64() && row["sysobjectid"] == "1.3.6.1.4.1.1347.41";
     // Where a row is silent, what another project counted under the same object is as good.
     let by_peer = |field: &str| {
         let source = reading.sources.get(format!("counters.{field}").as_str())?;
@@ -128,7 +129,7 @@ fn compare_counters(row: &Json, reading: &Reading, tally: &mut Score) {
         value.as_u64().map(|n| n.to_string())
     };
     for (key, field, found) in [
-        ("total_pages", "total", counters.total),
+        (if is_billed { "vendor_total" } else { "total_pages" }, "total", counters.total),
         ("mono_pages", "mono", counters.mono),
         ("color_pages", "color", counters.color),
         ("prints", "prints", counters.prints),
@@ -356,7 +357,7 @@ fn a_device_that_lacks_a_part_is_never_read_wrong() {
             let Some(reading) = finished.reading else { continue };
             let tally = compare(&expected[&name], &reading);
             // Brand, model and total have second sources that may say it otherwise; nothing else has.
-            let open = ["vendor:", "model:", "total_pages:", "conditions:"];
+            let open = ["vendor:", "model:", "total_pages:", "vendor_total:", "conditions:"];
             let mut wrong = tally.wrong.iter().chain(&tally.invented);
             let wrong = wrong.find(|line| !open.iter().any(|field| line.starts_with(field)));
             assert_eq!(wrong, None, "{name} without {part}");

@@ -356,11 +356,14 @@ impl PrinterAttrs<'_> {
             let low = lows.get(n).filter(|_| same(lows.len())).copied();
             let high = highs.get(n).filter(|_| same(highs.len())).copied();
             let percent = u8::try_from(levels[n]).ok().filter(|level| *level <= 100);
-            let state = marker_state(levels[n], low, high, kind);
+            // A waste box that warns at a low level, and at no high one, reports the room that is left.
+            let warns = |bound: Option<i32>| bound.is_some_and(|bound| (1..100).contains(&bound));
+            let fills = kind == SupplyKind::WasteToner && (warns(high) || !warns(low));
+            let state = marker_state(levels[n], low, high, fills);
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
             self.set_source(reading, &format!("supplies.{index}.percent"), "marker-levels");
             // The fill level of a waste box is not what is left of it.
-            let percent = percent.filter(|_| kind != SupplyKind::WasteToner);
+            let percent = percent.filter(|_| !fills);
             let color = color_of(name, color).map(SharedStr::from);
             let blank =
                 Supply { index, name: name.as_str().into(), kind, color, state, percent, ..blank_supply() };
@@ -425,15 +428,15 @@ pub(crate) fn serial_in(id: &str) -> Option<String> {
     text::serial(plain.as_deref().unwrap_or(serial))
 }
 
-/// The state of a marker. Its level is a percentage: of a waste box how full it is, with `high` as nearly full.
+/// The state of a marker. Its level is a percentage: of a waste box that `fills`, how full it is, with `high` as nearly full.
 /// CUPS defines -1 as unavailable, -2 as unknown and -3 as some left.
-fn marker_state(level: i32, low: Option<i32>, high: Option<i32>, kind: SupplyKind) -> SupplyState {
+fn marker_state(level: i32, low: Option<i32>, high: Option<i32>, fills: bool) -> SupplyState {
     let within = |bound: Option<i32>| bound.filter(|bound| (1..=100).contains(bound));
     match u8::try_from(level) {
         Err(_) if level == -3 => SupplyState::Some,
         Err(_) | Ok(101..) => SupplyState::Unknown,
-        Ok(100) if kind == SupplyKind::WasteToner => SupplyState::Empty,
-        Ok(_) if kind == SupplyKind::WasteToner => match within(high) {
+        Ok(100) if fills => SupplyState::Empty,
+        Ok(_) if fills => match within(high) {
             Some(high) if level >= high => SupplyState::Low,
             Some(_) => SupplyState::Ok,
             None => SupplyState::Unknown,

@@ -7,7 +7,7 @@ use quire_proto::reading::{SupplyKind, SupplyState};
 use roxmltree::Node;
 
 use super::super::markup;
-use super::{COLOR, DUPLEX, MONO, SCANS, TOTAL};
+use super::{COLOR, COPIES, DUPLEX, FAXES, MONO, PRINTS, SCANS, TOTAL};
 use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, color_of_code, number};
 
 pub(super) static LEDM: EwsParser = EwsParser {
@@ -79,6 +79,9 @@ fn read_usage(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
         draft.count(MONO, count("MonochromeImpressions"));
         draft.count(COLOR, count("ColorImpressions"));
         draft.count(DUPLEX, count("DuplexSheets"));
+    }
+    for (counter, unit) in [(PRINTS, "PrintApplicationSubunit"), (COPIES, "CopyApplicationSubunit"), (FAXES, "FaxApplicationSubunit")] {
+        draft.count(counter, child_text(root, &[unit, "TotalImpressions"]).and_then(number));
     }
     if let Some(scanner) = child(root, &["ScannerEngineSubunit"]) {
         let count = |name| child_text(scanner, &[name]).and_then(number);

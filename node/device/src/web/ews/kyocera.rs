@@ -6,12 +6,15 @@
 use quire_proto::reading::SupplyKind;
 
 use super::{
-    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, PageSupply, ReadingBuilder, TOTAL,
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, PageSupply, ReadingBuilder, SCANS, TOTAL,
     number,
 };
 
 const REFERER: Option<&str> = Some("/startwlm/Start_Wlm.htm");
 const COOKIES: &[(&str, &str)] = &[("rtl", "0"), ("css", "0")];
+/// The pages of the older generation, which has its values in arrays.
+const PRINTED: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.htm";
+const SCANNED: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_ScanCounter.htm";
 
 const fn page_spec(paths: &'static [&'static str]) -> EwsPageSpec {
     EwsPageSpec { paths, referer: REFERER, cookies: COOKIES, retry_with_cookies: false }
@@ -25,8 +28,9 @@ pub(super) static COMMAND_CENTER: EwsParser = EwsParser {
             "/js/jssrc/model/startwlm/Start_Wlm.model.htm?arg1=&arg2=&arg3=&arg4=&arg5=&arg6=&arg8=&arg9=&arg10=0&arg11=",
         ]),
         page_spec(&["/js/jssrc/model/dvcinfo/dvcconfig/DvcConfig_Config.model.htm?arg1=0"]),
-        page_spec(&["/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.model.htm"]),
-        page_spec(&["/js/jssrc/model/startwlm/Hme_Toner.model.htm"]),
+        page_spec(&["/js/jssrc/model/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.model.htm", PRINTED]),
+        page_spec(&[SCANNED]),
+        page_spec(&["/js/jssrc/model/startwlm/Hme_Toner.model.htm", "/startwlm/Hme_Toner.htm"]),
     ],
     parse: read,
 };
@@ -54,9 +58,37 @@ fn assignments(text: &str) -> Vec<(&str, &str)> {
     found.collect()
 }
 
+/// The number in `name[index] = 12;`.
+fn element(text: &str, name: &str, index: usize) -> Option<u64> {
+    let target = format!("{name}[{index}]");
+    let value = |rest: &str| number(rest.trim_start().strip_prefix('=')?.split(';').next()?.trim_matches([' ', '"', '\'']));
+    text.split(&target).skip(1).filter_map(value).last()
+}
+
+/// The older counter pages have an array for each colour mode, with an element for each function.
+fn read_arrays(sheet: &EwsPage, draft: &mut ReadingBuilder) {
+    const MODES: [&str; 3] = ["counterBlackWhite", "counterFullColor", "counterSingleColor"];
+    let sum = |modes: &[&str], functions: &[usize]| {
+        let cells = modes.iter().flat_map(|mode| functions.iter().filter_map(|at| element(&sheet.text, mode, *at)));
+        cells.reduce(u64::saturating_add)
+    };
+    let all = &[0, 1, 2];
+    if sheet.path == SCANNED {
+        draft.count(SCANS, sum(&MODES, all));
+    } else if sheet.path == PRINTED {
+        draft.count(TOTAL, sum(&MODES, all));
+        draft.count(MONO, sum(&MODES[..1], all));
+        draft.count(COLOR, sum(&MODES[1..], all));
+        for (at, counter) in [COPIES, PRINTS, FAXES].into_iter().enumerate() {
+            draft.count(counter, sum(&MODES, &[at]));
+        }
+    }
+}
+
 fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
     for sheet in sheets {
         draft.set_source(&sheet.path);
+        read_arrays(sheet, draft);
         let found = assignments(&sheet.text);
         let value =
             |name: &str| found.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| *value);
@@ -87,10 +119,12 @@ fn read(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
                 draft.count(COLOR, Some(total - mono).filter(|color| *color > 0));
             }
         }
+        let level = |at| ["tonerRemain", "TLevel"].iter().find_map(|name| element(&sheet.text, name, at));
         let toners: Vec<Option<u8>> = found
             .iter()
             .filter(|(name, _)| *name == "Renaming")
             .map(|(_, value)| value.parse().ok())
+            .chain((0..4).map_while(level).map(|percent| percent.try_into().ok()))
             .collect();
         for (n, percent) in toners.iter().enumerate() {
             // The order of four is not known: their colours are not said.

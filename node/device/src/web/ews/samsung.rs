@@ -93,12 +93,14 @@ fn read_syncthru(sheets: &[EwsPage], draft: &mut ReadingBuilder) {
         let lines = ["status.status1", "status.status2", "status.status3", "status.status4"];
         draft.display(&lines.map(value).join(" "));
         for (part, kind) in [("toner", SupplyKind::Toner), ("drum", SupplyKind::Drum)] {
-            for color in COLORS {
+            // `drum_color` is one imaging unit for all colours.
+            for color in COLORS.into_iter().chain(["color"]) {
                 // `opt: 1` is fitted; the others stand there with levels that mean nothing.
                 if value(&format!("{part}_{color}.opt")) == "1" {
                     let percent = value(&format!("{part}_{color}.remaining")).parse().ok();
                     let name = format!("{color} {part}");
-                    draft.supply(PageSupply { name: &name, kind, color: Some(color), percent, state: None });
+                    let color = COLORS.contains(&color).then_some(color);
+                    draft.supply(PageSupply { name: &name, kind, color, percent, state: None });
                 }
             }
         }

@@ -169,3 +169,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn older_kyocera_pages_count_by_colour_and_function() {
+    let text = "counterBlackWhite[0] = 10; counterBlackWhite[1] = 200; counterFullColor[1] = 3;".to_owned();
+    let path = "/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.htm".to_owned();
+    let mut draft = ReadingBuilder::default();
+    (kyocera::COMMAND_CENTER.parse)(&[EwsPage { spec_index: 2, path, text }], &mut draft);
+    let Counters { total, mono, color, prints, copies, .. } = draft.reading.counters;
+    assert_eq!([total, mono, color, prints, copies], [213, 210, 3, 203, 10].map(Some));
+}
+
+#[test]
+fn syncthru_has_one_drum_for_all_colours() {
+    let page = "{drum_black: {opt: 0, remaining: 9}, drum_color: {opt: 1, remaining: 70}}";
+    let supplies = read(&samsung::SYNCTHRU, 0, page).supplies;
+    assert_eq!(supplies.iter().map(|it| (it.kind, it.percent)).collect::<Vec<_>>(), [(SupplyKind::Drum, Some(70))]);
+}

@@ -239,3 +239,19 @@ proptest! {
         let _reading = read(&bytes, "");
     }
 }
+
+#[test]
+fn a_waste_box_that_warns_at_a_low_level_reports_the_room_left() {
+    for (level, state) in [(100, SupplyState::Ok), (4, SupplyState::Low), (0, SupplyState::Empty)] {
+        let attributes = [
+            MODEL,
+            (NAME, "marker-names", b"Box"),
+            (KEYWORD, "marker-types", b"wasteToner"),
+            (INTEGER, "marker-levels", &[0, 0, 0, level]),
+            (INTEGER, "marker-low-levels", &[0, 0, 0, 5]),
+            (INTEGER, "marker-high-levels", &[0, 0, 0, 100]),
+        ];
+        let supply = read(&answer(0, &attributes), "").unwrap().supplies.remove(0);
+        assert_eq!((supply.percent, supply.state), (Some(level), state));
+    }
+}

@@ -1,0 +1,94 @@
+//! Replaced supplies on site, by the rule in `levels`, over the latest changes of each supply.
+
+use quire_proto::reading::SupplyKind;
+use quire_proto::store::{EventRow, Part};
+
+use crate::metering::levels::{CleanLevels, LevelSample, SupplyView, UsedCartridge, is_jump};
+use crate::metering::supplies::{MAX_SUPPLIES, record_replacement};
+
+/// Samples of one supply in a device's row. The oldest is dropped.
+const MAX_SAMPLES: usize = 10;
+
+/// Advances a device's parts to a later reading. Returns the resulting events, without device and node.
+pub(crate) fn advance(parts: &mut Vec<Part>, supplies: &[SupplyView], at_ms: u64) -> Vec<EventRow> {
+    let mut events = Vec::new();
+    for supply in supplies {
+        if parts.len() < MAX_SUPPLIES && parts.iter().all(|part| part.index != supply.index) {
+            parts.push(Part { index: supply.index, ..Part::default() });
+        }
+        let part = parts.iter_mut().find(|part| part.index == supply.index);
+        events.extend(part.and_then(|part| step(part, supply, at_ms)));
+    }
+    events
+}
+
+fn step(part: &mut Part, supply: &SupplyView, at_ms: u64) -> Option<EventRow> {
+    if part.samples.is_empty() && part.level.is_some() {
+        // What an earlier cluster version knew.
+        let known = SupplyView { name: part.name.clone().into(), percent: part.level, state: part.state, ..SupplyView::default() };
+        (part.samples, part.sampled_at_ms) = (vec![LevelSample::pack(&known)], vec![at_ms.saturating_sub(1)]);
+    }
+    let packed = LevelSample::pack(supply);
+    // The rule tells one reading from two, but not two from more.
+    if part.samples.ends_with(&[packed; 2]) {
+        return None;
+    }
+    if part.sampled_at_ms.len().min(part.samples.len()) >= MAX_SAMPLES {
+        part.samples.remove(0);
+        part.sampled_at_ms.remove(0);
+    }
+    let before = replaced(part, supply);
+    part.samples.push(packed);
+    part.sampled_at_ms.push(at_ms);
+    part.name = String::from_utf8_lossy(&supply.name).into_owned();
+    (part.level, part.state) = (LevelSample::unpack(at_ms, packed).percent.map(u32::from), supply.state);
+    let after = replaced(part, supply);
+    let has = |list: &[UsedCartridge], at_ms| list.iter().any(|used| used.replaced_at_ms == at_ms);
+    match after.last() {
+        Some(new) if new.replaced_at_ms > part.replaced_at_ms && !has(&before, new.replaced_at_ms) => {
+            record_replacement(part, new.percent_left.map(u32::from), new.replaced_at_ms)
+        }
+        last => {
+            if has(&before, part.replaced_at_ms) && !has(&after, part.replaced_at_ms) {
+                part.replaced_at_ms = last.map_or(0, |used| used.replaced_at_ms);
+            }
+            None
+        }
+    }
+}
+
+fn replaced(part: &Part, supply: &SupplyView) -> Vec<UsedCartridge> {
+    if !part.samples.windows(2).any(|pair| is_jump(pair[0], pair[1])) {
+        return Vec::new();
+    }
+    let samples = part.sampled_at_ms.iter().zip(&part.samples).map(|(at_ms, packed)| LevelSample::unpack(*at_ms, *packed));
+    let is_waste_box = SupplyKind::ALL.get(supply.kind as usize) == Some(&SupplyKind::WasteToner);
+    CleanLevels::new(&samples.collect::<Vec<_>>(), is_waste_box).replaced()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_site_finds_the_replacement_that_the_whole_history_shows() {
+        for (levels, expected) in [
+            (&[12, 8, 100, 99][..], 3),
+            (&[12, 8, 100], 0),
+            // A shaken cartridge, a gauge at the edge of its step, and an open cover.
+            (&[6, 5, 30, 29, 28], 0),
+            (&[50, 25, 25, 50, 50], 0),
+            (&[10, 10, 100, 100, 100, 10, 10], 0),
+            (&[9, 8, 100, 99, 98, 97, 96, 95, 94, 93, 92, 91, 90, 89, 88], 3),
+        ] {
+            let (mut parts, mut history) = (Vec::new(), Vec::new());
+            for (at_ms, level) in (1..).zip(levels) {
+                let supply = SupplyView { percent: Some(*level), ..SupplyView::default() };
+                history.push(LevelSample::unpack(at_ms, LevelSample::pack(&supply)));
+                advance(&mut parts, &[supply], at_ms);
+            }
+            let whole = CleanLevels::new(&history, false).replaced().last().map_or(0, |used| used.replaced_at_ms);
+            assert_eq!((parts[0].replaced_at_ms, whole), (expected, expected), "{levels:?}");
+        }
+    }
+}
