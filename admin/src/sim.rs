@@ -20,7 +20,7 @@ use crate::store::sites::AuthorizedSite;
 
 /// The same store, with months that begin at midnight in `zone`.
 pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
-    store.zone = zone;
+    store.override_zone(Some(zone));
     store
 }
 
@@ -64,7 +64,11 @@ impl EnrolledSite {
         cluster_id: &[u8],
         now: Millis,
     ) -> anyhow::Result<EnrolledSite> {
-        let code = add_site_to(store, name, customer, now).await?.code;
+        let code = match store.site(name, now).await {
+            // An import has added it.
+            Ok(site) if site.state == "waiting" => crate::sites::renew_site_code(store, name, now).await?.code,
+            _ => add_site_to(store, name, customer, now).await?.code,
+        };
         let registration = SiteRegistration {
             code: &code,
             cluster_id,
@@ -152,4 +156,13 @@ impl SiteStream {
         check_in(&self.store, self.holder, last, Millis(last.at_ms)).await?;
         Ok(self.store.remove_link(self.holder).await?)
     }
+}
+
+/// Imports customers, sites, machines and opening meters at a given time.
+///
+/// # Errors
+/// When the file cannot be read, or the store fails.
+pub async fn import_file(store: &AdminStore, file: &[u8], now: Millis) -> anyhow::Result<crate::import::FleetImport> {
+    let sheet = crate::import::read_fleet(file, &Default::default()).map_err(|refusal| anyhow::anyhow!(refusal.why))?;
+    Ok(crate::import::import_fleet(store, sheet, None, true, now).await?)
 }

@@ -30,7 +30,7 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
     for site in store.sites(now).await?.iter().filter(|site| site.overdue && !raised.contains(&site.key)) {
         let last = site.last_message.as_ref().or(site.enrolled_at.as_ref());
         let Some(last) = last.and_then(|at| at.parse::<Millis>().ok()) else { continue };
-        let since = period::local_time(&last.rfc3339(), &store.zone);
+        let since = period::local_time(&last.rfc3339(), &store.zone());
         let mut tx = store.begin().await?;
         lock_site(&mut tx, site.key).await?;
         // No row is selected within the site's delay, or if it has sent a message or was revoked since it was listed.

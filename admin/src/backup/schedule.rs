@@ -89,7 +89,7 @@ async fn back_up_if_due(
 ) -> anyhow::Result<()> {
     let Some(dir) = &schedule.dir else { return Ok(()) };
     let now = clock::now();
-    let day = backup_day(Timestamp::from_millisecond(int(now.0)?)?, &store.zone, schedule.hour)?;
+    let day = backup_day(Timestamp::from_millisecond(int(now.0)?)?, &store.zone(), schedule.hour)?;
     let suffix =
         format!("-{:.8}.backup", AdminCa::open(&store.dir, now)?.pin().trim_start_matches("sha256:"));
     let path_of = |day: Date| dir.join(format!("{DAILY_PREFIX}{day}{suffix}"));

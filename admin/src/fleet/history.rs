@@ -12,6 +12,7 @@ use quire_proto::store::Tally;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, int, uint};
 use crate::fleet::events::{self, DeviceEvent};
 use crate::fleet::silence;
@@ -177,7 +178,7 @@ pub(crate) async fn device_history_by_name(
     };
     let cartridges = device_supplies(store, &device.site, &device.id, now).await?.1;
     let history = device_history(store, device, days, &cartridges, now).await?;
-    let why_silent = silence::why_silent(device, &store.site(site, now).await?, &store.zone);
+    let why_silent = silence::why_silent(device, &store.site(site, now).await?, &store.zone());
     Ok(DeviceHistory { why_silent, ..history })
 }
 
@@ -189,11 +190,11 @@ pub(crate) async fn device_history(
     cartridges: &[CartridgeLine],
     now: Millis,
 ) -> Result<DeviceHistory, AdminStoreError> {
-    let today = local(now, &store.zone).date();
+    let today = local(now, &store.zone()).date();
     let first_day = today.saturating_sub((days - 1).days());
     let first_month = first_day.min(today.saturating_sub((MIN_MONTHS - 1).months())).first_of_month();
-    let days = boundaries(first_day, 1.day(), today, &store.zone);
-    let months = boundaries(first_month, 1.month(), today, &store.zone);
+    let days = boundaries(first_day, 1.day(), today, &store.zone());
+    let months = boundaries(first_month, 1.month(), today, &store.zone());
     let from = days.first().map_or(now, |day| day.1);
     let samples = device_samples(store, device, [&days, &months]).await?;
     let start = samples.partition_point(|sample| sample.at <= from);
@@ -252,14 +253,14 @@ async fn device_samples(
     let chosen = chosen.chain(times.iter().take(RECENT_READINGS)).chain(times.last());
     // No reading has key 0. It keeps the list from being empty.
     let keys = chosen.fold("0".to_owned(), |list, time| list + &format!(",{}", time.1));
-    let sql = format!("SELECT at_ms, key, address, reading, tally FROM readings WHERE key IN ({keys})");
+    let sql = format!("SELECT at_ms, key, address, reading, tally FROM packed_readings WHERE key IN ({keys})");
     let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).persistent(false);
     let mut rows: Vec<SampleRow> = rows.fetch_all(&store.read).await?;
     rows.sort_by_key(|row| (row.at_ms, row.key));
     let sample = |row: SampleRow| DeviceSample {
         at: Millis(uint(row.at_ms)),
         address: Some(host_and_sort_key(&row.address).0).filter(|host| !host.is_empty()),
-        reading: decode_reading(&row.reading),
+        reading: decode_reading(&unpack(row.reading)),
         tally: tally::decode(&row.tally),
     };
     Ok(rows.into_iter().map(sample).collect())

@@ -98,7 +98,7 @@ async fn store_entries(
         }
         notice_restore(store, &mut tx, RestoreSign::LostEntries(holder.site), now).await?;
     }
-    let target = IntakeTarget { site: holder.site, cluster_id: &fence.cluster_id, now, zone: &store.zone };
+    let target = IntakeTarget { site: holder.site, cluster_id: &fence.cluster_id, now, zone: &store.zone() };
     // The entries before `group_end` belong to a group that was tried, and `is_stored` says how that went.
     let (mut devices, mut group_end, mut is_stored) = (0, 0, false);
     for (index, entry) in entries.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Storing of a group of readings with three statements, where one reading at a time takes three each.
+//! Storing of a group of readings with four statements, where one reading at a time takes four each.
 //!
 //! It covers the usual case only: each reading is the next one of a different, known device. `reading` stores all
 //! other readings one at a time, with the same result.
@@ -9,6 +9,7 @@ use quire_proto::id::Millis;
 use quire_proto::store::{ReadingRow, Tally};
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
+use crate::store::reading_bases::put_bases;
 use crate::database::{int, uint, union_all, value_rows};
 use crate::intake::device::{DeviceUpdate, SiteReading, put_devices};
 use crate::intake::{history, identity, month_ends};
@@ -16,7 +17,7 @@ use crate::model::{LinkError, tally};
 
 /// Rows in one statement. More gain nothing, because SQLite looks up each named parameter in a list.
 pub(super) const GROUP_SIZE: usize = 16;
-/// The size for what is too short for a full group. Each size takes three of a connection's cached statements.
+/// The size for what is too short for a full group. Each size takes four of a connection's cached statements.
 const SMALL_GROUP_SIZE: usize = 4;
 
 /// The site whose readings are stored.
@@ -78,13 +79,14 @@ pub(super) async fn add_readings(
 ) -> Result<bool, LinkError> {
     let sql = format!(
         "INSERT INTO readings
-             (cluster_id, site, received_at_ms, id, seq, device, unit, address, at_ms, node, epoch, late, reading, face, tally)
+             (cluster_id, site, received_at_ms, id, seq, device, unit, address, at_ms, node, epoch, late, reading, base, face, tally)
          VALUES {} ON CONFLICT (cluster_id, id) DO NOTHING",
-        value_rows(readings.len(), 3, 12)
+        value_rows(readings.len(), 3, 13)
     );
     let mut insert =
         sqlx::query(AssertSqlSafe(sql)).bind(target.cluster_id).bind(target.site).bind(int(target.now.0)?);
-    for (seq, row, tally) in readings {
+    let whole: Vec<&[u8]> = readings.iter().map(|(_, row, _)| row.reading.as_ref()).collect();
+    for ((seq, row, tally), (values, base)) in readings.iter().zip(put_bases(tx, target.site, &whole).await?) {
         insert = insert
             .bind(&row.id)
             .bind(int(*seq)?)
@@ -95,7 +97,8 @@ pub(super) async fn add_readings(
             .bind(int(row.node)?)
             .bind(int(row.epoch)?)
             .bind(i64::from(row.late))
-            .bind(row.reading.as_ref())
+            .bind(values)
+            .bind(base)
             .bind(&row.face)
             .bind(tally.encode_to_vec());
     }

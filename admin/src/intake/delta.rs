@@ -6,6 +6,7 @@ use quire_proto::delta::{self, MAX_BASE_BYTES, MAX_DELTA_ENTRIES};
 use quire_proto::store::ReadingRow;
 use quire_proto::upstream::DeltaBatch;
 
+use crate::model::packed_reading::unpack;
 use crate::database::{int, uint, union_all};
 use crate::intake::bulk::GROUP_SIZE;
 use crate::intake::entry::MAX_TEXT_BYTES;
@@ -44,7 +45,7 @@ pub(crate) async fn delta_bases(
         let mut query = sqlx::query_as(union_all(group.len(), |n| {
             let (device, at_ms) = (2 * n + 2, 2 * n + 3);
             format!(
-                "SELECT id, device, unit, address, face, node, epoch, reading FROM readings
+                "SELECT id, device, unit, address, face, node, epoch, reading FROM packed_readings
                  WHERE length(reading) + length(face) <= {MAX_BASE_BYTES} AND key =
                      (SELECT key FROM readings WHERE site = $1 AND device = ${device} AND at_ms < ${at_ms}
                       ORDER BY at_ms DESC, key DESC LIMIT 1)"
@@ -56,7 +57,7 @@ pub(crate) async fn delta_bases(
         }
         let found: Vec<StoredBase> = query.fetch_all(&mut *connection).await?;
         for StoredBase { id, device, unit, address, face, node, epoch, reading } in found {
-            let (node, epoch, reading) = (uint(node), uint(epoch), reading.into());
+            let (node, epoch, reading) = (uint(node), uint(epoch), unpack(reading).into());
             let row = ReadingRow { id, unit, address, face, node, epoch, reading, ..ReadingRow::default() };
             bases.insert(device, row);
         }

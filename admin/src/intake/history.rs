@@ -15,6 +15,7 @@ use quire_proto::id::Millis;
 use quire_proto::reading::Reading;
 use sqlx::{Any, Transaction};
 
+use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, int, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::identity;
@@ -23,8 +24,7 @@ use crate::model::period::{self, DAY_MS, Period};
 use crate::store::AdminStore;
 use crate::store::sites::lock_cluster;
 
-/// How long every reading is kept. At 1.1 KB each, 10,000 devices read hourly need 25 GB for this, plus
-/// 4 GB a year for daily readings. Without thinning, each year would need 100 GB.
+/// How long every reading is kept.
 const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
 /// Readings after the compaction mark that one transaction examines, each with its device's whole day. With
 /// hourly reads, about 240 are deleted. A writer waits longer than that behind another site's batch.
@@ -53,7 +53,7 @@ macro_rules! of_device {
 /// Of these, the last two from time `$3` to `$4`, and the first `$6` from there to `$5`. Only the keys are
 /// sorted, not whole readings.
 const DAY_READINGS_SQL: &str = concat!(
-    "SELECT key, at_ms, face, reading FROM readings WHERE key IN (SELECT key FROM (",
+    "SELECT key, at_ms, face, reading FROM packed_readings WHERE key IN (SELECT key FROM (",
     of_device!(),
     " AND at_ms > $3 AND at_ms <= $4 ORDER BY at_ms DESC, key DESC LIMIT 2) earlier UNION ALL SELECT key FROM (",
     of_device!(),
@@ -107,7 +107,7 @@ async fn load_day(
         key,
         at_ms: uint(at_ms),
         face,
-        reading: convert::decode(&reading).unwrap_or_default(),
+        reading: convert::decode(&unpack(reading)).unwrap_or_default(),
     };
     Ok(rows.into_iter().map(stored).collect())
 }
@@ -183,7 +183,7 @@ pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStore
     // Whoever writes for a site is alone with it.
     lock_cluster(&mut tx, site).await?;
     for row in &old {
-        let day = period::day_of(Millis(uint(row.at_ms)), &store.zone);
+        let day = period::day_of(Millis(uint(row.at_ms)), &store.zone());
         let stored = load_day(&mut tx, (site, &row.device), day).await?;
         for key in redundant_keys(&stored, day) {
             sqlx::query(DELETE_READING_SQL).bind(key).execute(&mut *tx).await?;

@@ -15,6 +15,7 @@ use quire_proto::reading::Status;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
+use crate::model::packed_reading::unpack;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::merges;
 use crate::billing::typed_meters::metered_device;
@@ -41,7 +42,7 @@ const LATEST_READING_SQL: &str = concat!(
             (SELECT min(at_ms) FROM readings WHERE device = $1 AND site IN (",
     registrations!(),
     ")) AS first_ms
-     FROM readings WHERE key = $3"
+     FROM packed_readings WHERE key = $3"
 );
 
 /// Rejects an update that no honest site sends. A face's length is not limited: it comes from the device.
@@ -313,7 +314,7 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
         at_ms: uint(latest.at_ms),
         node: uint(latest.node),
         epoch: uint(latest.epoch),
-        reading: latest.reading.into(),
+        reading: unpack(latest.reading).into(),
         address: latest.address,
         ..ReadingRow::default()
     };

@@ -4,6 +4,7 @@ use quire_proto::id::Millis;
 use quire_proto::store::{ReadingRow, Tally};
 use sqlx::{Any, Transaction};
 
+use crate::model::packed_reading::unpack;
 use crate::database::{int, uint};
 use crate::intake::bulk::{self, IntakeTarget, StoredDevice};
 use crate::intake::device::{SiteReading, put_device};
@@ -77,14 +78,14 @@ async fn resolve_id_clash(
     now: Millis,
 ) -> Result<(Inserted, bool), LinkError> {
     let (device, face, at_ms, reading): (String, String, i64, Vec<u8>) = sqlx::query_as(
-        "SELECT device, face, at_ms, reading FROM readings
+        "SELECT device, face, at_ms, reading FROM packed_readings
          WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1) AND id = $2",
     )
     .bind(site)
     .bind(&row.id)
     .fetch_one(&mut **tx)
     .await?;
-    let same_device = device == row.device;
+    let (same_device, reading) = (device == row.device, unpack(reading));
     // What is stored is no later than it came.
     let same_reading = at_ms <= int(row.at_ms)?
         && ((face == row.face && reading == row.reading)

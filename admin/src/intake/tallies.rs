@@ -7,6 +7,7 @@ use quire_proto::convert;
 use quire_proto::store::{Meter, Tally};
 use sqlx::{Any, Transaction};
 
+use crate::model::packed_reading::unpack;
 use crate::database::{int, strip_nul, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::month_ends;
@@ -19,7 +20,7 @@ const RECOUNT_BATCH: i64 = 500;
 
 /// The next `$5` readings of device `$1` in the cluster of site `$2`, in time order, after the one with time
 /// `$3` and key `$4`. Only the keys are sorted, not whole readings.
-pub(crate) const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, address, reading, tally FROM readings WHERE key IN
+pub(crate) const RECOUNT_BATCH_SQL: &str = "SELECT key, at_ms, late, address, reading, tally FROM packed_readings WHERE key IN
         (SELECT key FROM readings WHERE device = $1
              AND site IN (SELECT key FROM sites WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $2))
              AND at_ms >= $3 AND (at_ms > $3 OR key > $4)
@@ -107,7 +108,7 @@ pub(crate) async fn recount(
         };
         last = (*at_ms, *key);
         for (key, at_ms, late, address, reading, before) in readings {
-            let reading = convert::decode(&reading).unwrap_or_default();
+            let reading = convert::decode(&unpack(reading)).unwrap_or_default();
             let is_billed = agents.admit(&mut meters, &reading, &address, uint(at_ms));
             last_billed = if is_billed { Some(key) } else { last_billed };
             serial = reading.facts.serial.as_deref().map(strip_nul).or(serial);

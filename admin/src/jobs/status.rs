@@ -8,6 +8,7 @@ use serde::Serialize;
 use sqlx::{Any, AnyPool, Transaction};
 use utoipa::ToSchema;
 
+use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::JobKind;
 use crate::model::error::malformed;
@@ -241,7 +242,7 @@ pub async fn device_parts(
     device: &str,
 ) -> Result<Vec<DevicePart>, AdminStoreError> {
     let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(store.scoped(
-        "SELECT r.face, r.address, r.at_ms, r.reading FROM readings r JOIN sites s ON s.key = r.site
+        "SELECT r.face, r.address, r.at_ms, r.reading FROM packed_readings r JOIN sites s ON s.key = r.site
          WHERE r.key IN (SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND face <> '' GROUP BY face)
          ORDER BY r.at_ms DESC LIMIT $3",
     ))
@@ -251,7 +252,7 @@ pub async fn device_parts(
     .fetch_all(&store.read)
     .await?;
     let part = |(evidence, address, at_ms, reading): (String, String, i64, Vec<u8>)| {
-        let facts = convert::decode(&reading).unwrap_or_default().facts;
+        let facts = convert::decode(&unpack(reading)).unwrap_or_default().facts;
         DevicePart {
             evidence,
             serial: facts.serial.as_ref().map(ToString::to_string),

@@ -7,6 +7,7 @@ pub(crate) mod choice;
 pub mod device;
 pub mod error;
 pub(crate) mod href;
+pub(crate) mod packed_reading;
 pub mod period;
 mod restored_count;
 pub mod site;

@@ -11,6 +11,8 @@ use quire_proto::convert;
 use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use sqlx::{Any, Transaction};
 
+use crate::store::reading_bases::{delete_unused_bases, rewrite_reading};
+use crate::model::packed_reading::unpack;
 use crate::data_dir::bundle_file_name;
 use crate::database::{AdminStoreError, search_text, strip_nul};
 use crate::model::device::{device_search_text, host_and_sort_key};
@@ -164,7 +166,7 @@ impl Forgetting<'_> {
     /// The masked values of a device, by its last reading from before the mask.
     async fn values_of(&mut self, device: &str) -> Result<MaskedValues, sqlx::Error> {
         let last: Option<(String, Vec<u8>)> = sqlx::query_as(
-            "SELECT address, reading FROM readings WHERE site = $1 AND device = $2 AND received_at_ms < $3
+            "SELECT address, reading FROM packed_readings WHERE site = $1 AND device = $2 AND received_at_ms < $3
              ORDER BY at_ms DESC LIMIT 1",
         )
         .bind(self.site)
@@ -175,7 +177,7 @@ impl Forgetting<'_> {
         let (address, reading) = last.unwrap_or_default();
         let mut values = MaskedValues::new(self.mask);
         values.add_address(&address);
-        values.add_facts(&convert::facts_of(&reading).unwrap_or_default());
+        values.add_facts(&convert::facts_of(&unpack(reading)).unwrap_or_default());
         Ok(values)
     }
 
@@ -359,16 +361,18 @@ impl Forgetting<'_> {
     async fn readings(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String, String, Vec<u8>)> = self
             .by_key(
-                "SELECT key, unit, address, reading FROM readings WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3",
+                "SELECT key, unit, address, reading FROM packed_readings WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3",
             )
             .await?;
         let last = last_if_full(&rows).map(|row| after_key(row.0));
         for (key, unit, address, reading) in rows {
-            let Some(row) = self.masked_row(unit, address, reading) else { continue };
-            let update =
-                sqlx::query("UPDATE readings SET unit = $1, address = $2, reading = $3 WHERE key = $4");
-            let update = update.bind(row.unit).bind(row.address).bind(row.reading.to_vec());
-            update.bind(key).execute(&mut **self.tx).await?;
+            let Some(row) = self.masked_row(unit, address, unpack(reading)) else { continue };
+            let update = sqlx::query("UPDATE readings SET unit = $1, address = $2 WHERE key = $3");
+            update.bind(row.unit).bind(row.address).bind(key).execute(&mut **self.tx).await?;
+            rewrite_reading(self.tx, self.site, key, &row.reading).await?;
+        }
+        if last.is_none() {
+            delete_unused_bases(self.tx, self.site).await?;
         }
         Ok(last)
     }

@@ -4,6 +4,7 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
 use serde::Serialize;
+use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, int, uint};
@@ -16,7 +17,7 @@ use crate::store::sites::CURRENT_SITES_SQL;
 /// The key of the customer that owns a site for which none was named.
 pub(crate) const DEFAULT_CUSTOMER: i64 = 1;
 /// Length limit of the name of a site or a customer.
-const MAX_NAME_CHARS: usize = 64;
+pub(crate) const MAX_NAME_CHARS: usize = 64;
 
 /// A customer.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -39,6 +40,9 @@ pub struct CustomerLine {
     pub ends_at: Option<String>,
     /// Its last bill is final, and its sites are revoked.
     pub archived: bool,
+    /// Its number in the accounting system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account_number: Option<String>,
     #[serde(skip)]
     pub(crate) zone: TimeZone,
     /// Its row.
@@ -84,10 +88,10 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn customers(&self) -> Result<Vec<CustomerLine>, AdminStoreError> {
-        type Row = (i64, String, i64, i64, i64, Option<i64>, Option<i64>, Option<String>);
+        type Row = (i64, String, i64, i64, i64, Option<i64>, Option<i64>, Option<String>, Option<String>);
         let rows: Vec<Row> = sqlx::query_as(self.scoped(format!(
             "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0), c.ends_ms, c.archived_ms,
-                    c.time_zone FROM customers c
+                    c.time_zone, c.account_number FROM customers c
              LEFT JOIN (SELECT s.customer, count(*) - count(s.revoked_at_ms) AS sites,
                                CAST(sum(s.device_count) AS BIGINT) AS devices
                         FROM sites s WHERE {CURRENT_SITES_SQL} GROUP BY s.customer) o ON o.customer = c.key
@@ -95,10 +99,11 @@ impl AdminStore {
         )))
         .fetch_all(&self.read)
         .await?;
-        let line = |(key, name, created_ms, sites, devices, ends_ms, archived_ms, zone): Row| CustomerLine {
+        let line = |(key, name, created_ms, sites, devices, ends_ms, archived_ms, zone, account_number): Row| CustomerLine {
+            account_number,
             ends_at: ends_ms.map(format_time),
             archived: archived_ms.is_some(),
-            zone: zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or_else(|| self.zone.clone()),
+            zone: zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or_else(|| self.zone()),
             name,
             sites: uint(sites),
             devices: uint(devices),
@@ -122,13 +127,19 @@ impl AdminStore {
         self.require_all_customers("add a customer")?;
         let name = &checked_name("customer", name)?;
         let mut tx = self.begin().await?;
-        let insert = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
-        let insert = sqlx::query_scalar(insert).bind(name).bind(fold_case(name)).bind(int(now.0)?);
-        let concerns = &CustomerScope::one(insert.fetch_one(&mut *tx).await.map_err(name_taken(name))?);
-        self.audit_in(&mut tx, AuditEvent { action: "customer.add", target: name, detail: "", concerns })
-            .await?;
+        self.insert_customer(&mut tx, name, now).await?;
         tx.commit().await?;
         Ok(name.clone())
+    }
+
+    /// The writes of [`Self::add_customer`] for a checked name. Returns the key.
+    pub(crate) async fn insert_customer(&self, tx: &mut Transaction<'_, Any>, name: &str, now: Millis) -> Result<i64, ActionError> {
+        let insert = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
+        let insert = sqlx::query_scalar(insert).bind(name).bind(fold_case(name)).bind(int(now.0)?);
+        let key = insert.fetch_one(&mut **tx).await.map_err(name_taken(name))?;
+        let concerns = &CustomerScope::one(key);
+        self.audit_in(tx, AuditEvent { action: "customer.add", target: name, detail: "", concerns }).await?;
+        Ok(key)
     }
 
     /// Renames a customer, and returns the new name as it is stored.

@@ -5,6 +5,7 @@ use futures::TryStreamExt as _;
 use quire_proto::input::parse_date;
 use serde::Deserialize;
 
+use crate::model::packed_reading::unpack;
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, uint};
 use crate::list::ListPage;
@@ -31,7 +32,7 @@ struct ReadingDbRow {
 const READINGS_SQL: &str =
     "SELECT r.key, s.name AS site, r.id, r.device, r.unit, r.at_ms, coalesce(n.name, CAST(r.node AS TEXT)) AS node,
             r.epoch, r.seq, r.late, r.reading
-     FROM readings r JOIN sites s ON s.key = r.site
+     FROM packed_readings r JOIN sites s ON s.key = r.site
      LEFT JOIN nodes n ON n.site = r.site AND n.node = r.node";
 
 /// Whether the device of reading `r` is managed, by the latest registration of its cluster.
@@ -51,7 +52,7 @@ const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
      ORDER BY r.at_ms DESC, r.key DESC";
 
 fn reading_line(row: ReadingDbRow) -> ReadingLine {
-    let reading = decode_reading(&row.reading);
+    let reading = decode_reading(&unpack(row.reading));
     ReadingLine {
         id: row.id,
         device: row.device,
@@ -138,7 +139,7 @@ impl ReadingFilter {
     ) -> Result<(String, SqlConditions), ActionError> {
         let since = self.since.as_deref().map(parse_date).transpose();
         let since = since.map_err(|why| ActionError::Invalid(format!("`since`: {why}")))?;
-        let since = since.map(|since| int(since.start(&scope.store.zone, clock::now()).0)).transpose()?;
+        let since = since.map(|since| int(since.start(&scope.store.zone(), clock::now()).0)).transpose()?;
         let mut conditions = SqlConditions::new(scope.store.kind);
         conditions.and_if("r.site = ?", registration);
         conditions.and_if("r.key > ?", Some(after));

@@ -54,7 +54,7 @@ async fn send(link: &mut MockSiteLink, what: from_site::What) -> Option<to_site:
 async fn stored(dir: &Path, site: &str) -> Vec<(String, Vec<u8>, Vec<u8>)> {
     const SQL: &str = "WITH s AS (SELECT key, device_count, reading_count FROM sites WHERE name = $1)
         SELECT 'reading ' || id || ' ' || seq || device || unit || address || ' ' || at_ms || ' ' || node || ' ' || epoch
-            || face, reading, tally FROM readings WHERE site = (SELECT key FROM s)
+            || face, reading, tally FROM packed_readings WHERE site = (SELECT key FROM s)
         UNION ALL SELECT 'device ' || id || zone || address || search || total || ' ' || metered_at_ms || ' '
             || first_seen_ms, reading, meters FROM devices WHERE site = (SELECT key FROM s)
         UNION ALL SELECT 'counts ' || id || ' ' || device_count || ' ' || reading_count, tally, tally
@@ -128,5 +128,27 @@ async fn a_taken_id_among_many_readings_costs_only_that_reading() {
     );
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 2 * DEVICES - 1);
     assert!(admin.get("/metrics").await.contains("quire_admin_conflicts 1\n"));
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn whole_readings_are_packed_and_listed_as_before() {
+    let (dir, admin, cluster) = enrolled().await;
+    let start_ms = now().0 - ROUNDS * ROUND_MS;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let rows = (1..=DEVICES).map(|seq| row(start_ms, seq));
+    assert_eq!(received(send(&mut link, from_site::What::Batch(batch(1, rows))).await), DEVICES);
+    let (packed, listed) = (stored(dir.path(), "acme-berlin").await, admin.get("/api/v1/readings").await);
+    let as_earlier_releases = "UPDATE readings SET base = NULL, reading = (SELECT reading FROM devices WHERE id = device);
+        DELETE FROM reading_bases";
+    database::execute(dir.path(), as_earlier_releases).await;
+    assert_ne!(stored(dir.path(), "acme-berlin").await, packed);
+    assert_eq!(admin.get("/api/v1/readings").await, listed);
+
+    database::execute(dir.path(), "UPDATE history SET unpacked_through = (SELECT max(key) FROM readings)").await;
+    admin.store.pack_old_readings().await.unwrap();
+    assert!(!admin.store.pack_old_readings().await.unwrap());
+    assert_eq!(stored(dir.path(), "acme-berlin").await, packed);
+    assert_eq!(admin.get("/api/v1/readings").await, listed);
     admin.stop().await;
 }
