@@ -106,11 +106,17 @@ async fn add_billed(
     put.bind(site).bind(reported.to_owned()).bind(sum.encode_to_vec()).execute(&mut **tx).await.map(drop)
 }
 
-/// Joins each manual device that is not removed with the one device of its site that reports its serial number.
+/// Joins each manual device that is not removed with the one device of its site that reports its serial number. Once both
+/// are registered as sources, spaces and punctuation in it do not matter.
 pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), AdminStoreError> {
     let found: Vec<(i64, String, String)> = sqlx::query_as(
         "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
          JOIN device_list l ON l.site = m.site AND l.serial = m.folded
+         WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1
+         UNION SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
+         JOIN machine_sources a ON a.site = m.site AND a.device = m.id
+         JOIN machine_sources b ON b.family = a.family AND +b.site = +a.site
+         JOIN device_list l ON l.site = b.site AND l.id = b.device
          WHERE m.retired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1",
     )
     .fetch_all(&store.read)

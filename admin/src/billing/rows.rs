@@ -211,8 +211,20 @@ impl SiteHistories {
         {
             since_ms = since_ms.min(came.meter.at_ms.cast_signed() - 1);
         }
-        let Some(start) = billed.or_else(|| history.start(uint(since_ms))) else { return Vec::new() };
-        let mut parts = history.parts(start.clone(), of.period, row.expected == 1);
+        let is_first_bill = billed.is_none() && of.site.ended_ms == Some(from_ms);
+        let Some(mut start) = billed.or_else(|| history.start(uint(since_ms))) else { return Vec::new() };
+        // Another tool has billed all pages up to an opening meter, and none after it.
+        let opening = history.opening().filter(|opening| of.final_at.is_some() || opening.at_ms <= of.period.to.0);
+        match opening {
+            Some(opening) if is_first_bill => start = (opening.clone(), true),
+            Some(opening) if start.0.at_ms <= opening.at_ms => start = (tally::at_least(opening, &start.0), true),
+            Some(opening) => start.0 = tally::at_least(&start.0, opening),
+            None => {}
+        }
+        let mut parts = match opening {
+            Some(opening) if of.period.to.0 < opening.at_ms => Vec::new(),
+            _ => history.parts(start.clone(), of.period, row.expected == 1),
+        };
         let adjusted = self.adjusted.get(&row.id).and_then(|sum| serde_json::to_string(sum).ok());
         if adjusted.is_some() && parts.iter().all(|part| part.state != ContractState::Managed) {
             let end = parts.last().map_or(start, |last| last.end.clone());

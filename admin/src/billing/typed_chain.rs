@@ -21,7 +21,7 @@ use crate::store::tallies::tally_sql;
 /// The typed meters of site `$1`, of device `$2` or of all if that is empty. Each has the tally of the reading
 /// before it, and of the two after it: the second one confirms a reset.
 const TYPED_SQL: &str = concat!(
-    "SELECT m.device, m.at_ms, m.total, m.mono, m.color, m.restarted, ",
+    "SELECT m.device, m.at_ms, m.total, m.mono, m.color, m.restarted, m.opening, ",
     tally_sql!("<= m.at_ms", "DESC", "m.device", "s.cluster_id AND +o.customer = s.customer"),
     " AS earlier, ",
     tally_sql!("> m.at_ms", "ASC", "m.device", "s.cluster_id AND +o.customer = s.customer"),
@@ -45,6 +45,7 @@ struct TypedRow {
     mono: Option<i64>,
     color: Option<i64>,
     restarted: i64,
+    opening: i64,
     earlier: Option<Vec<u8>>,
     later: Option<Vec<u8>>,
     confirming: Option<Vec<u8>>,
@@ -60,6 +61,8 @@ pub(crate) struct TypedChain {
     pub(super) tallies: Vec<Tally>,
     /// The usage to add to the readings from its time on, and the usage to deduct from them.
     offsets: Vec<(Tally, Tally)>,
+    /// The imported meter, whose usage is all that another tool has billed.
+    pub(super) opening: Option<Tally>,
 }
 
 impl TypedChain {
@@ -127,10 +130,14 @@ impl TypedChain {
             }
             (Some(_), Some(first), _) => (first.clone(), None),
         };
-        for mut typed in tallies {
+        for (row, mut typed) in gap.iter().zip(tallies) {
+            let uncapped = (row.opening == 1).then(|| typed.clone());
             for stand in &mut typed.stands {
                 stand.used =
                     stand.used.min(stand_of(&most, stand.counter).map_or(u64::MAX, |most| most.used));
+            }
+            if let Some(uncapped) = uncapped {
+                self.open_at(&uncapped, &typed, earlier.as_ref(), later.as_ref());
             }
             self.tallies.push(self.with_offsets(typed));
         }
@@ -141,6 +148,28 @@ impl TypedChain {
             tally::deduct_from(&mut raised.clone(), &mut offset);
             self.offsets.push((offset, surplus));
         }
+    }
+
+    /// Sets the opening meter. Its values decide what is billed, because its time may be off or only a day: what the reading
+    /// before it shows beyond them is still due, and what the reading after it lacks is a credit. If more than a tenth is
+    /// lacking, the counter was reset.
+    fn open_at(&mut self, uncapped: &Tally, typed: &Tally, earlier: Option<&Tally>, later: Option<&Tally>) {
+        let (mut opening, mut due) = (typed.clone(), Tally { at_ms: typed.at_ms + 1, ..Tally::default() });
+        for (stand, uncapped) in opening.stands.iter_mut().zip(&uncapped.stands) {
+            let [before, after] = [earlier, later].map(|read| Some(stand_of(read?, stand.counter)?.value));
+            let credit = match before {
+                Some(_) => uncapped.used - stand.used,
+                None => after.map_or(0, |after| stand.value.saturating_sub(after)),
+            };
+            if credit <= stand.value / 10 {
+                stand.used = stand.used.saturating_add(credit);
+            }
+            if let Some(before) = before.filter(|before| *before > stand.value) {
+                stand_or_insert(&mut due, stand).used = before - stand.value;
+            }
+        }
+        self.opening = Some(self.with_offsets(opening));
+        self.offsets.push((due, Tally::default()));
     }
 
     fn with_offsets(&self, mut tally: Tally) -> Tally {

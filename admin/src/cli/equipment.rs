@@ -15,7 +15,9 @@ use crate::cli::billing::effect_text;
 use crate::cli::{List, print};
 use crate::clock;
 use crate::equipment::import::import_equipment;
-use crate::equipment::sheet::{MAX_SHEET_BYTES, read_sheet};
+use crate::equipment::sheet::read_sheet;
+use crate::sheet::MAX_SHEET_BYTES;
+use crate::cli::import::print_result;
 use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, equipment};
 use crate::list::ListFilter;
 use crate::list::columns::IMPORTED_ROWS;
@@ -95,9 +97,7 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
                 || read_sheet(&input_file::read_bytes(file, MAX_SHEET_BYTES)?).map_err(|why| anyhow!(why));
             let rows = read().with_context(|| format!("read {}", input_file::display_name(file)))?;
             let result = import_equipment(store, &rows, !preview).await?;
-            if !result.rows.is_empty() || *format != ListingFormat::Table {
-                print(*format, IMPORTED_ROWS, &result.rows)?;
-            }
+            print_result(*format, IMPORTED_ROWS, &result.rows, &result.notes)?;
             ensure!(result.not_used == 0, "{}", result.summary());
             print_line(io::stderr(), &result.summary());
             Ok(())

@@ -5,21 +5,19 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use quire_coordinator::identity::evidence::normalize_serial;
-use quire_proto::input::{fold_word, same_name};
+use quire_proto::input::same_name;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::database::AdminStoreError;
-use crate::equipment::headings::is_blank;
-use crate::equipment::sheet::{SheetRow, place};
+use crate::equipment::id_claims::EquipmentIdClaims;
 use crate::equipment::{
     EquipmentEdit, EquipmentLine, EquipmentQuery, checked_id, equipment, write_equipment,
 };
 use crate::model::choice::parse_managed;
+use crate::sheet::values::{AS_TEXT, as_number, check_identifier, serial_key};
+use crate::sheet::{SheetColumn, SheetRow, Spreadsheet};
 use crate::store::{AdminStore, ListScope};
-
-const AS_TEXT: &str = "format the column as text and enter it again";
 
 /// What an import did, or would do.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -34,6 +32,8 @@ pub struct EquipmentImport {
     pub not_used: u64,
     /// The rows that change a device or are not used, in the order of the file.
     pub rows: Vec<ImportedRow>,
+    /// The columns and sheets that are not used.
+    pub notes: Vec<String>,
 }
 
 /// A row that changes a device or is not used.
@@ -51,7 +51,7 @@ pub struct ImportedRow {
     pub problem: Option<String>,
     /// The device with its values before the import.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub before: Option<EquipmentLine>,
+    pub before: Option<Box<EquipmentLine>>,
     /// The new value, if it changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub managed: Option<bool>,
@@ -72,21 +72,9 @@ impl EquipmentImport {
     }
 }
 
-/// A serial number without case, spaces and punctuation.
-fn serial_key(serial: &str) -> String {
-    fold_word(normalize_serial(serial, None).as_deref().unwrap_or(serial))
-}
-
-/// A text of digits without its leading zeros, as a spreadsheet shows the number.
-fn as_number(text: &str) -> Option<&str> {
-    let is_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    is_digits.then(|| text.trim_start_matches('0'))
-}
-
-/// Whether a text is a long number as a spreadsheet abbreviates it: `1.23E+11`.
-fn is_scientific(text: &str) -> bool {
-    let has_exponent = text.contains("E+") || text.contains("e+");
-    has_exponent && text.replace(',', ".").parse::<f64>().is_ok()
+/// Whether a cell names a device's site, with or without the customer that its full name may end with.
+fn is_at(line: &EquipmentLine, site: &str) -> bool {
+    same_name(&line.site, site) || line.site.match_indices(" (").any(|(at, _)| same_name(&line.site[..at], site))
 }
 
 /// The devices in scope, as indices into `lines`, by what a row can name.
@@ -118,22 +106,25 @@ impl<'a> DeviceIndex<'a> {
 
     /// The one device that a row means.
     fn find(&self, row: &SheetRow) -> Result<usize, String> {
-        let serial = &row.serial;
-        if is_scientific(serial) {
-            return Err(format!(
-                "the spreadsheet turned the serial number into the number {serial}: {AS_TEXT}"
-            ));
-        }
-        let key = serial_key(serial);
-        let mut found = if key.is_empty() || is_blank(serial) {
-            let why = "the row has no serial number";
-            self.by_id.get(row.device.as_str()).ok_or(why)?.clone()
+        let (serial, device) = (row.value(SheetColumn::Serial)?.unwrap_or_default(), row.shown(SheetColumn::Device));
+        let (key, site) = (serial_key(serial), row.value(SheetColumn::Site)?);
+        let mut found = if key.is_empty() {
+            self.by_id.get(device).ok_or("the row has no serial number")?.clone()
         } else {
-            self.by_serial.get(&key).ok_or_else(|| self.why_unknown(serial))?.clone()
+            let found = self.by_serial.get(&key);
+            check_identifier("serial number", serial, found.and_then(|found| self.lines[found[0]].serial.as_deref()))?;
+            found.ok_or_else(|| self.why_unknown(serial))?.clone()
         };
+        if let Some(site) = site {
+            let own = &self.lines[found[0]].site;
+            found.retain(|at| is_at(&self.lines[*at], site));
+            if found.is_empty() {
+                return Err(format!("the site disagrees: the device is at `{own}`, not at `{site}`. Correct or empty the cell"));
+            }
+        }
         let preferences: [&dyn Fn(&EquipmentLine) -> bool; 4] = [
-            &|line| line.device == row.device,
-            &|line| same_name(&line.site, &row.site),
+            &|line| line.device == device,
+            &|line| site.is_some_and(|site| same_name(&line.site, site)),
             &|line| line.serial.as_deref().is_some_and(|own| same_name(own, serial)),
             &|line| !line.is_expired,
         ];
@@ -168,33 +159,14 @@ impl<'a> DeviceIndex<'a> {
 
     /// A row's device, and the values that the row gives it.
     fn read(&self, row: &SheetRow) -> Result<(usize, EquipmentEdit), String> {
-        if let Some(problem) = &row.problem {
-            return Err(problem.clone());
+        if let Some(problem) = row.problem {
+            return Err(problem.to_owned());
         }
         let at = self.find(row)?;
-        let value = |cell: &'_ String| Some(cell.clone()).filter(|cell| !is_blank(cell));
-        let managed = value(&row.managed).map(|text| parse_managed(&text)).transpose()?;
-        let id = value(&row.equipment_id).map(|text| imported_id(&text, &self.lines[at])).transpose()?;
-        Ok((at, EquipmentEdit { managed, equipment_id: id.filter(|id| !id.is_empty()) }))
+        let checked = |id: &str| check_identifier("equipment ID", id, self.lines[at].equipment_id.as_deref()).and_then(|()| checked_id(id));
+        let managed = row.value(SheetColumn::Managed)?.map(parse_managed).transpose()?;
+        Ok((at, EquipmentEdit { managed, equipment_id: row.value(SheetColumn::EquipmentId)?.map(checked).transpose()? }))
     }
-}
-
-/// The equipment ID in a cell, unless a spreadsheet has damaged it.
-fn imported_id(cell: &str, line: &EquipmentLine) -> Result<String, String> {
-    let (id, stored) = (checked_id(cell)?, line.equipment_id.as_deref().unwrap_or_default());
-    if id == stored {
-        return Ok(id);
-    }
-    if is_scientific(&id) {
-        return Err(format!("the spreadsheet turned the equipment ID into the number {id}: {AS_TEXT}"));
-    }
-    if id.starts_with('#') && (id.ends_with(['!', '?']) || id == "#N/A" || id.trim_matches('#').is_empty()) {
-        return Err(format!("the equipment ID cell holds the error {id}: correct it"));
-    }
-    if as_number(&id).is_some() && as_number(&id) == as_number(stored) && id.len() < stored.len() {
-        return Err(format!("the equipment ID seems to be `{stored}` without its leading zeros: {AS_TEXT}"));
-    }
-    Ok(id)
 }
 
 /// Joins the edits of one device's rows. The error names the value on which two of them disagree.
@@ -215,37 +187,46 @@ fn combine<'e>(edits: impl Iterator<Item = &'e EquipmentEdit>) -> Result<Equipme
 fn plan(rows: &[SheetRow], lines: &[EquipmentLine]) -> Vec<ImportedRow> {
     let index = DeviceIndex::new(lines);
     let outcome = |n: usize, problem: Option<String>| {
-        let SheetRow { sheet, row, serial, .. } = &rows[n];
-        ImportedRow { sheet: sheet.clone(), row: *row, serial: serial.clone(), problem, ..Default::default() }
+        let (sheet, serial) = (rows[n].sheet().to_owned(), rows[n].shown(SheetColumn::Serial).to_owned());
+        ImportedRow { sheet, row: rows[n].number, serial, problem, ..Default::default() }
     };
-    let mut outcomes = BTreeMap::new();
+    let mut outcomes = vec![None; rows.len()];
     let mut by_device: BTreeMap<usize, Vec<(usize, EquipmentEdit)>> = BTreeMap::new();
     for (n, row) in rows.iter().enumerate() {
         match index.read(row) {
-            Ok((at, edit)) => by_device.entry(at).or_default().push((n, edit)),
-            Err(problem) => drop(outcomes.insert(n, outcome(n, Some(problem)))),
+            Ok((at, edit)) => by_device.entry(at).or_insert_with(|| Vec::with_capacity(1)).push((n, edit)),
+            Err(problem) => outcomes[n] = Some(outcome(n, Some(problem))),
         }
     }
+    drop(index);
+    let keys: Vec<String> = lines.iter().map(|line| line.serial.as_deref().map_or_else(|| line.device.clone(), serial_key)).collect();
+    let given = by_device.iter().flat_map(|(at, edits)| edits.iter().map(|(n, _)| (keys[*at].as_str(), &rows[*n])));
+    let current = keys.iter().zip(lines).filter(|(_, line)| !line.is_expired);
+    let claims = EquipmentIdClaims::new(given, current.filter_map(|(key, line)| Some((key.as_str(), line.equipment_id.as_deref()?))));
     for (at, edits) in by_device {
         match combine(edits.iter().map(|(_, edit)| edit)).map(|edit| edit.differences(&lines[at])) {
             Ok(edit) if edit.is_empty() => {}
             Ok(EquipmentEdit { managed, equipment_id }) => {
-                let (n, before) = (edits[0].0, Some(lines[at].clone()));
-                outcomes.insert(n, ImportedRow { before, managed, equipment_id, ..outcome(n, None) });
+                if let Some(Err(why)) = equipment_id.as_ref().map(|id| claims.check(id, &keys[at])) {
+                    edits.iter().for_each(|(n, _)| outcomes[*n] = Some(outcome(*n, Some(why.clone()))));
+                    continue;
+                }
+                let (n, before) = (edits[0].0, Some(Box::new(lines[at].clone())));
+                outcomes[n] = Some(ImportedRow { before, managed, equipment_id, ..outcome(n, None) });
             }
             Err(value) => {
                 for (n, _) in &edits {
                     let others = edits.iter().filter(|(other, _)| other != n).take(3);
-                    let others: Vec<_> = others.map(|(n, _)| place(&rows[*n].sheet, rows[*n].row)).collect();
+                    let others: Vec<_> = others.map(|(n, _)| rows[*n].place()).collect();
                     let others = others.join(", ");
                     let why =
                         format!("the device is also in {others}, and the rows disagree on {value}: keep one");
-                    outcomes.insert(*n, outcome(*n, Some(why)));
+                    outcomes[*n] = Some(outcome(*n, Some(why)));
                 }
             }
         }
     }
-    outcomes.into_values().collect()
+    outcomes.into_iter().flatten().collect()
 }
 
 /// Matches rows to the devices in scope. With `apply`, it makes all changes in one transaction.
@@ -254,17 +235,17 @@ fn plan(rows: &[SheetRow], lines: &[EquipmentLine]) -> Vec<ImportedRow> {
 /// [`AdminStoreError`] when the store fails.
 pub async fn import_equipment(
     store: &AdminStore,
-    rows: &[SheetRow],
+    Spreadsheet { rows, notes, .. }: &Spreadsheet,
     apply: bool,
 ) -> Result<EquipmentImport, AdminStoreError> {
     let outcomes = plan(rows, &equipment(&ListScope::new(store, None), &EquipmentQuery::default()).await?);
     let edit =
         |row: &ImportedRow| EquipmentEdit { managed: row.managed, equipment_id: row.equipment_id.clone() };
-    let edits: Vec<_> = outcomes.iter().filter_map(|row| Some((row.before.as_ref()?, edit(row)))).collect();
+    let edits: Vec<_> = outcomes.iter().filter_map(|row| Some((row.before.as_deref()?, edit(row)))).collect();
     if apply {
         write_equipment(store, &edits, "equipment.import").await?;
     }
     let [changed, not_used, unchanged] =
         [edits.len(), outcomes.len() - edits.len(), rows.len() - outcomes.len()].map(|count| count as u64);
-    Ok(EquipmentImport { applied: apply, changed, unchanged, not_used, rows: outcomes })
+    Ok(EquipmentImport { applied: apply, changed, unchanged, not_used, rows: outcomes, notes: notes.clone() })
 }

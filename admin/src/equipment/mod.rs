@@ -1,11 +1,11 @@
 //! What the dealer records about a device: whether it is managed, and its equipment ID in the accounting system.
 //!
-//! This file lists and changes these records. `sheet` reads a spreadsheet file into rows, `headings` knows how
-//! people spell headings and values, and `import` matches the rows to devices by serial number. `terms` dates the flag.
+//! This file lists and changes these records. `sheet` names the columns of a spreadsheet, `import` matches its rows to devices
+//! by serial number, and `id_claims` finds an equipment ID that is given twice. `terms` dates the flag.
 //!
 //! Invariant: a device without a row in `equipment` is managed and has no equipment ID.
 
-mod headings;
+pub(crate) mod id_claims;
 pub mod import;
 pub mod sheet;
 pub(crate) mod terms;
@@ -54,6 +54,13 @@ pub struct EquipmentLine {
     /// True if it left the reports, or its machine went to another site.
     #[serde(skip)]
     is_expired: bool,
+}
+
+impl EquipmentLine {
+    /// A device for [`write_edits`], with no more than names it.
+    pub(crate) fn target(site_key: i64, device: String, serial: String) -> Self {
+        EquipmentLine { site: String::new(), device, serial: Some(serial), model: None, managed: true, equipment_id: None, site_key, is_expired: false }
+    }
 }
 
 /// Which devices to list.
@@ -105,7 +112,7 @@ impl EquipmentEdit {
 }
 
 /// An equipment ID as it is stored.
-fn checked_id(typed: &str) -> Result<String, String> {
+pub(crate) fn checked_id(typed: &str) -> Result<String, String> {
     let id = normalize_name(typed);
     if id.chars().count() > MAX_ID_CHARS || id.contains(char::is_control) {
         return Err(format!("an equipment ID is one line of at most {MAX_ID_CHARS} characters"));

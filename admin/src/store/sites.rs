@@ -41,7 +41,8 @@ struct SiteRow {
     name: String,
     folded: String,
     created_at_ms: i64,
-    code_expires_ms: i64,
+    /// `None` for an imported site that has had no code yet.
+    code_expires_ms: Option<i64>,
     cluster_name: Option<String>,
     enrolled_at_ms: Option<i64>,
     revoked_at_ms: Option<i64>,
@@ -129,7 +130,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         mode: check_in_ms.map(|every_ms| if every_ms == 0 { "service" } else { "normal" }),
         overdue: state == "enrolled" && !connected && due_ms < now.0,
         created_at: format_time(row.created_at_ms),
-        code_expires_at: (state == "waiting").then(|| format_time(row.code_expires_ms)),
+        code_expires_at: row.code_expires_ms.filter(|_| state == "waiting").map(format_time),
         enrolled_at: row.enrolled_at_ms.map(format_time),
         last_message: row.last_message_ms.map(format_time),
         version: row.version,
@@ -146,7 +147,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         readings: uint(row.reading_count),
         customer: row.customer,
     };
-    line.problems = line.find_problems(uint(row.code_expires_ms) < now.0);
+    line.problems = line.find_problems(row.code_expires_ms.is_some_and(|expires_ms| uint(expires_ms) < now.0));
     line
 }
 
@@ -209,7 +210,8 @@ impl AdminStore {
         let of_sites =
             if is_all { "" } else { "AND site IN (SELECT key FROM sites WHERE $1 IS NULL OR folded = $1)" };
         let sql = format!(
-            "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.code_expires_ms, s.cluster_name, s.enrolled_at_ms,
+            "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.cluster_name, s.enrolled_at_ms,
+                    CASE WHEN length(s.code_sha256) > 0 THEN s.code_expires_ms END AS code_expires_ms,
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
                     s.clock_off_ms, s.overdue_after_ms, c.epoch, c.through, l.site AS link,
                     CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,

@@ -1,5 +1,7 @@
 //! Tests of the managed flag and the equipment ID: forms, API, import, scope, audit, and how they follow a device.
 
+mod fleet;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quire_admin::equipment::{EquipmentEdit, EquipmentQuery, equipment, set_equipment};
@@ -129,7 +131,7 @@ async fn an_import_previews_then_changes_and_names_each_row_that_it_does_not_use
 async fn the_device_export_can_be_edited_and_imported() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, operator) = dealer(dir.path()).await;
-    for (device, id) in [("a", "=7"), ("b", "0042"), ("c", "old"), ("e", "old")] {
+    for (device, id) in [("a", "=7"), ("b", "0042"), ("c", "old"), ("e", "old2")] {
         let line = format!("PATCH /api/v1/sites/A%2FS/devices/{device}/equipment");
         operator.expect(200, &line, &json!({ "equipment_id": id }).to_string()).await;
     }
@@ -141,7 +143,7 @@ async fn the_device_export_can_be_edited_and_imported() {
         result["not_used"] == 1 && result.to_string().contains("`0042` without its leading zeros"),
         "{result}"
     );
-    assert_eq!(records(&admin.store).await, ["a true =7", "b true 0042", "c true new", "e true new"]);
+    assert_eq!(records(&admin.store).await, ["a true =7", "b true 0042", "c true new", "e true new2"]);
     admin.stop().await;
 }
 

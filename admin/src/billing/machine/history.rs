@@ -126,6 +126,11 @@ impl MeterHistory {
         self.counted(since_ms).or_else(|| self.first_after(since_ms))
     }
 
+    /// The imported meter up to which another tool has billed, unless the machine was placed before it.
+    pub(crate) fn opening(&self) -> Option<&Tally> {
+        self.typed.opening.as_ref().filter(|opening| self.placements.first().is_none_or(|first| opening.at_ms < first.meter.at_ms))
+    }
+
     /// Divides the usage from `start` to a period's end. Parts without pages are kept only if the source is `expected`, and
     /// held the machine in the period.
     pub(crate) fn parts(&self, mut start: MarkedTally, period: Period, expected: bool) -> Vec<UsagePart> {

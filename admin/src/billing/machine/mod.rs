@@ -12,6 +12,6 @@ pub mod list;
 pub(super) mod load;
 pub mod placement;
 pub(crate) mod refresh;
-pub(super) mod sources;
+pub(crate) mod sources;
 #[cfg(test)]
 mod tests;

@@ -28,7 +28,7 @@ const CHANGED_FAMILIES_SQL: &str = concat!(
 /// Registers new devices, and derives the placements that new meters change, for all customers.
 pub(crate) async fn refresh_machines(store: &AdminStore) -> Result<(), AdminStoreError> {
     adopt_manual_devices(store).await?;
-    for _ in 0..MAX_ROUNDS {
+    for round in 0..MAX_ROUNDS {
         let stale =
             sqlx::query("SELECT 1 FROM machine_sources WHERE stale_ms IS NOT NULL AND placed_ms = 0 LIMIT 1");
         let is_stale = stale.fetch_optional(&store.read).await?.is_some();
@@ -40,6 +40,9 @@ pub(crate) async fn refresh_machines(store: &AdminStore) -> Result<(), AdminStor
             tx.commit().await?;
         }
         if is_complete {
+            if round > 0 {
+                adopt_manual_devices(store).await?;
+            }
             break;
         }
     }

@@ -9,7 +9,8 @@ use utoipa_axum::routes;
 
 use crate::billing::changes::{self, ChangeDate};
 use crate::clock;
-use crate::console::equipment::{MAX_IMPORT_BYTES, MAX_SELECTION_BYTES, read_file};
+use crate::console::equipment::MAX_SELECTION_BYTES;
+use crate::console::upload::{ImportTurn, MAX_IMPORT_BYTES};
 use crate::console::error::AdminApiError;
 use crate::console::list::{ListRequest, ListResult, PageParams};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
@@ -18,7 +19,7 @@ use crate::equipment::{
     EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, equipment_of, set_equipment,
 };
 use crate::list::ListFilter;
-use crate::model::ActionError;
+use crate::equipment::sheet::read_sheet;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -107,14 +108,13 @@ struct EquipmentFile {
 
 /// Import managed flags and equipment IDs from a spreadsheet, by serial number.
 #[utoipa::path(post, path = "/api/v1/equipment/import", tag = "equipment", request_body = EquipmentFile,
-    responses((status = 200, description = "The changes, and the rows that were not used", body = EquipmentImport)))]
+    responses((status = 200, description = "The changes, and the rows that were not used", body = EquipmentImport),
+              (status = 409, description = "Another import is running", body = ApiErrorBody)))]
 async fn import_equipment(
     caller: AdminCaller,
-    Json(mut body): Json<EquipmentFile>,
+    turn: ImportTurn,
+    Json(body): Json<EquipmentFile>,
 ) -> Result<Json<EquipmentImport>, AdminApiError> {
-    body.file.retain(|c| !c.is_ascii_whitespace());
-    let file = data_encoding::BASE64.decode(body.file.as_bytes());
-    let file = file.map_err(|error| ActionError::Invalid(format!("`file` is not in base64: {error}")))?;
-    let rows = read_file(file).await.map_err(ActionError::Invalid)?;
+    let rows = turn.read_base64(body.file, read_sheet).await?;
     Ok(Json(import::import_equipment(&caller.store, &rows, !body.preview).await?))
 }

@@ -38,12 +38,12 @@ impl<T: Serialize> TableView<T> {
         let (sort, terms) = (sort.unwrap_or_default(), quire_web::search::terms(address.value("q")));
         let is_match = |text: String| terms.iter().all(|term| text.contains(term));
         let with_json = rows.into_iter().map(|row| (serde_json::to_value(&row).unwrap_or_default(), row));
-        let mut rows: Vec<(Value, T)> =
-            with_json.filter(|(json, _)| terms.is_empty() || is_match(search_text(json))).collect();
+        let matching = with_json.filter(|(json, _)| terms.is_empty() || is_match(search_text(json)));
+        let mut rows: Vec<(Value, T)> = matching.map(|(json, row)| (json[sort].clone(), row)).collect();
         if address.is_descending() {
-            rows.sort_by_cached_key(|(json, _)| Reverse(sort_key(&json[sort])));
+            rows.sort_by_cached_key(|(value, _)| Reverse(sort_key(value)));
         } else {
-            rows.sort_by_cached_key(|(json, _)| sort_key(&json[sort]));
+            rows.sort_by_cached_key(|(value, _)| sort_key(value));
         }
         let rows = rows.into_iter().map(|(_, row)| row).collect();
         Ok(TableView { rows, address, columns, store: list.store().clone() })

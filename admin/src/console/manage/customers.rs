@@ -14,9 +14,11 @@ use crate::list::columns::CUSTOMERS;
 use crate::model::SiteLine;
 use crate::model::href::{percent_encode, site_href};
 use crate::store::customers::CustomerLine;
+use crate::store::details::AccountDetails;
+use crate::console::manage::details::visible;
 
 const COLUMNS: &[TableColumn] =
-    &[("customer", "Customer", ""), ("sites", "Sites", "number"), ("devices", "Devices", "number")];
+    &[("customer", "Customer", ""), ("account_number", "Account number", "extra"), ("sites", "Sites", "number"), ("devices", "Devices", "number")];
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -71,6 +73,7 @@ async fn add(caller: AdminCaller, list: ListRequest, Form(form): Form<NameForm>)
 struct CustomerPage {
     frame: PageFrame,
     customer: CustomerLine,
+    details: AccountDetails,
     href: String,
     /// The latest registration of each name, revoked ones last.
     sites: Vec<SiteLine>,
@@ -88,6 +91,7 @@ async fn customer_page(caller: &AdminCaller, name: &str) -> Result<CustomerPage,
         frame: caller.frame(),
         href: customer_href(&customer.name),
         sites: all.iter().filter(is_latest).cloned().collect(),
+        details: visible(caller, caller.store.customer_details(name).await?),
         typed: customer.name.clone(),
         problem: String::new(),
         customer,

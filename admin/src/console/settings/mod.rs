@@ -130,7 +130,7 @@ fn check_text(text: &str, is_addition: bool) -> Result<(), BadSettings> {
     let Err(mut bad) = check_settings(text) else { return Ok(()) };
     let depends_on_site = |problem: &SettingsProblem| {
         let is_incomplete = problem.reason.starts_with("is missing") || problem.reason.contains("both");
-        problem.reason.contains("[mail]") || (problem.key.starts_with("mail") && is_incomplete)
+        problem.key.starts_with("mail") && is_incomplete
     };
     bad.problems.retain(|problem| !(is_addition && depends_on_site(problem)));
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }

@@ -23,6 +23,7 @@ use crate::clock;
 use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::pages::find_site;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::import::networks::{ProposedNetwork, proposed_networks};
 use crate::jobs::{SiteStatus, site_status};
 use crate::model::SiteLine;
 use crate::model::href::site_href;
@@ -31,7 +32,7 @@ use crate::privacy::{SitePrivacy, site_privacy_by_name};
 type SiteResult = Result<Response, PageError>;
 
 /// The sub-navigation: the path below the site's, the label, and whether only admins see it.
-const TABS: [(&str, &str, bool); 8] = [
+const TABS: [(&str, &str, bool); 9] = [
     ("", "Overview", false),
     ("/devices", "Devices", false),
     ("/networks", "Networks", false),
@@ -39,6 +40,7 @@ const TABS: [(&str, &str, bool); 8] = [
     ("/profiles", "Profiles", false),
     ("/jobs", "Jobs", false),
     ("/settings", "Settings", false),
+    ("/details", "Details", false),
     ("/manage", "Manage", true),
 ];
 
@@ -85,6 +87,8 @@ pub(super) struct SiteHeader {
     /// The job of the button that led here.
     pub(super) followed: Option<JobView>,
     pub(super) can_operate: bool,
+    /// The networks of imported machines, on the pages that offer them.
+    pub(super) proposed: Vec<ProposedNetwork>,
 }
 
 impl SiteHeader {
@@ -105,6 +109,10 @@ impl SiteHeader {
             now: clock::now(),
             back: format!("{href}{tab}"),
             can_operate: caller.can_operate(),
+            proposed: match tab {
+                "" | "/networks" if caller.can_operate() => proposed_networks(&caller.store, site.key).await?,
+                _ => Vec::new(),
+            },
             site,
             href,
             tab,

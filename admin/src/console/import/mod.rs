@@ -1,0 +1,142 @@
+//! The pages that import a fleet from another tool, and compare it with what sites find. `api` offers the same.
+
+mod api;
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use axum::extract::Multipart;
+use axum::extract::multipart::MultipartRejection;
+use clap::ValueEnum as _;
+use quire_web::Notice;
+
+use crate::clock;
+use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView};
+use crate::console::pages::{FormResult, refuse_at, render};
+use crate::console::upload::{ImportTurn, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::import::report::{ImportComparison, ImportFinding, REPORT_COLUMNS, compare_import};
+use crate::import::{FleetImport, FleetImportRow, ROW_COLUMNS, import_fleet, read_fleet};
+use crate::model::ActionError;
+use crate::model::choice::{parse_choice, word_of};
+use crate::model::href::{device_href, site_href};
+use crate::sheet::{SheetColumn, SheetHeading};
+
+const IMPORT_PATH: &str = "/import";
+const DATE_ORDERS: [(&str, &str); 3] = [("", "Not chosen"), ("day-first", "01/06/2026 is 1 June"), ("month-first", "01/06/2026 is January 6")];
+const REPORT_HEADS: &[TableColumn] = &[
+    ("serial", "Machine", ""),
+    ("customer", "Customer", ""),
+    ("state", "Result", ""),
+    ("imported_total", "Imported meter", "number extra"),
+    ("read_total", "Latest reading", "number extra"),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default()
+        .get(IMPORT_PATH, RouteAccess::Admin, choose_file)
+        .post(IMPORT_PATH, RouteAccess::Admin, submit)
+        .body_limit(MAX_IMPORT_BYTES)
+        .get("/import/report", RouteAccess::Operator, report)
+        .merge(api::routes())
+}
+
+#[derive(Default, Template)]
+#[template(path = "import/file.html")]
+struct ImportPage {
+    frame: PageFrame,
+    /// The packed file; empty until one is chosen.
+    rows: String,
+    headings: Vec<SheetHeading>,
+    /// The columns that the user has chosen, by heading.
+    assigned: BTreeMap<String, SheetColumn>,
+    date_order: String,
+    result: Option<FleetImport>,
+    problem: String,
+}
+
+fn column_label(column: SheetColumn) -> String {
+    sentence(column.noun()).trim_end_matches('.').to_owned()
+}
+
+impl ImportPage {
+    /// The first rows that are not used, or the first that change something.
+    fn listed(&self, with_problem: bool) -> Vec<&FleetImportRow> {
+        let rows = self.result.iter().flat_map(|result| &result.rows);
+        rows.filter(|row| row.problem.is_some() == with_problem).take(LISTED_ROWS).collect()
+    }
+
+    /// Value, label and selection of a heading's options. The one that was recognised has no value, so it stays automatic.
+    fn options(&self, heading: &SheetHeading) -> Vec<(String, String, bool)> {
+        let option = |column: &SheetColumn| {
+            let is_selected = *column == heading.column;
+            let is_automatic = is_selected && !self.assigned.contains_key(&heading.heading);
+            (if is_automatic { String::new() } else { word_of(column) }, column_label(*column), is_selected)
+        };
+        SheetColumn::value_variants().iter().map(option).collect()
+    }
+
+    /// Identifies the choices that a preview was made with.
+    fn choices(&self) -> String {
+        data_encoding::HEXLOWER.encode(&crate::secret::sha256(format!("{:?} {}", self.assigned, self.date_order).as_bytes()))
+    }
+
+    fn is_applied(&self) -> bool {
+        self.result.as_ref().is_some_and(|result| result.applied)
+    }
+}
+
+async fn choose_file(caller: AdminCaller) -> FormResult {
+    render(&ImportPage { frame: caller.frame(), ..ImportPage::default() })
+}
+
+async fn submit(caller: AdminCaller, turn: ImportTurn, form: Result<Multipart, MultipartRejection>) -> FormResult {
+    let mut form = match UploadForm::receive(form.ok()).await {
+        Ok(form) => form,
+        Err(why) => return refuse_at(IMPORT_PATH, ActionError::Invalid(why)),
+    };
+    let mut page = ImportPage { frame: caller.frame(), date_order: form.one("date_order").to_owned(), ..ImportPage::default() };
+    for (heading, column) in form.all("heading").zip(form.all("column")) {
+        page.assigned.extend(parse_choice::<SheetColumn>("column", column)?.map(|column| (heading.to_owned(), column)));
+    }
+    let assigned = page.assigned.clone();
+    let (sheet, rows) = match form.read(&turn, move |file| read_fleet(file, &assigned)).await {
+        Ok((Ok(sheet), rows)) => (sheet, rows),
+        Ok((Err(refusal), _)) if refusal.headings.is_empty() => return Ok(Notice::error(sentence(&refusal.why)).redirect(IMPORT_PATH)),
+        Ok((Err(refusal), rows)) => return render(&ImportPage { rows, headings: refusal.headings, problem: sentence(&refusal.why), ..page }),
+        Err(why) => return refuse_at(IMPORT_PATH, ActionError::Invalid(why)),
+    };
+    let mut apply = form.one("action") == "import";
+    if apply && form.one("previewed") != page.choices() {
+        (apply, page.problem) = (false, "You have changed the columns. Check this new preview, then import.".to_owned());
+    }
+    let mut result = import_fleet(&caller.store, sheet, parse_choice("date_order", &page.date_order)?, apply, clock::now()).await?;
+    if form.one("action") == "download" {
+        return CsvDownload::of(&caller.store, "import", ROW_COLUMNS, &result.rows);
+    }
+    render(&ImportPage { rows, headings: std::mem::take(&mut result.columns), result: Some(result), ..page })
+}
+
+#[derive(Template)]
+#[template(path = "import/report.html")]
+struct ReportPage {
+    frame: PageFrame,
+    /// The address and the label of each state's list, and whether it is shown.
+    tabs: Vec<(String, String, bool)>,
+    table: TableView<ImportComparison>,
+}
+
+async fn report(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let chosen: Option<ImportFinding> = parse_choice("state", list.address.value("state"))?;
+    let mut lines = list.scope.keep(compare_import(list.store()).await?).await?;
+    let tab = |state: Option<ImportFinding>| {
+        let count = lines.iter().filter(|line| state.is_none_or(|state| state == line.state)).count() as u64;
+        let label = format!("{} ({})", state.map_or("All", |state| state.look().0), quire_web::grouped(&count));
+        let href = list.address.href(&[("state", state.as_ref().map(word_of).unwrap_or_default().as_str())]);
+        (count > 0).then_some((href, label, state == chosen))
+    };
+    let tabs = [None].into_iter().chain(ImportFinding::value_variants().iter().copied().map(Some)).filter_map(tab).collect();
+    lines.retain(|line| chosen.is_none_or(|state| state == line.state));
+    let page = ReportPage { frame: caller.frame(), tabs, table: TableView::new(lines, &list, REPORT_HEADS).await? };
+    page.table.export("import-report", REPORT_COLUMNS)?.map_or_else(|| render(&page), Ok)
+}

@@ -1,0 +1,122 @@
+//! The stored machines in scope, by serial number.
+//!
+//! Devices of revoked registrations count too: a machine that a replaced collector has billed must not get a new opening meter.
+
+use std::collections::HashSet;
+
+use futures::TryStreamExt as _;
+
+use crate::billing::manual_devices::is_manual;
+use crate::database::AdminStoreError;
+use crate::import::rows::OpeningMeter;
+use crate::model::tally;
+use crate::sheet::values::serial_key;
+use crate::store::AdminStore;
+
+const DEVICES_SQL: &str = "SELECT d.site, d.id, d.serial, d.model, coalesce(e.managed, 1) AS managed, e.equipment_id,
+        d.expired_at_ms + coalesce(m.role, 0) AS away, b.tally AS billed,
+        (SELECT count(*) FROM placements p WHERE p.source = m.key) AS placements, t.day, t.at_ms, t.total, t.mono, t.color
+     FROM (SELECT site, id, serial, CAST(NULL AS TEXT) AS model, expired_at_ms FROM devices
+           UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
+     JOIN sites s ON s.key = d.site
+     LEFT JOIN equipment e ON e.site = d.site AND e.device = d.id
+     LEFT JOIN machine_sources m ON m.site = d.site AND m.device = d.id
+     LEFT JOIN billed b ON b.site = d.site AND b.device = d.id
+     LEFT JOIN typed_meters t ON t.site = d.site AND t.device = d.id AND t.opening = 1";
+
+#[derive(sqlx::FromRow)]
+struct DeviceRow {
+    site: i64,
+    id: String,
+    serial: Option<String>,
+    model: Option<String>,
+    managed: i64,
+    equipment_id: Option<String>,
+    away: i64,
+    billed: Option<Vec<u8>>,
+    placements: i64,
+    day: Option<String>,
+    at_ms: Option<i64>,
+    total: Option<i64>,
+    mono: Option<i64>,
+    color: Option<i64>,
+}
+
+impl DeviceRow {
+    fn opening(&self) -> Option<OpeningMeter> {
+        Some(OpeningMeter { day: self.day.as_ref()?.parse().ok()?, at_ms: self.at_ms?, total: self.total?, mono: self.mono, color: self.color })
+    }
+}
+
+/// A reported or manual device.
+pub(super) struct KnownDevice {
+    /// Its serial number by [`serial_key`]; empty without one.
+    pub(super) key: String,
+    pub(super) registration: i64,
+    pub(super) id: String,
+    /// Of a manual device.
+    pub(super) model: Option<String>,
+    pub(super) managed: bool,
+    pub(super) equipment_id: Option<String>,
+    /// It has expired, or its machine is billed elsewhere.
+    pub(super) is_away: bool,
+    /// Pages of it are on a final bill, or are divided between placements.
+    pub(super) is_billed: bool,
+    pub(super) opening: Option<OpeningMeter>,
+}
+
+impl KnownDevice {
+    pub(super) fn is_manual(&self) -> bool {
+        is_manual(&self.id)
+    }
+}
+
+/// What the plan of an import compares with.
+pub(super) struct KnownMachines {
+    /// By key.
+    pub(super) devices: Vec<KnownDevice>,
+    /// Key, registration and address of the machines of earlier imports, in order.
+    imported: Vec<(String, i64, Option<String>)>,
+    /// Registration, device and day of the meters that users typed in open periods.
+    pub(super) typed_days: HashSet<(i64, String, String)>,
+}
+
+impl KnownMachines {
+    pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
+        let (mut rows, mut devices) = (sqlx::query_as::<_, DeviceRow>(store.scoped(DEVICES_SQL)).fetch(&store.read), Vec::new());
+        while let Some(row) = rows.try_next().await? {
+            let has_pages = row.billed.as_deref().is_some_and(|billed| tally::decode(billed).stands.iter().any(|stand| stand.used > 0));
+            devices.push(KnownDevice {
+                opening: row.opening(),
+                key: row.serial.as_deref().map(serial_key).unwrap_or_default(),
+                registration: row.site,
+                id: row.id,
+                model: row.model,
+                managed: row.managed == 1,
+                equipment_id: row.equipment_id,
+                is_away: row.away != 0,
+                is_billed: has_pages || row.placements > 0,
+            });
+        }
+        drop(rows);
+        devices.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        let imported = store.scoped("SELECT i.serial_key, i.site, i.address FROM imported_machines i JOIN sites s ON s.key = i.site");
+        let mut imported: Vec<(String, i64, Option<String>)> = sqlx::query_as(imported).fetch(&store.read).try_collect().await?;
+        imported.sort_unstable();
+        let typed = store.scoped("SELECT t.site, t.device, t.day FROM typed_meters t JOIN sites s ON s.key = t.site WHERE t.opening = 0 AND t.locked = 0");
+        let typed_days = sqlx::query_as::<_, (i64, String, String)>(typed).fetch(&store.read).try_collect().await?;
+        Ok(KnownMachines { devices, imported, typed_days })
+    }
+
+    /// The devices with a serial number.
+    pub(super) fn with_key(&self, key: &str) -> &[KnownDevice] {
+        let from = &self.devices[self.devices.partition_point(|device| device.key.as_str() < key)..];
+        &from[..from.partition_point(|device| device.key == key)]
+    }
+
+    /// The address of a machine that was imported before, which may be empty.
+    pub(super) fn imported_address(&self, key: &str, site: i64) -> Option<&str> {
+        let at = self.imported.binary_search_by(|it| (it.0.as_str(), it.1).cmp(&(key, site))).ok()?;
+        Some(self.imported[at].2.as_deref().unwrap_or_default())
+    }
+}

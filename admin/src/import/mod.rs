@@ -1,0 +1,168 @@
+//! The import of customers, sites, machines and their opening meters from another tool's spreadsheet.
+//!
+//! `known` loads what is stored, and `rows` parses the file's rows. `places` and `plan` decide what changes, without I/O, and
+//! `write` stores that. `report` compares the imported machines with what sites find, and `networks` proposes where to search.
+//!
+//! A machine that its site does not report yet becomes a manual device. Its meter is a typed meter that is marked as the
+//! opening one, so both follow the machine as all manual devices and typed meters do.
+//!
+//! Invariant: every row is counted once, as changed, unchanged or not used. The rows of one machine are used together or not
+//! at all, an empty cell changes nothing, and importing a file again changes nothing.
+
+mod known;
+pub mod networks;
+mod places;
+mod plan;
+pub mod report;
+mod rows;
+mod write;
+
+use std::collections::BTreeMap;
+
+use quire_proto::id::Millis;
+use quire_proto::input::normalize_name;
+use quire_web::columns::Column;
+use quire_web::counted;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::billing::calendar::lock_billing;
+use crate::billing::machine::refresh::refresh_machines;
+use crate::import::known::KnownMachines;
+use crate::import::places::ImportPlaces;
+use crate::model::ActionError;
+use crate::sheet::{self, SheetColumn, SheetHeading, SheetRefusal, SheetRules, Spreadsheet};
+use crate::store::AdminStore;
+use crate::store::sites::lock_site;
+
+/// The columns of [`FleetImportRow`] in tables and CSV.
+pub(crate) const ROW_COLUMNS: &[Column] =
+    &[("SHEET", "sheet"), ("ROW", "row"), ("CUSTOMER", "customer"), ("SITE", "site"), ("SERIAL", "serial"), ("CHANGE", "change"), ("NOT USED BECAUSE", "problem")];
+
+/// How to read a date such as 01/06/2026.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImportDateOrder {
+    /// 1 June
+    DayFirst,
+    /// January 6
+    MonthFirst,
+}
+
+/// What an import did, or would do.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct FleetImport {
+    /// False for a preview.
+    pub applied: bool,
+    /// New customers.
+    pub customers: u64,
+    /// New sites.
+    pub sites: u64,
+    /// New machines.
+    pub machines: u64,
+    /// Opening meters that are set or replaced.
+    pub meters: u64,
+    /// How many rows change something.
+    pub changed: u64,
+    /// How many rows say what is stored already, or what another row says.
+    pub unchanged: u64,
+    /// How many rows are not used.
+    pub not_used: u64,
+    /// The file's headings, and what is read from each.
+    pub columns: Vec<SheetHeading>,
+    /// The columns and sheets that are not used, and what else needs a look.
+    pub notes: Vec<String>,
+    /// The rows that change something or are not used, in the order of the file.
+    pub rows: Vec<FleetImportRow>,
+}
+
+/// A row that changes something or is not used.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct FleetImportRow {
+    /// The sheet of a workbook.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub sheet: String,
+    /// Its number, as a spreadsheet shows it.
+    pub row: u32,
+    /// As the file has it.
+    pub customer: String,
+    /// As the file has it.
+    pub site: String,
+    /// As the file has it.
+    pub serial: String,
+    /// What it changes, in words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change: Option<String>,
+    /// Why it is not used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+impl FleetImport {
+    /// The counts in two sentences.
+    pub(crate) fn summary(&self) -> String {
+        let [changed, unchanged, not_used] = [self.changed, self.unchanged, self.not_used].map(|rows| counted(&rows, "row"));
+        format!(
+            "{} {}, {}, {} and {}. {changed} with a change, {unchanged} without, {not_used} not used.",
+            if self.applied { "Added" } else { "Would add" },
+            counted(&self.customers, "customer"),
+            counted(&self.sites, "site"),
+            counted(&self.machines, "machine"),
+            counted(&self.meters, "opening meter"),
+        )
+    }
+}
+
+/// Reads a file, with the columns that the user has assigned to headings.
+pub(crate) fn read_fleet(file: &[u8], assigned: &BTreeMap<String, SheetColumn>) -> Result<Spreadsheet, SheetRefusal> {
+    use SheetColumn::{Customer, Device, Serial, Site};
+    let key = |heading: &str| normalize_name(heading).to_lowercase();
+    let rules = SheetRules {
+        recognize: |heading| sheet::column_of(heading).filter(|column| *column != Device),
+        is_header: |columns| columns.len() > 1 && columns.iter().any(|column| matches!(column, Customer | Site | Serial)),
+        needs: "a row with the heading `Customer`, `Site` or `Serial Number`, and one more known heading",
+        assigned: &assigned.iter().map(|(heading, column)| (key(heading), *column)).collect(),
+    };
+    let sheet = match sheet::read(file, &rules) {
+        // A plain list of customers. Elsewhere, `Customer` alone is a label in a title.
+        Err(refusal) if matches!(&refusal.headings[..], [only] if only.column == Customer) => {
+            sheet::read(file, &SheetRules { is_header: |columns| columns == [Customer], ..rules })?
+        }
+        outcome => outcome?,
+    };
+    let is_missing = |heading: &str| !sheet.headings.iter().any(|own| own.heading.to_lowercase() == key(heading));
+    match assigned.keys().find(|heading| is_missing(heading)) {
+        Some(heading) => Err(SheetRefusal { why: format!("the file has no heading `{heading}`: check its spelling"), headings: sheet.headings }),
+        None => Ok(sheet),
+    }
+}
+
+/// Compares a file with the customers in scope. With `apply`, it makes all changes in one transaction.
+pub(crate) async fn import_fleet(
+    store: &AdminStore,
+    sheet: Spreadsheet,
+    date_order: Option<ImportDateOrder>,
+    apply: bool,
+    now: Millis,
+) -> Result<FleetImport, ActionError> {
+    Box::pin(refresh_machines(store)).await?;
+    let mut tx = None;
+    if apply {
+        // Between the plan and its commit, no period becomes final, no device is adopted and no other import runs.
+        let tx = tx.insert(store.begin_account_change().await?);
+        lock_billing(tx).await?;
+        let sites: Vec<i64> = sqlx::query_scalar(store.scoped("SELECT key FROM sites ORDER BY key")).fetch_all(&mut **tx).await?;
+        for site in sites {
+            lock_site(tx, site).await?;
+        }
+    }
+    let (places, known) = (ImportPlaces::load(store).await?, KnownMachines::load(store).await?);
+    let planning = tokio::task::spawn_blocking(move || plan::plan(sheet, places, &known, date_order, now));
+    let mut plan = planning.await.map_err(|_| ActionError::Conflict("the import was interrupted, and nothing is saved".to_owned()))?;
+    if let Some(mut tx) = tx {
+        Box::pin(write::write(store, &mut tx, &mut plan, now)).await?;
+        tx.commit().await?;
+        store.notify_changed();
+    }
+    Ok(FleetImport { applied: apply, ..plan.result })
+}

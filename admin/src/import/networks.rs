@@ -1,0 +1,50 @@
+//! The networks that are proposed for a site, from the addresses of its imported machines.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::database::AdminStoreError;
+use crate::jobs::site_status;
+use crate::store::AdminStore;
+
+/// A network in which imported machines had their addresses.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ProposedNetwork {
+    /// In CIDR notation.
+    pub network: String,
+    /// The imported machines in it.
+    pub machines: u64,
+}
+
+/// The /24 of a private IPv4 address. The neighbours of any other address may belong to strangers, so it stands alone.
+fn network_of(address: IpAddr) -> Option<IpNet> {
+    match address.to_canonical() {
+        any if any.is_unspecified() || any.is_multicast() => None,
+        IpAddr::V4(v4) if v4.is_link_local() || v4.is_broadcast() => None,
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => None,
+        IpAddr::V4(v4) if v4.is_private() => IpNet::new(v4.into(), 24).ok().map(|network| network.trunc()),
+        other => Some(other.into()),
+    }
+}
+
+/// The networks of a site's imported addresses that it neither searches nor has refused.
+pub(crate) async fn proposed_networks(store: &AdminStore, site: i64) -> Result<Vec<ProposedNetwork>, AdminStoreError> {
+    let addresses = sqlx::query_scalar("SELECT address FROM imported_machines WHERE site = $1 AND address IS NOT NULL");
+    let addresses: Vec<String> = addresses.bind(site).fetch_all(&store.read).await?;
+    if addresses.is_empty() {
+        return Ok(Vec::new());
+    }
+    let reported = site_status(store, site).await?.and_then(|status| status.report).map(|report| report.networks).unwrap_or_default();
+    let parse = |text: &str| text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
+    let decided: Vec<IpNet> = reported.iter().filter(|line| line.state != "proposed").filter_map(|line| parse(&line.network)).collect();
+    let addresses = addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+    let mut networks = BTreeMap::<IpNet, u64>::new();
+    for network in addresses.filter(|address| !decided.iter().any(|network| network.contains(address))).filter_map(network_of) {
+        *networks.entry(network).or_default() += 1;
+    }
+    Ok(networks.into_iter().map(|(network, machines)| ProposedNetwork { network: network.to_string(), machines }).collect())
+}

@@ -1,0 +1,274 @@
+//! The customers and sites of an import: those in scope, and those that the file adds.
+
+use std::collections::HashMap;
+
+use jiff::tz::TimeZone;
+use quire_proto::input::{fold_word, same_name};
+
+use crate::database::{AdminStoreError, fold_case};
+use crate::import::rows::RowGroup;
+use crate::sheet::SheetColumn;
+use crate::sheet::values::check_identifier;
+use crate::store::AdminStore;
+use crate::store::customers::checked_name;
+use crate::store::details::{AccountDetails, DetailsOwner};
+
+/// Limit on the customers and sites that one import adds. Further rows are not used.
+const MAX_NEW_PLACES: usize = 10_000;
+
+/// A customer or a site.
+#[derive(Clone, Default)]
+pub(super) struct ImportPlace {
+    /// `None` until it is stored. For a site, that of its latest registration.
+    pub(super) key: Option<i64>,
+    /// For a site, the name within its customer.
+    pub(super) name: String,
+    /// For a site, the index of its customer.
+    pub(super) customer: usize,
+    /// The contract has ended, or the site is revoked.
+    is_closed: bool,
+    zone: Option<TimeZone>,
+    pub(super) details: AccountDetails,
+    pub(super) has_new_details: bool,
+    /// The rows that gave the account number, the address and the notes.
+    given_in: [Option<String>; 3],
+}
+
+/// A copy of a place, which is kept only if the whole row can be used.
+pub(super) struct PlaceDraft {
+    /// `None` for one that this row adds.
+    pub(super) index: Option<usize>,
+    pub(super) place: ImportPlace,
+    changes: Vec<String>,
+}
+
+impl PlaceDraft {
+    fn of(places: &[ImportPlace], index: usize) -> Self {
+        PlaceDraft { index: Some(index), place: places[index].clone(), changes: Vec::new() }
+    }
+
+    fn new(what: &str, name: &str) -> Result<Self, String> {
+        let name = checked_name(what, name).map_err(|error| error.to_string())?;
+        Ok(PlaceDraft { index: None, place: ImportPlace { name, ..ImportPlace::default() }, changes: vec![format!("new {what}")] })
+    }
+
+    /// Takes the values that a row gives. Contacts are added; other values must agree with those of earlier rows.
+    fn merge(&mut self, account: Option<&str>, given: AccountDetails, row: &str) -> Result<(), String> {
+        let (ImportPlace { name, details, given_in, .. }, before) = (&mut self.place, self.changes.len());
+        if let Some(account) = account {
+            check_identifier("account number", account, details.account_number.as_deref())?;
+        }
+        let fields = [
+            ("account number", &mut details.account_number, account.map(str::to_owned)),
+            ("address", &mut details.address, given.address),
+            ("notes", &mut details.notes, given.notes),
+        ];
+        for ((what, own, value), first) in fields.into_iter().zip(given_in) {
+            let Some(value) = value else { continue };
+            match first {
+                Some(first) if own.as_deref().is_some_and(|own| own != value && fold_word(own) != fold_word(&value)) => {
+                    return Err(format!("the row disagrees with {first} on the {what} of `{name}`: correct one"));
+                }
+                Some(_) => continue,
+                None => *first = Some(row.to_owned()),
+            }
+            if own.as_ref() != Some(&value) {
+                self.changes.push(format!("{what} {}", value.replace('\n', ", ")));
+                *own = Some(value);
+            }
+        }
+        for contact in given.contacts {
+            let covers = |own: &Option<String>, given: &Option<String>| given.as_ref().is_none_or(|given| own.as_ref().is_some_and(|own| same_name(own, given)));
+            if !details.contacts.iter().any(|own| covers(&own.name, &contact.name) && covers(&own.email, &contact.email) && covers(&own.phone, &contact.phone)) {
+                let parts: Vec<&str> = [&contact.name, &contact.email, &contact.phone].into_iter().filter_map(Option::as_deref).collect();
+                self.changes.push(format!("contact {}", parts.join(", ")));
+                details.contacts.push(contact);
+            }
+        }
+        if self.changes.len() > before {
+            *details = std::mem::take(details).checked().map_err(|error| error.to_string())?;
+            self.place.has_new_details = true;
+        }
+        Ok(())
+    }
+
+    fn keep(self, places: &mut Vec<ImportPlace>, changes: &mut Vec<String>) -> usize {
+        changes.extend(self.changes);
+        match self.index {
+            Some(index) => places[index] = self.place,
+            None => places.push(self.place),
+        }
+        self.index.unwrap_or(places.len() - 1)
+    }
+}
+
+/// The customer and the site of a row.
+pub(super) struct RowPlace {
+    customer: PlaceDraft,
+    pub(super) site: Option<PlaceDraft>,
+}
+
+/// All customers and sites, with their indices by name in lower case.
+pub(super) struct ImportPlaces {
+    pub(super) customers: Vec<ImportPlace>,
+    pub(super) sites: Vec<ImportPlace>,
+    customer_names: HashMap<String, usize>,
+    site_names: HashMap<String, Vec<usize>>,
+    registrations: HashMap<i64, usize>,
+    zone: TimeZone,
+    may_add_customers: bool,
+    added: usize,
+}
+
+impl ImportPlaces {
+    pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
+        let (mut details, mut customers) = (store.details(DetailsOwner::Customer, None).await?, Vec::new());
+        for line in store.customers().await? {
+            let (details, is_closed) = (details.remove(&line.key).unwrap_or_default(), line.ends_at.is_some());
+            customers.push(ImportPlace { key: Some(line.key), name: line.name, is_closed, zone: Some(line.zone), details, ..ImportPlace::default() });
+        }
+        let mut all = ImportPlaces {
+            customer_names: customers.iter().map(|it| fold_case(&it.name)).zip(0..).collect(),
+            customers,
+            sites: Vec::new(),
+            site_names: HashMap::new(),
+            registrations: HashMap::new(),
+            zone: store.zone(),
+            may_add_customers: store.is_unrestricted(),
+            added: 0,
+        };
+        let mut details = store.details(DetailsOwner::Site, None).await?;
+        let rows = store.scoped("SELECT key, customer, folded, coalesce(short_name, name), revoked_at_ms FROM sites ORDER BY key DESC");
+        let rows: Vec<(i64, i64, String, String, Option<i64>)> = sqlx::query_as(rows).fetch_all(&store.read).await?;
+        for (key, owner, folded, name, revoked) in rows {
+            let Some(customer) = all.customers.iter().position(|it| it.key == Some(owner)) else { continue };
+            let index = all.site_named(customer, &folded).unwrap_or(all.sites.len());
+            all.registrations.insert(key, index);
+            if index == all.sites.len() {
+                for name in Some(fold_case(&name)).filter(|short| *short != folded).into_iter().chain([folded]) {
+                    all.site_names.entry(name).or_default().push(index);
+                }
+                let details = details.remove(&key).unwrap_or_default();
+                all.sites.push(ImportPlace { key: Some(key), name, customer, is_closed: revoked.is_some(), details, ..ImportPlace::default() });
+            }
+        }
+        Ok(all)
+    }
+
+    /// The site to which a registration belongs.
+    pub(super) fn site_of(&self, registration: i64) -> Option<usize> {
+        self.registrations.get(&registration).copied()
+    }
+
+    /// How messages name a site.
+    pub(super) fn describe(&self, site: usize) -> String {
+        format!("`{}` of `{}`", self.sites[site].name, self.customers[self.sites[site].customer].name)
+    }
+
+    /// The time zone of a row's dates.
+    pub(super) fn zone<'a>(&'a self, place: &'a RowPlace) -> &'a TimeZone {
+        place.customer.place.zone.as_ref().unwrap_or(&self.zone)
+    }
+
+    fn sites_named(&self, name: &str) -> &[usize] {
+        self.site_names.get(&fold_case(name)).map_or(&[], Vec::as_slice)
+    }
+
+    fn site_named(&self, customer: usize, name: &str) -> Option<usize> {
+        self.sites_named(name).iter().copied().find(|site| self.sites[*site].customer == customer)
+    }
+
+    fn find_customer(&self, rows: RowGroup<'_>, current: Option<usize>) -> Result<PlaceDraft, String> {
+        if let Some(name) = rows.value(SheetColumn::Customer)? {
+            return match self.customer_names.get(&fold_case(name)) {
+                Some(index) => Ok(PlaceDraft::of(&self.customers, *index)),
+                None if self.may_add_customers => PlaceDraft::new("customer", name),
+                None => Err(format!("you have no customer `{name}`, and only an admin of all customers can add one")),
+            };
+        }
+        let named = rows.value(SheetColumn::Site)?.map_or(&[][..], |name| self.sites_named(name));
+        // An empty cell in a list of customers may mean "as above", so the site's name decides nothing there.
+        let only = named.first().copied().filter(|_| named.len() == 1 && !rows.has(SheetColumn::Customer));
+        let site = current.or(only).ok_or("the row names no customer: enter it in a column `Customer`")?;
+        Ok(PlaceDraft::of(&self.customers, self.sites[site].customer))
+    }
+
+    /// The site of a machine whose row names none: where it is, the customer's only site, or a new one with the customer's name.
+    fn implied_site(&self, rows: RowGroup<'_>, customer: &PlaceDraft, current: Option<usize>) -> Result<PlaceDraft, String> {
+        let is_own = |site: &usize| Some(self.sites[*site].customer) == customer.index;
+        if let Some(site) = current.filter(is_own) {
+            return Ok(PlaceDraft::of(&self.sites, site));
+        }
+        let mut own = (0..self.sites.len()).filter(|site| is_own(site) && !self.sites[*site].is_closed);
+        match (own.next(), own.next()) {
+            (None, _) => self.named_site(customer, &customer.place.name),
+            (Some(only), None) => Ok(PlaceDraft::of(&self.sites, only)),
+            _ => {
+                let fix = if rows.has(SheetColumn::Site) { "enter one" } else { "add a column `Site`" };
+                Err(format!("the row names no site, and `{}` has several: {fix}", customer.place.name))
+            }
+        }
+    }
+
+    fn named_site(&self, customer: &PlaceDraft, name: &str) -> Result<PlaceDraft, String> {
+        match customer.index.and_then(|customer| self.site_named(customer, name)) {
+            Some(site) => Ok(PlaceDraft::of(&self.sites, site)),
+            None => PlaceDraft::new("site", name),
+        }
+    }
+
+    /// The place of some rows, with their details. `current` is the site at which their machine is known.
+    pub(super) fn draft(&self, rows: RowGroup<'_>, is_machine: bool, current: Option<usize>) -> Result<RowPlace, String> {
+        let (mut customer, named) = (self.find_customer(rows, current)?, rows.value(SheetColumn::Site)?);
+        if customer.place.is_closed {
+            return Err(format!("the contract of `{}` is ended: resume it on the customer's page first", customer.place.name));
+        }
+        let site_account = rows.value(SheetColumn::SiteAccountNumber)?;
+        let mut site = match named {
+            Some(name) => Some(self.named_site(&customer, name)?),
+            None if is_machine || site_account.is_some() => Some(self.implied_site(rows, &customer, current)?),
+            None => None,
+        };
+        if self.added >= MAX_NEW_PLACES && site.as_ref().unwrap_or(&customer).index.is_none() {
+            return Err(format!("one import adds at most {MAX_NEW_PLACES} customers and sites: check the columns, or import the file again"));
+        }
+        let (mut details, row) = (rows.details()?, rows.0[0].place());
+        if let Some(site) = &mut site {
+            if site.place.is_closed {
+                return Err(format!("the site `{}` is revoked: add it again first", site.place.name));
+            }
+            site.merge(site_account, if named.is_some() { std::mem::take(&mut details) } else { AccountDetails::default() }, &row)?;
+        }
+        customer.merge(rows.value(SheetColumn::AccountNumber)?, details, &row)?;
+        Ok(RowPlace { customer, site })
+    }
+
+    /// Keeps a draft, and adds its changes to `changes`. Returns the index of its site.
+    pub(super) fn keep(&mut self, RowPlace { customer, site }: RowPlace, changes: &mut Vec<String>) -> Option<usize> {
+        if customer.index.is_none() {
+            self.customer_names.insert(fold_case(&customer.place.name), self.customers.len());
+            self.added += 1;
+        }
+        let (customer, mut site) = (customer.keep(&mut self.customers, changes), site?);
+        if site.index.is_none() {
+            self.site_names.entry(fold_case(&site.place.name)).or_default().push(self.sites.len());
+            self.added += 1;
+        }
+        site.place.customer = customer;
+        Some(site.keep(&mut self.sites, changes))
+    }
+
+    /// Notes on customers that share an account number, which may be one customer in two spellings.
+    pub(super) fn shared_accounts(&self) -> Vec<String> {
+        let (mut owners, mut notes) = (HashMap::<&str, &ImportPlace>::new(), Vec::new());
+        for customer in &self.customers {
+            if let Some(number) = &customer.details.account_number
+                && let Some(other) = owners.insert(number, customer)
+                && (customer.has_new_details || other.has_new_details)
+            {
+                notes.push(format!("`{}` and `{}` both have the account number `{number}`: are they one customer?", other.name, customer.name));
+            }
+        }
+        notes
+    }
+}

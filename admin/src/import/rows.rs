@@ -1,0 +1,201 @@
+//! Parsing of the cells that describe a machine, a meter, or the details of a customer or a site. No I/O.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use jiff::civil::{Date, Time};
+use jiff::tz::TimeZone;
+use quire_coordinator::identity::evidence::is_placeholder;
+use quire_proto::id::Millis;
+use quire_proto::input::{DateInput, parse_date, same_name};
+use quire_web::grouped_signed;
+
+use crate::billing::typed_meters::parse_count;
+use crate::equipment::checked_id;
+use crate::import::ImportDateOrder;
+use crate::model::choice::parse_managed;
+use crate::model::period::{self, DAY_MS};
+use crate::sheet::values::{check_identifier, without_zero_decimals};
+use crate::sheet::{SheetColumn, SheetRow, column_of};
+use crate::store::details::{AccountDetails, ContactPerson};
+
+/// No device has counted this much.
+const MAX_COUNT: i64 = 999_999_999_999;
+/// Tools write an earlier date, such as 1970, for a machine that they never read.
+const FIRST_YEAR: i16 = 2000;
+
+/// The last meter that the old tool billed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpeningMeter {
+    pub(super) day: Date,
+    pub(super) at_ms: i64,
+    pub(super) total: i64,
+    pub(super) mono: Option<i64>,
+    pub(super) color: Option<i64>,
+}
+
+impl OpeningMeter {
+    /// The time of day does not count: it depends on the time zone at the import.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        (self.day, self.total, self.mono, self.color) == (other.day, other.total, other.mono, other.color)
+    }
+}
+
+impl fmt::Display for OpeningMeter {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} on {}", grouped_signed(&self.total), self.day.strftime("%-d %b %Y"))?;
+        for (name, count) in [("mono", self.mono), ("colour", self.color)] {
+            if let Some(count) = count {
+                write!(out, ", {name} {}", grouped_signed(&count))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rows of one machine, or one row without a serial number. Never empty.
+#[derive(Clone, Copy)]
+pub(super) struct RowGroup<'a>(pub(super) &'a [&'a SheetRow]);
+
+impl<'a> RowGroup<'a> {
+    /// Adds the row to a problem that the group's other rows get too.
+    fn at(self, row: &SheetRow, why: String) -> String {
+        if self.0.len() > 1 { format!("in {}, {why}", row.place()) } else { why }
+    }
+
+    pub(super) fn check(self) -> Result<(), String> {
+        self.0.iter().find_map(|row| Some(self.at(row, row.problem?.to_owned()))).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn has(self, column: SheetColumn) -> bool {
+        self.0.iter().any(|row| row.has(column))
+    }
+
+    /// The value on which all rows agree that have one.
+    pub(super) fn value(self, column: SheetColumn) -> Result<Option<&'a str>, String> {
+        let mut found: Option<(&SheetRow, &str)> = None;
+        for row in self.0 {
+            let Some(value) = row.value(column).map_err(|why| self.at(row, why))? else { continue };
+            let (first, known) = *found.get_or_insert((row, value));
+            if column != SheetColumn::Serial && !same_name(known, value) {
+                let (one, other, what) = (first.place(), row.place(), column.noun());
+                return Err(format!("{one} and {other} have the same serial number, and disagree in the {what} column: keep one"));
+            }
+        }
+        Ok(found.map(|found| found.1))
+    }
+
+    /// The values of several columns as one line.
+    fn joined(self, columns: &[SheetColumn]) -> Result<String, String> {
+        let values = columns.iter().map(|column| self.value(*column)).collect::<Result<Vec<_>, _>>()?;
+        Ok(values.into_iter().flatten().flat_map(str::split_whitespace).collect::<Vec<_>>().join(" "))
+    }
+
+    /// The serial number of a machine that is not stored yet.
+    pub(super) fn check_new_serial(serial: &str) -> Result<(), String> {
+        check_identifier("serial number", serial, None)?;
+        if serial.chars().count() > 64 || serial.contains(char::is_control) {
+            return Err("a serial number is one line of at most 64 characters".to_owned());
+        }
+        if is_placeholder(serial) || column_of(serial).is_some() {
+            return Err(format!("`{serial}` is a placeholder: enter the machine's serial number"));
+        }
+        Ok(())
+    }
+
+    /// Make and model.
+    pub(super) fn title(self) -> Result<Option<String>, String> {
+        let (make, model) = (self.joined(&[SheetColumn::Make])?, self.joined(&[SheetColumn::Model])?);
+        let title = if model.to_lowercase().starts_with(&make.to_lowercase()) { model } else { format!("{make} {model}").trim().to_owned() };
+        if title.chars().count() > 128 || title.contains(char::is_control) {
+            return Err("make and model have at most 128 printable characters".to_owned());
+        }
+        Ok(Some(title).filter(|title| !title.is_empty()))
+    }
+
+    pub(super) fn managed(self) -> Result<Option<bool>, String> {
+        self.value(SheetColumn::Managed)?.map(parse_managed).transpose()
+    }
+
+    pub(super) fn equipment_id(self, stored: Option<&str>) -> Result<Option<String>, String> {
+        let checked = |id: &str| check_identifier("equipment ID", id, stored).and_then(|()| checked_id(id));
+        self.value(SheetColumn::EquipmentId)?.map(checked).transpose()
+    }
+
+    /// Address, contact and notes.
+    pub(super) fn details(self) -> Result<AccountDetails, String> {
+        use SheetColumn::{Address, City, Contact, Country, Email, Notes, Phone, PostalCode, Region};
+        let owned = |column| Ok::<_, String>(self.value(column)?.map(str::to_owned));
+        let street = owned(Address)?.unwrap_or_default();
+        if street.parse::<IpAddr>().is_ok() {
+            return Err("the address is an IP address: assign its column to `IP address`".to_owned());
+        }
+        // Countries that name a state put the postal code last.
+        let town = self.joined(if self.value(Region)?.is_some() { &[City, Region, PostalCode] } else { &[PostalCode, City] })?;
+        let lines: Vec<String> = [street, town, self.joined(&[Country])?].into_iter().filter(|line| !line.is_empty()).collect();
+        let contacts = vec![ContactPerson { name: owned(Contact)?, email: owned(Email)?, phone: owned(Phone)? }];
+        AccountDetails { account_number: None, address: Some(lines.join("\n")), contacts, notes: owned(Notes)? }.checked().map_err(|error| error.to_string())
+    }
+
+    /// The latest meter, and whether the rows have earlier ones.
+    pub(super) fn meter(self, dates: &MeterDates<'_>) -> Result<(Option<OpeningMeter>, bool), String> {
+        let mut meters = Vec::new();
+        for row in self.0 {
+            meters.extend(meter_of(row, dates).map_err(|why| self.at(row, why))?.map(|meter| (meter, row)));
+        }
+        let Some((latest, row)) = meters.iter().max_by_key(|it| it.0.at_ms) else { return Ok((None, false)) };
+        if let Some((_, other)) = meters.iter().find(|it| it.0.at_ms == latest.at_ms && !it.0.is_same(latest)) {
+            return Err(format!("{} and {} give the machine different meters for one time: keep one", other.place(), row.place()));
+        }
+        Ok((Some(*latest), meters.iter().any(|it| !it.0.is_same(latest))))
+    }
+}
+
+/// What a meter's date depends on.
+pub(super) struct MeterDates<'a> {
+    pub(super) order: Option<ImportDateOrder>,
+    pub(super) zone: &'a TimeZone,
+    pub(super) now: Millis,
+}
+
+impl MeterDates<'_> {
+    /// A date that ends with its year as year-month-day, if the user has chosen an order.
+    fn reordered(&self, text: &str) -> Option<String> {
+        let (order, (day, time)) = (self.order?, text.split_once(' ').unwrap_or((text, "")));
+        let parts: Vec<u16> = day.trim_end_matches(',').split(['/', '-', '.']).map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let [first @ ..=31, second, year] = parts[..] else { return None };
+        let (month, day) = if order == ImportDateOrder::MonthFirst { (first, second) } else { (second, first) };
+        Some(format!("{}-{month:02}-{day:02} {time}", if year < 100 { year + 2000 } else { year }))
+    }
+
+    /// The day and the time. A day alone means its noon, as for typed meters.
+    fn parse(&self, text: &str) -> Result<(Date, Millis), String> {
+        let at = match parse_date(self.reordered(text).as_deref().unwrap_or(text)) {
+            Ok(DateInput::Local(local)) if local.time() == Time::midnight() => Millis(period::midnight(local.date(), self.zone).0 + DAY_MS / 2),
+            Ok(exact @ (DateInput::Local(_) | DateInput::Instant(_))) => exact.start(self.zone, self.now),
+            _ => return Err(format!("the meter date `{text}` is not a clear day: write it as in 2026-06-01, or choose the date order")),
+        };
+        let day = period::local(at, self.zone).date();
+        if day > period::local(self.now, self.zone).date() || day.year() < FIRST_YEAR {
+            return Err(format!("the meter date `{text}` is in the future or before {FIRST_YEAR}: correct it"));
+        }
+        Ok((day, at.min(self.now)))
+    }
+}
+
+fn meter_of(row: &SheetRow, dates: &MeterDates<'_>) -> Result<Option<OpeningMeter>, String> {
+    let count = |column| -> Result<Option<i64>, String> {
+        let Some(text) = row.value(column)? else { return Ok(None) };
+        let count = i64::try_from(parse_count(without_zero_decimals(text).unwrap_or(text))?);
+        Ok(Some(count.ok().filter(|count| *count <= MAX_COUNT).ok_or("a meter has at most 12 digits")?))
+    };
+    let (mono, color) = (count(SheetColumn::Mono)?, count(SheetColumn::Color)?);
+    let total = match (count(SheetColumn::Total)?, mono, color) {
+        (None, None, None) => return Ok(None),
+        (Some(total), ..) => total,
+        (None, Some(mono), Some(color)) => mono + color,
+        (None, ..) => return Err("the meter is incomplete: enter the total, or both monochrome and colour".to_owned()),
+    };
+    let (day, at) = dates.parse(row.value(SheetColumn::MeterDate)?.ok_or("the meter has no date: enter it in a column `Meter Date`")?)?;
+    Ok(Some(OpeningMeter { day, at_ms: at.0.cast_signed(), total, mono, color }))
+}

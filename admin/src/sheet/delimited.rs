@@ -1,0 +1,93 @@
+//! The cells of a CSV file. Its delimiter is the first with which a header is found.
+
+use std::io::Read as _;
+
+use quire_proto::input::{BadText, csv_unguarded, decode_text};
+
+use crate::sheet::collector::{RowCollector, text_cell};
+
+/// Limit on lines, with the empty ones: the decoder allocates for each.
+const MAX_LINES: usize = 500_000;
+/// Limit on the bytes beyond ASCII in a file that is not UTF-8. Each may become three.
+const MAX_RECODED_BYTES: usize = 4 << 20;
+/// Size limit of a row: the parser allocates for each of its cells.
+const MAX_ROW_BYTES: u64 = 256 << 10;
+
+/// A CSV cell without what keeps a spreadsheet from reading it as a formula or a number: a `'`, or `="…"`.
+fn unguarded(cell: &str) -> String {
+    let cell = cell.trim();
+    let number = cell.strip_prefix('\'').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    // The reader keeps the quotes of a cell that has a space before them.
+    let quoted = cell.strip_prefix("=\"").or(cell.strip_prefix('"')).and_then(|rest| rest.strip_suffix('"'));
+    csv_unguarded(number.or(quoted).unwrap_or(cell))
+}
+
+pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
+    let mut counts = [0_usize; 256];
+    file.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    if counts[usize::from(b'\n')].max(counts[usize::from(b'\r')]) > MAX_LINES {
+        return Err("the file has too many lines: remove the empty ones, or split it".to_owned());
+    }
+    if counts[128..].iter().sum::<usize>() > MAX_RECODED_BYTES && str::from_utf8(file).is_err() {
+        return Err("this is not text in UTF-8: save the file as CSV in UTF-8, or as .xlsx".to_owned());
+    }
+    let error = match decode_text(file) {
+        Ok(text) => return read_text(&text, collector),
+        Err(error) => error,
+    };
+    // Fixed-width exports pad their texts with NUL.
+    let text = decode_text(&file.iter().copied().filter(|byte| *byte != 0).collect::<Vec<u8>>());
+    if matches!(error, BadText::Binary(_)) && text.is_ok_and(|text| read_text(&text, collector).is_ok()) && collector.has_header {
+        return Ok(());
+    }
+    collector.file.headings.clear();
+    Err(format!("{error}, as CSV, or as .xlsx"))
+}
+
+fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
+    let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
+    let declared = match first.trim_matches('"').as_bytes().split_at_checked(4) {
+        Some((key, [delimiter, ..])) if key.eq_ignore_ascii_case(b"sep=") && delimiter.is_ascii() => Some(*delimiter),
+        _ => None,
+    };
+    // A spreadsheet does not show the `sep=` line, so it has no row number.
+    let text = if declared.is_some() { rest } else { text };
+    let mut failure = Ok(());
+    for delimiter in declared.into_iter().chain(*b",;\t|") {
+        let mut collector = RowCollector::new(best.rules);
+        let outcome = read_rows(text, delimiter, &mut collector);
+        if collector.has_header || collector.file.headings.len() > best.file.headings.len() {
+            *best = collector;
+        }
+        if best.has_header {
+            return outcome;
+        }
+        failure = failure.and(outcome);
+    }
+    failure
+}
+
+fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Result<(), String> {
+    let mut reader = csv::ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(text.as_bytes().take(0));
+    let (mut record, mut number) = (csv::ByteRecord::new(), 0_u32);
+    while !collector.gave_up() {
+        let start = reader.position().byte() as usize;
+        // The reader skips empty lines, which a spreadsheet counts as rows.
+        let skipped = text.bytes().skip(start).take_while(|byte| *byte == b'\n').count() as u32;
+        number += 1 + skipped;
+        reader.get_mut().set_limit(MAX_ROW_BYTES + u64::from(skipped));
+        if !reader.read_byte_record(&mut record).map_err(|error| format!("this is not a CSV file: {error}"))? {
+            break;
+        }
+        let raw = text.get(start..reader.position().byte() as usize).unwrap_or_default();
+        if collector.has_header && raw.trim().contains('\n') && raw.matches('"').count() % 2 == 1 {
+            return Err(format!("row {number}: a quote is not closed, and hides the rows below: close or remove it"));
+        }
+        if reader.get_ref().limit() == 0 {
+            return Err(format!("row {number} is longer than {} KB: is this the right file?", MAX_ROW_BYTES >> 10));
+        }
+        let cell = |(index, bytes): (usize, &[u8])| Some((index, text_cell(&unguarded(&String::from_utf8_lossy(bytes)))?));
+        collector.push(number, &record.iter().enumerate().filter_map(cell).collect(), record.len())?;
+    }
+    collector.end_sheet()
+}

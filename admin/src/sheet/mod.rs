@@ -1,0 +1,170 @@
+//! The reader of CSV and xlsx files, which both imports share.
+//!
+//! `delimited` and `workbook` read cells, and `archive` checks a workbook's size first. `collector` finds the tables in a
+//! sheet, `headings` knows how people name columns, and `values` recognises what a spreadsheet has damaged.
+//!
+//! Invariant: every cell with a value is in a row of the result, or a note names its column, rows or sheet.
+//!
+//! Invariant: memory is bounded by the limits in these files, whatever the file states about itself.
+
+mod archive;
+mod collector;
+mod delimited;
+mod headings;
+pub(crate) mod values;
+mod workbook;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+pub use self::headings::SheetColumn;
+pub(crate) use self::headings::column_of;
+use crate::sheet::collector::RowCollector;
+
+/// Size limit of a file. Quire's own export of 100,000 devices fits.
+pub const MAX_SHEET_BYTES: usize = 32 << 20;
+
+/// What an import expects of a file.
+pub(crate) struct SheetRules<'a> {
+    /// The column that a heading names, unless the user has assigned it.
+    pub(crate) recognize: fn(&str) -> Option<SheetColumn>,
+    /// Whether a row with these columns is a header.
+    pub(crate) is_header: fn(&[SheetColumn]) -> bool,
+    /// The headings that a file needs, for messages.
+    pub(crate) needs: &'static str,
+    /// The user's choices, by heading in lower case.
+    pub(crate) assigned: &'a BTreeMap<String, SheetColumn>,
+}
+
+/// A heading of the file, and what is read from its column.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct SheetHeading {
+    /// As the file has it.
+    pub heading: String,
+    /// `unused` if the column is not read.
+    pub column: SheetColumn,
+    /// The column's first value.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub example: String,
+}
+
+/// The content of a file.
+#[derive(Debug, Default)]
+pub struct Spreadsheet {
+    pub(crate) rows: Vec<SheetRow>,
+    pub(crate) headings: Vec<SheetHeading>,
+    /// The columns, rows and sheets that are not read.
+    pub(crate) notes: Vec<String>,
+}
+
+/// Why a file cannot be used.
+#[derive(Debug)]
+pub(crate) struct SheetRefusal {
+    pub(crate) why: String,
+    /// The headings that were seen. Assigning them may help.
+    pub(crate) headings: Vec<SheetHeading>,
+}
+
+/// The first character of a stored cell says what the rest is.
+mod mark {
+    pub(super) const TEXT: char = 't';
+    /// A date of a workbook, in ISO 8601.
+    pub(super) const DATE: char = 'd';
+    /// A number of a workbook that has decimals.
+    pub(super) const FRACTION: char = 'f';
+    /// The description of a value that is lost.
+    pub(super) const DAMAGED: char = 'x';
+}
+
+/// The rows below one header.
+#[derive(Debug)]
+struct SheetTable {
+    sheet: String,
+    columns: Vec<SheetColumn>,
+}
+
+/// A row below a header.
+#[derive(Debug)]
+pub(crate) struct SheetRow {
+    table: Arc<SheetTable>,
+    /// As a spreadsheet numbers it.
+    pub(crate) number: u32,
+    /// The marked cells of the table's columns, each ended by NUL. One allocation keeps a large file small.
+    cells: Box<str>,
+    /// Why the cells cannot be trusted.
+    pub(crate) problem: Option<&'static str>,
+}
+
+impl SheetRow {
+    /// Empty for a CSV file.
+    pub(crate) fn sheet(&self) -> &str {
+        &self.table.sheet
+    }
+
+    /// How messages name it.
+    pub(crate) fn place(&self) -> String {
+        place(self.sheet(), self.number)
+    }
+
+    /// Whether its header has this column.
+    pub(crate) fn has(&self, column: SheetColumn) -> bool {
+        self.table.columns.contains(&column)
+    }
+
+    /// The number of its cells that have a value.
+    pub(crate) fn filled(&self) -> usize {
+        self.cells.split('\0').filter(|cell| !cell.is_empty()).count()
+    }
+
+    fn cell(&self, column: SheetColumn) -> Option<(char, &str)> {
+        let index = self.table.columns.iter().position(|own| *own == column)?;
+        let mut cell = self.cells.split('\0').nth(index)?.chars();
+        Some((cell.next()?, cell.as_str()))
+    }
+
+    /// A cell as the file has it; empty if its value is lost.
+    pub(crate) fn shown(&self, column: SheetColumn) -> &str {
+        self.cell(column).filter(|cell| cell.0 != mark::DAMAGED).map_or("", |cell| cell.1)
+    }
+
+    /// A cell's value; `None` if it is empty or says so. The error says why the cell cannot be used.
+    pub(crate) fn value(&self, column: SheetColumn) -> Result<Option<&str>, String> {
+        let Some((kind, text)) = self.cell(column) else { return Ok(None) };
+        let holds = |what: &str, fix: &str| Err(format!("the {} cell holds {what}: {fix}", column.noun()));
+        let is_count = matches!(column, SheetColumn::Total | SheetColumn::Mono | SheetColumn::Color);
+        match kind {
+            mark::DAMAGED => holds(text, "enter the value again as text"),
+            mark::DATE if column != SheetColumn::MeterDate => holds("a date", values::AS_TEXT),
+            mark::FRACTION if is_count => holds(text, "enter a whole number"),
+            _ if values::is_error(text) => holds(&format!("the error {text}"), "correct it"),
+            _ => Ok(Some(text).filter(|text| !values::is_blank(text))),
+        }
+    }
+}
+
+fn place(sheet: &str, row: u32) -> String {
+    format!("row {row}{}", of_sheet(sheet))
+}
+
+fn of_sheet(sheet: &str) -> String {
+    if sheet.is_empty() { String::new() } else { format!(" of sheet `{sheet}`") }
+}
+
+pub(crate) fn too_large() -> String {
+    format!("the file is larger than {} MB: split it, or remove other columns", MAX_SHEET_BYTES >> 20)
+}
+
+/// Reads a CSV or xlsx file.
+pub(crate) fn read(file: &[u8], rules: &SheetRules<'_>) -> Result<Spreadsheet, SheetRefusal> {
+    let mut collector = RowCollector::new(rules);
+    let outcome = match file {
+        _ if file.len() > MAX_SHEET_BYTES => Err(too_large()),
+        [b'P', b'K', 3, 4, ..] => workbook::read(file, &mut collector),
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => Err("this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned()),
+        _ => delimited::read(file, &mut collector),
+    };
+    collector.finish(outcome)
+}

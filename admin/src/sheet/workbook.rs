@@ -1,0 +1,118 @@
+//! The cells of an xlsx workbook's visible sheets. A merged cell gives its value to each of its rows.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::Cursor;
+use std::time::{Duration, Instant};
+
+use calamine::{DataRef, Reader as _, SheetType, SheetVisible, Style, Xlsx};
+
+use crate::sheet::archive::{WorkbookScan, not_a_workbook};
+use crate::sheet::collector::{RowCells, RowCollector, check_width, excerpt, text_cell};
+use crate::sheet::mark;
+
+const MAX_SHEETS: usize = 500;
+/// Sheets can share one part, and cells one long text, so a workbook's size does not bound the time.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// Spreadsheets keep 15 digits of a number.
+const FIRST_ROUNDED_NUMBER: f64 = 1e15;
+
+pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
+    let (scan, started) = (WorkbookScan::of(file)?, Instant::now());
+    if scan.unsaved_formulas > 0 {
+        let formulas = quire_web::counted(&scan.unsaved_formulas, "formula");
+        collector.note(format!("the workbook has {formulas} without a saved result, read as empty: open it in a spreadsheet and save it"))?;
+    }
+    let mut workbook = Xlsx::new(Cursor::new(file)).map_err(not_a_workbook)?;
+    if workbook.sheets_metadata().len() > MAX_SHEETS {
+        return Err(format!("the workbook has more than {MAX_SHEETS} sheets: save the devices as one sheet"));
+    }
+    let sheets = workbook.sheets_metadata().to_vec();
+    for sheet in sheets {
+        let name = excerpt(&text_cell(&sheet.name).unwrap_or_default());
+        if sheet.typ != SheetType::WorkSheet {
+            collector.note(format!("the sheet `{name}` is not used: it has no cells"))?;
+        } else if sheet.visible != SheetVisible::Visible {
+            collector.note(format!("the sheet `{name}` is not used: it is hidden"))?;
+        } else {
+            collector.begin_sheet(name);
+            read_sheet(&mut workbook, &sheet.name, collector, started)?;
+            collector.end_sheet()?;
+        }
+    }
+    Ok(())
+}
+
+/// The merged cells of a sheet that span several rows.
+struct MergedCells {
+    /// The last row of each, by the position of its first cell.
+    last_rows: HashMap<(u32, u32), u32>,
+    /// The last row and the value of those that have begun, by column.
+    open: BTreeMap<usize, (u32, String)>,
+}
+
+impl MergedCells {
+    /// Adds the values from above to a row that has values of its own.
+    fn fill(&mut self, row: u32, cells: &mut RowCells) {
+        if cells.is_empty() || self.last_rows.is_empty() {
+            return;
+        }
+        self.open.retain(|_, (last, _)| row <= *last);
+        cells.extend(self.open.iter().map(|(column, (_, value))| (*column, value.clone())));
+        for (column, value) in cells {
+            if let Some(last) = self.last_rows.get(&(row, *column as u32)) {
+                self.open.insert(*column, (*last, value.clone()));
+            }
+        }
+    }
+}
+
+fn read_sheet(workbook: &mut Xlsx<Cursor<&[u8]>>, name: &str, collector: &mut RowCollector<'_>, started: Instant) -> Result<(), String> {
+    let ranges = workbook.merge_cells_by_sheet_name(name).map_err(not_a_workbook)?;
+    let last_rows = ranges.into_iter().filter(|it| it.start.0 < it.end.0).map(|it| (it.start, it.end.0)).collect();
+    let mut merged = MergedCells { last_rows, open: BTreeMap::new() };
+    // Cell by cell: a range would allocate the whole rectangle up to the last cell.
+    let mut reader = workbook.worksheet_cells_reader(name).map_err(not_a_workbook)?;
+    let (mut row, mut cells) = (0, RowCells::new());
+    while !collector.gave_up() {
+        if started.elapsed() > READ_TIMEOUT {
+            return Err("the workbook takes too long to read: save the sheet as CSV".to_owned());
+        }
+        let next = reader.next_cell_with_style_id().map_err(not_a_workbook)?;
+        if next.as_ref().is_none_or(|(cell, _)| cell.get_position().0 != row) {
+            merged.fill(row, &mut cells);
+            collector.push(row.saturating_add(1), &std::mem::take(&mut cells), usize::MAX)?;
+        }
+        let Some((cell, style)) = next else { break };
+        row = cell.get_position().0;
+        cells.extend(marked(cell.get_value(), reader.styles().get(style)).map(|value| (cell.get_position().1 as usize, value)));
+        check_width(&cells)?;
+    }
+    Ok(())
+}
+
+/// The digits that a format such as `000000` shows.
+fn padded_width(style: Option<&Style>) -> usize {
+    let code = style.and_then(|style| style.number_format.as_ref()).map_or("", |format| &format.format_code);
+    if code.len() <= 32 && code.bytes().all(|byte| byte == b'0') { code.len() } else { 0 }
+}
+
+fn marked(value: &DataRef<'_>, style: Option<&Style>) -> Option<String> {
+    let (kind, text) = match value {
+        DataRef::Empty => return None,
+        DataRef::String(text) => return text_cell(text),
+        DataRef::SharedString(text) => return text_cell(text),
+        DataRef::Int(number) => (mark::TEXT, format!("{number:0width$}", width = padded_width(style))),
+        DataRef::Float(number) if number.abs() >= FIRST_ROUNDED_NUMBER => (mark::DAMAGED, "a number that was rounded to 15 digits".to_owned()),
+        DataRef::Float(number) if number.fract() != 0.0 => (mark::FRACTION, number.to_string()),
+        DataRef::Float(number) => (mark::TEXT, format!("{number:0width$}", width = padded_width(style))),
+        DataRef::Bool(value) => (mark::TEXT, value.to_string()),
+        DataRef::DateTime(at) if at.is_datetime() && (1.0..1e6).contains(&at.as_f64()) => {
+            let (year, month, day, hour, minute, second, _) = at.to_ymd_hms_milli();
+            (mark::DATE, format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}"))
+        }
+        DataRef::DateTimeIso(text) => (mark::DATE, excerpt(&text_cell(text)?)),
+        DataRef::DateTime(_) | DataRef::DurationIso(_) => (mark::DAMAGED, "a time".to_owned()),
+        DataRef::Error(error) => (mark::DAMAGED, format!("the error {}", excerpt(&text_cell(&error.to_string())?))),
+    };
+    Some(format!("{kind}{text}"))
+}

@@ -1,0 +1,190 @@
+//! The account number, address, contacts and notes of customers and sites.
+
+use std::collections::BTreeMap;
+
+use quire_proto::id::Millis;
+use quire_proto::input::normalize_name;
+use serde::{Deserialize, Serialize};
+use sqlx::{Any, AssertSqlSafe, Transaction};
+use utoipa::ToSchema;
+
+use crate::database::AdminStoreError;
+use crate::model::ActionError;
+use crate::store::AdminStore;
+use crate::store::audit::AuditEvent;
+use crate::store::scope::CustomerScope;
+
+const MAX_CONTACTS: usize = 20;
+
+/// A person at a customer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct ContactPerson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub email: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub phone: Option<String>,
+}
+
+/// What the dealer records about a customer or a site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AccountDetails {
+    /// Its number in the accounting system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account_number: Option<String>,
+    /// The postal address, in one or more lines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// The first one is the main contact.
+    #[serde(default)]
+    pub contacts: Vec<ContactPerson>,
+    /// For the dealer's staff. Viewers do not get them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notes: Option<String>,
+}
+
+/// Trims a text and checks its size; `None` if it is empty.
+fn checked_text(what: &str, text: Option<String>, max_lines: usize, max_chars: usize) -> Result<Option<String>, ActionError> {
+    let lines: Vec<String> = text.unwrap_or_default().trim().lines().map(|line| normalize_name(&line.replace('\t', " "))).collect();
+    let text = lines.join("\n");
+    if lines.len() > max_lines || text.chars().count() > max_chars || lines.iter().any(|line| line.contains(char::is_control)) {
+        let lines = if max_lines == 1 { "one line".to_owned() } else { format!("{max_lines} lines") };
+        return Err(ActionError::Invalid(format!("{what} can have at most {lines} and {max_chars} printable characters")));
+    }
+    Ok(Some(text).filter(|text| !text.is_empty()))
+}
+
+impl ContactPerson {
+    fn checked(self) -> Result<Self, ActionError> {
+        let email = checked_text("an email address", self.email, 1, 254)?;
+        if let Some(email) = email.as_ref().filter(|email| email.parse::<lettre::Address>().is_err()) {
+            return Err(ActionError::Invalid(format!("`{email}` is not an email address: write one address, such as name@example.com")));
+        }
+        let name = checked_text("a contact's name", self.name, 1, 100)?;
+        Ok(ContactPerson { name, email, phone: checked_text("a phone number", self.phone, 1, 64)? })
+    }
+}
+
+impl AccountDetails {
+    /// Normalises the texts, drops empty contacts, and checks the limits.
+    pub(crate) fn checked(self) -> Result<Self, ActionError> {
+        let mut contacts = self.contacts.into_iter().map(ContactPerson::checked).collect::<Result<Vec<_>, _>>()?;
+        contacts.retain(|contact| *contact != ContactPerson::default());
+        if contacts.len() > MAX_CONTACTS {
+            return Err(ActionError::Invalid(format!("a customer or a site can have at most {MAX_CONTACTS} contacts")));
+        }
+        Ok(AccountDetails {
+            account_number: checked_text("an account number", self.account_number, 1, 64)?,
+            address: checked_text("an address", self.address, 8, 400)?,
+            contacts,
+            notes: checked_text("notes", self.notes, 100, 4000)?,
+        })
+    }
+}
+
+/// The table that holds details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DetailsOwner {
+    Customer,
+    Site,
+}
+
+impl DetailsOwner {
+    fn table(self) -> &'static str {
+        match self {
+            DetailsOwner::Customer => "customers",
+            DetailsOwner::Site => "sites",
+        }
+    }
+
+    /// Replaces the details of a row with checked ones.
+    pub(crate) async fn write(self, tx: &mut Transaction<'_, Any>, key: i64, details: &AccountDetails) -> Result<(), sqlx::Error> {
+        let contacts = serde_json::to_string(&details.contacts).ok().filter(|_| !details.contacts.is_empty());
+        let sql = format!("UPDATE {} SET account_number = $1, address = $2, contacts = $3, notes = $4 WHERE key = $5", self.table());
+        let update = sqlx::query(AssertSqlSafe(sql)).bind(details.account_number.clone()).bind(details.address.clone());
+        update.bind(contacts).bind(details.notes.clone()).bind(key).execute(&mut **tx).await.map(drop)
+    }
+}
+
+impl AdminStore {
+    /// The details in scope by key: all, or those of one row.
+    pub(crate) async fn details(&self, owner: DetailsOwner, key: Option<i64>) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
+        type Row = (i64, Option<String>, Option<String>, Option<String>, Option<String>);
+        let sql = format!("SELECT key, account_number, address, contacts, notes FROM {} WHERE $1 IN (0, key)", owner.table());
+        let rows: Vec<Row> = sqlx::query_as(self.scoped(sql)).bind(key.unwrap_or(0)).fetch_all(&self.read).await?;
+        let entry = |(key, account_number, address, contacts, notes): Row| {
+            let contacts = contacts.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
+            (key, AccountDetails { account_number, address, contacts, notes })
+        };
+        Ok(rows.into_iter().map(entry).collect())
+    }
+
+    /// The details of each site in scope by key, without notes. A site that has no account number, address or contacts
+    /// gets those of its customer.
+    ///
+    /// # Errors
+    /// [`AdminStoreError`] when the store fails.
+    pub async fn effective_site_details(&self) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
+        let customers = self.details(DetailsOwner::Customer, None).await?;
+        let mut sites = self.details(DetailsOwner::Site, None).await?;
+        let owners: Vec<(i64, i64)> = sqlx::query_as(self.scoped("SELECT key, customer FROM sites")).fetch_all(&self.read).await?;
+        let effective = |(key, customer): (i64, i64)| {
+            let (site, customer) = (sites.remove(&key)?, customers.get(&customer)?.clone());
+            let details = AccountDetails {
+                account_number: site.account_number.or(customer.account_number),
+                address: site.address.or(customer.address),
+                contacts: if site.contacts.is_empty() { customer.contacts } else { site.contacts },
+                notes: None,
+            };
+            Some((key, details))
+        };
+        Ok(owners.into_iter().filter_map(effective).collect())
+    }
+
+    /// The details of a customer in scope.
+    ///
+    /// # Errors
+    /// [`ActionError`] for an unknown customer.
+    pub async fn customer_details(&self, name: &str) -> Result<AccountDetails, ActionError> {
+        let key = self.customer(name).await?.key;
+        Ok(self.details(DetailsOwner::Customer, Some(key)).await?.remove(&key).unwrap_or_default())
+    }
+
+    /// The details of a site in scope, without those of its customer.
+    ///
+    /// # Errors
+    /// [`ActionError`] for an unknown site.
+    pub async fn site_details(&self, name: &str, now: Millis) -> Result<AccountDetails, ActionError> {
+        let key = self.site(name, now).await?.key;
+        Ok(self.details(DetailsOwner::Site, Some(key)).await?.remove(&key).unwrap_or_default())
+    }
+
+    /// Replaces the details of a customer in scope.
+    ///
+    /// # Errors
+    /// [`ActionError`] for an unknown customer and for invalid details.
+    pub async fn set_customer_details(&self, name: &str, details: AccountDetails) -> Result<(), ActionError> {
+        let (customer, details) = (self.customer(name).await?, details.checked()?);
+        let mut tx = self.begin().await?;
+        DetailsOwner::Customer.write(&mut tx, customer.key, &details).await?;
+        let concerns = &CustomerScope::one(customer.key);
+        self.audit_in(&mut tx, AuditEvent { action: "customer.details", target: &customer.name, detail: "", concerns }).await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// Replaces the details of a site in scope.
+    ///
+    /// # Errors
+    /// [`ActionError`] for an unknown site and for invalid details.
+    pub async fn set_site_details(&self, name: &str, details: AccountDetails, now: Millis) -> Result<(), ActionError> {
+        let (key, details) = (self.site(name, now).await?.key, details.checked()?);
+        let mut tx = self.begin().await?;
+        DetailsOwner::Site.write(&mut tx, key, &details).await?;
+        self.audit_site_in(&mut tx, key, "site.details", "").await?;
+        Ok(tx.commit().await?)
+    }
+}

@@ -1,0 +1,139 @@
+//! Tests of the import of customers, sites and machines, of their details, and of what both imports say about a file.
+
+use quire_admin::store::accounts::AdminRole;
+use rust_xlsxwriter::{Format, Workbook};
+use serde_json::{Value, json};
+
+use super::{dealer, records};
+use crate::site::AdminFixture;
+use crate::site::http::ConsoleClient;
+
+const BOTH: [&str; 2] = ["equipment/import", "import"];
+
+async fn client(admin: &AdminFixture, role: AdminRole, customers: &[&str]) -> ConsoleClient {
+    ConsoleClient::new(admin).with_token(&admin.add_token(&format!("{role}{}", customers.len()), role, customers).await)
+}
+
+async fn send(client: &ConsoleClient, route: &str, file: impl AsRef<[u8]>, mut options: Value) -> Value {
+    options["file"] = data_encoding::BASE64.encode(file.as_ref()).into();
+    client.expect(200, &format!("POST /api/v1/{route}"), &options.to_string()).await
+}
+
+/// Checks that exactly these rows are not used, each with these words in its reason.
+#[track_caller]
+fn assert_refused(result: &Value, wanted: &[(u64, &str)]) {
+    let refused: Vec<_> = result["rows"].as_array().unwrap().iter().filter_map(|row| Some((row["row"].as_u64()?, row["problem"].as_str()?))).collect();
+    let fits = refused.iter().zip(wanted).all(|(row, wanted)| row.0 == wanted.0 && row.1.contains(wanted.1));
+    assert!(fits && refused.len() == wanted.len(), "{refused:#?}");
+}
+
+#[tokio::test]
+async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_tables() {
+    let mut workbook = Workbook::new();
+    let sheet = workbook.add_worksheet().set_name("Fleet").unwrap();
+    sheet.write_row(0, 0, ["Serial", "Managed", "Unter Vertrag"]).unwrap().write_column(1, 0, ["CNB-100", "R4P2"]).unwrap();
+    sheet.merge_range(1, 1, 2, 1, "no", &Format::new()).unwrap().write(1, 4, "stray").unwrap();
+    sheet.write_row(4, 0, ["Serial", "Equipment ID", "Manged"]).unwrap().write(5, 1, 1).unwrap();
+    sheet.write_with_format(5, 0, 4711, &Format::new().set_num_format("000000")).unwrap();
+    sheet.write_row(7, 0, ["Fabriknummer", "Raum"]).unwrap().write_row(8, 0, ["X9", "101"]).unwrap();
+    workbook.add_worksheet().set_name("Prices").unwrap().write(0, 0, "Toner").unwrap();
+    workbook.add_worksheet().set_name("Old").unwrap().set_hidden(true);
+    let file = workbook.save_to_buffer().unwrap();
+    for route in BOTH {
+        let dir = tempfile::tempdir().unwrap();
+        let (admin, _) = dealer(dir.path()).await;
+        let result = send(&client(&admin, AdminRole::Admin, &["Default"]).await, route, &file, json!({})).await;
+        assert_refused(&result, &[(8, "further table"), (9, "further table")]);
+        assert_eq!(records(&admin.store).await, ["a false ", "b true 1", "d false "], "{route}");
+        for named in ["`Unter Vertrag`", "`Manged`", "column E", "`Prices`", "`Old`"] {
+            assert!(result["notes"].to_string().contains(named), "{named}: {result}");
+        }
+        admin.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disagrees() {
+    let dir = tempfile::tempdir().unwrap();
+    let (admin, _) = dealer(dir.path()).await;
+    let ours = client(&admin, AdminRole::Admin, &["Default"]).await;
+    ours.expect(200, "PATCH /api/v1/sites/A%2FS/devices/b/equipment", r#"{"equipment_id": "EQ-9"}"#).await;
+    let cases: [(&str, &[(u64, &str)]); 5] = [
+        ("CNB-100;#NV\nR4P2;01. Mrz", &[(2, "the error #NV"), (3, "the date 01. Mrz")]),
+        ("CNB-100;EQ-1\nR4P2;eq-1", &[(2, "twice, also in row 3"), (3, "twice, also in row 2")]),
+        ("CNB-100;EQ-9\n4711;X", &[(2, "belongs to the machine `004711`"), (3, "leading zeros")]),
+        ("R4P2;X;south", &[(2, "the site disagrees")]),
+        ("CNB-100;EQ-9\n004711;#1042\nR4P2;MAR-01;a/s", &[]),
+    ];
+    for (rows, wanted) in cases {
+        for route in BOTH {
+            assert_refused(&send(&ours, route, format!("Serial;Equipment ID;Site\n{rows}"), json!({"preview": true})).await, wanted);
+        }
+    }
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let admin = AdminFixture::start(dir.path()).await;
+    let root = client(&admin, AdminRole::Admin, &[]).await;
+    let file = "Entity,Account Number,Site,Serial Number,Asset ID,IP Address,Latest Meter Timestamp,Total,Mail to\n\
+                Acme,A-1,HQ,CNB71,E1,10.1.2.3,2023-06-01 12:00:00,\"1,200\",ann@example.com\n\
+                Acme,A-1,HQ,CNB72,E2,192.0.2.9,06/02/2023,900,\n\
+                Bolt,B-2,HQ,CNB73,E3,USB,,,\n\
+                Acme,A-7,Depot,CNB74,,,,,\nCargo,,,CNB75,,,,500,\nCargo,,,CNB76,,,2999-01-01,5,\n\
+                Acme,,HQ,CNB77,,,,,\nBolt,,HQ,CNB77,,,,,\nPrinted on Monday\n";
+    let preview = send(&root, "import", file, json!({"preview": true})).await;
+    let wanted = [(3, "date order"), (5, "account number of `Acme`"), (6, "no date"), (7, "future"), (8, "disagree"), (9, "disagree"), (10, "no serial")];
+    assert_refused(&preview, &wanted);
+    assert_eq!(admin.store.customers().await.unwrap().len(), 1);
+    for counts in [[2, 2, 3, 2, 3, 0], [0, 0, 0, 0, 0, 3]] {
+        let result = send(&root, "import", file, json!({"columns": {"mail TO": "email"}, "date_order": "month-first"})).await;
+        assert_refused(&result, &wanted[1..]);
+        assert_eq!(["customers", "sites", "machines", "meters", "changed", "unchanged"].map(|key| result[key].as_u64().unwrap()), counts);
+    }
+    let report = root.expect(200, "GET /api/v1/import/report", "").await;
+    assert_eq!(json!([report[0]["imported_total"], report[1]["imported_date"], report[2]["site"]]), json!([1200, "2023-06-02", "HQ (Bolt)"]));
+    let networks = root.expect(200, "GET /api/v1/sites/HQ/proposed-networks", "").await;
+    assert_eq!(networks, json!([{"network": "10.1.2.0/24", "machines": 1}, {"network": "192.0.2.9/32", "machines": 1}]));
+    assert_eq!(root.expect(200, "GET /api/v1/sites/HQ/details", "").await, json!({"contacts": [{"email": "ann@example.com"}]}));
+    assert_eq!(root.expect(200, "GET /api/v1/sites/HQ", "").await["problems"], Value::Null);
+
+    let bolt = client(&admin, AdminRole::Admin, &["Bolt"]).await;
+    let result = send(&bolt, "import", "Customer,Serial,Managed\nAcme,CNB71,no\nNew,CNB80,no\n,CNB72,no\nBolt,CNB73,no", json!({})).await;
+    assert_refused(&result, &[(2, "you have no customer"), (3, "you have no customer"), (4, "names no customer")]);
+    assert_eq!(bolt.expect(200, "GET /api/v1/import/report", "").await.as_array().unwrap().len(), 1);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn a_sites_name_is_unique_within_its_customer_and_its_details_stay_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (admin, operator) = dealer(dir.path()).await;
+    let (root, viewer) = (client(&admin, AdminRole::Admin, &[]).await, client(&admin, AdminRole::Viewer, &[]).await);
+    let (add, site) = (r#"{"site": "South", "customer": "Other"}"#, "/api/v1/sites/South%20(Other)");
+    assert_eq!(root.expect(201, "POST /api/v1/sites", add).await["site"], "South (Other)");
+    root.expect(409, "POST /api/v1/sites", add).await;
+    root.expect(409, "PATCH /api/v1/sites/theirs", r#"{"site": "south"}"#).await;
+    root.expect(409, &format!("PATCH {site}"), r#"{"customer": "Default"}"#).await;
+    assert_eq!(root.expect(200, "GET /api/v1/sites/south", "").await["customer"], "Default");
+
+    let details = json!({"address": "1 Quay\nLeith", "contacts": [{"name": "Ann"}], "notes": "pays late"});
+    root.expect(200, &format!("PUT {site}/details"), &details.to_string()).await;
+    root.expect(200, &format!("POST {site}/revoke"), "").await;
+    assert_eq!(root.expect(201, "POST /api/v1/sites", add).await["site"], "South (Other)");
+    root.expect(201, "POST /api/v1/customers", r#"{"customer": "Buyer"}"#).await;
+    root.expect(200, &format!("PATCH {site}"), r#"{"customer": "Buyer"}"#).await;
+    assert_eq!(root.expect(200, "GET /api/v1/sites/South%20(Buyer)/details", "").await, details);
+
+    operator.expect(400, "POST /customers/Default/details", "contact=&email=ann&phone=").await;
+    operator.expect(303, "POST /customers/Default/details", "address=1+Quay&notes=pays+late").await;
+    for path in ["/customers/Default", "/api/v1/customers/Default/details", "/sites/South%20(Buyer)/details"] {
+        for (client, sees_notes) in [(&root, true), (&viewer, false)] {
+            let text = client.send(&format!("GET {path}"), "").await.text;
+            assert!(text.contains("1 Quay") && text.contains("pays late") == sees_notes, "{path}");
+        }
+    }
+    admin.stop().await;
+}
