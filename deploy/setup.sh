@@ -15,7 +15,7 @@ dist=(dpkg-dev xz-utils python3 gnupg openssl jq)
 # PostgreSQL, of which the tests start a server of their own.
 test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
 # A reverse proxy, an ACME server and an OpenID provider.
-test+=(nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
+test+=(curl nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 libfaketime)
