@@ -13,8 +13,8 @@
 //! A page that takes too long or too much memory, in Chromium or in the node (see `devtools`), is terminated
 //! together with its process.
 //!
-//! Known weakness: DevTools listens on a random loopback port. A local user of the node's machine can look at
-//! the page that is open, or open a page without a network.
+//! Only this node can control the browser: DevTools runs over inherited pipes, and the browser listens on no port. It loads
+//! no `file:` URL.
 
 mod devtools;
 mod page;
@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use chromiumoxide::cdp::browser_protocol::browser::GetVersionParams;
 use reqwest::Url;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -209,7 +210,10 @@ impl Browser {
         };
         let outcome = tokio::select! {
             shown = tokio::time::timeout(inner.bounds.page, page::render(&context, visit, page, most)) => {
-                shown.unwrap_or(Err(BrowserError::TooSlow))
+                match running.devtools.has_exceeded_limit() {
+                    true => Err(BrowserError::OutOfMemory),
+                    false => shown.unwrap_or(Err(BrowserError::TooSlow)),
+                }
             }
             () = running.memory_exceeded(inner.bounds.memory) => Err(BrowserError::OutOfMemory),
         };
@@ -234,7 +238,7 @@ impl Browser {
         // Never closed.
         let _place = inner.pages.acquire().await.map_err(|_| BrowserError::Off)?;
         let running = inner.ensure_running().await?;
-        match tokio::time::timeout(CLOSE_TIMEOUT, running.cdp.version()).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(GetVersionParams::default())).await {
             Ok(Ok(version)) => Ok(version.product),
             Ok(Err(error)) => Err(BrowserError::Broken(format!("ask for its version: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),

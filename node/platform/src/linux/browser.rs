@@ -12,6 +12,11 @@ use std::{fs, io};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Uid, User};
 
+use crate::DevToolsPipes;
+
+/// Chromium expects its DevTools pipes as descriptors 3 and 4, and `Command` can set only 0 to 2.
+const MOVE_PIPES: &str = r#"exec "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
+
 /// An installed browser.
 pub struct BrowserProgram {
     chromium: PathBuf,
@@ -38,8 +43,8 @@ impl BrowserProgram {
     /// The command that starts it with `home` for its files, and with nothing of this node's environment, which may hold
     /// secrets.
     pub fn command(&self, home: &Path) -> io::Result<Command> {
-        let mut command = Command::new(&self.setpriv);
-        command.arg("--pdeathsig").arg("KILL");
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", MOVE_PIPES, "sh"]).arg(&self.setpriv).args(["--pdeathsig", "KILL"]);
         if let Some(user) = other_user()? {
             command
                 .arg(format!("--reuid={}", user.uid))
@@ -84,11 +89,12 @@ pub fn process_exists(id: u32) -> bool {
 pub struct ProcessGroup(Pid);
 
 impl ProcessGroup {
-    /// Starts the first process. It is killed when the calling thread ends, so that thread has to wait for it.
-    pub fn spawn(command: &mut Command) -> io::Result<(Child, ProcessGroup)> {
-        let child = command.process_group(0).spawn()?;
+    /// Starts the command of a [`BrowserProgram`]. It is killed when the calling thread ends, so that thread has to wait for it.
+    pub fn spawn(mut command: Command) -> io::Result<(Child, ProcessGroup, DevToolsPipes)> {
+        let ((input, commands), (messages, output)) = (io::pipe()?, io::pipe()?);
+        let child = command.stdin(input).stdout(output).process_group(0).spawn()?;
         let group = ProcessGroup(Pid::from_raw(child.id().cast_signed()));
-        Ok((child, group))
+        Ok((child, group, DevToolsPipes { commands, messages }))
     }
 
     /// Kills them all. Must not be called after the first process was waited for: its id may be another group's by then.

@@ -5,10 +5,10 @@
 use std::os::windows::io::{AsRawHandle as _, OwnedHandle};
 use std::os::windows::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::{io, ptr};
 
-use windows_sys::Win32::Foundation::ERROR_INVALID_PARAMETER;
+use windows_sys::Win32::Foundation::{ERROR_INVALID_PARAMETER, HANDLE_FLAG_INHERIT, SetHandleInformation};
 use windows_sys::Win32::System::Diagnostics::ToolHelp::{
     CreateToolhelp32Snapshot, TH32CS_SNAPTHREAD, THREADENTRY32, Thread32First, Thread32Next,
 };
@@ -24,6 +24,7 @@ use windows_sys::Win32::System::Threading::{
 use windows_sys::Win32::UI::Shell::{FOLDERID_ProgramFiles, FOLDERID_ProgramFilesX86};
 
 use super::ffi::{self, check, size_u32};
+use crate::DevToolsPipes;
 
 /// Below Program Files, in order of preference.
 const PROGRAMS: [&str; 2] =
@@ -49,8 +50,8 @@ const MAX_MEMBERS: usize = 256;
 pub struct BrowserProgram(PathBuf);
 
 impl BrowserProgram {
-    /// Edge or Chrome, where one is installed for all users. An administrator's process gets none: every local user can reach
-    /// the browser's DevTools port, and would gain its rights.
+    /// Edge or Chrome, where one is installed for all users. An administrator's process gets none: a page that escapes the
+    /// browser's sandbox would gain its rights.
     #[must_use]
     pub fn find() -> Option<BrowserProgram> {
         if super::access::is_elevated() {
@@ -108,8 +109,8 @@ struct MemberList {
 pub struct ProcessGroup(OwnedHandle);
 
 impl ProcessGroup {
-    /// Starts the first process. It runs only once it is in the job, so that none of its children is outside.
-    pub fn spawn(command: &mut Command) -> io::Result<(Child, ProcessGroup)> {
+    /// Starts the command of a [`BrowserProgram`]. It runs only once it is in the job, so that none of its children is outside.
+    pub fn spawn(mut command: Command) -> io::Result<(Child, ProcessGroup, DevToolsPipes)> {
         let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
         limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
         // SAFETY: the first call opens a handle, and the limits have the size that is given.
@@ -125,6 +126,14 @@ impl ProcessGroup {
             ))?;
             job
         };
+        let ((input, commands), (messages, output)) = (io::pipe()?, io::pipe()?);
+        let handles = [input.as_raw_handle(), output.as_raw_handle()];
+        for handle in handles {
+            // SAFETY: the handle is open.
+            check(unsafe { SetHandleInformation(handle, HANDLE_FLAG_INHERIT, HANDLE_FLAG_INHERIT) })?;
+        }
+        command.arg(format!("--remote-debugging-io-pipes={},{}", handles[0].addr(), handles[1].addr()));
+        command.stdin(Stdio::null()).stdout(Stdio::null());
         let mut child = command.creation_flags(CREATE_SUSPENDED | CREATE_NO_WINDOW).spawn()?;
         // SAFETY: both handles are open.
         let assigned = check(unsafe { AssignProcessToJobObject(job.as_raw_handle(), child.as_raw_handle()) });
@@ -132,7 +141,7 @@ impl ProcessGroup {
             drop(child.kill());
             return Err(error);
         }
-        Ok((child, ProcessGroup(job)))
+        Ok((child, ProcessGroup(job), DevToolsPipes { commands, messages }))
     }
 
     /// Kills them all.

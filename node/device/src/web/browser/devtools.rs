@@ -1,115 +1,217 @@
-//! Byte-counting relay between Chromium's DevTools socket and this node.
+//! Client of the DevTools protocol over a pair of pipes, with chromiumoxide's message types.
 //!
-//! DevTools forwards whatever a page logs or requests, even a line of a hundred megabytes in one message, and
-//! chromiumoxide accepts messages of any size and queues them without a bound. All of that traffic therefore
-//! passes through this relay. When it exceeds the limit for an open page, the relay stops and the page is
-//! ended.
+//! Each message is JSON followed by a zero byte. Anonymous pipes of Windows have no asynchronous I/O, so one thread reads and
+//! one writes. A page decides how large its events are, so the reader stops when the traffic of an open page exceeds a limit.
 
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::collections::HashMap;
+use std::io::{self, BufRead as _, BufReader, PipeReader, Read as _, Write as _};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
+use chromiumoxide::cdp::browser_protocol::target::{AttachToTargetParams, TargetId};
+use chromiumoxide::{Command, MethodType};
+use quire_platform::DevToolsPipes;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// DevTools traffic allowed while one page is open. A page with 80 requests was measured at 0.3 MB. About
-/// sixteen other pages may open and close during a slow one, and their traffic counts, too. chromiumoxide
-/// needs several times as much memory for the parsed messages.
+use super::BrowserError;
+
+/// DevTools traffic allowed while one page is open. About sixteen other pages may open and close during a slow one, and their
+/// traffic counts, too.
 const MAX_BYTES_PER_PAGE: usize = 16 << 20;
-const CHUNK_BYTES: usize = 64 << 10;
+/// Unhandled events of one session. One more counts as too much traffic.
+const MAX_QUEUED_EVENTS: usize = 4096;
+/// When the queue is full, the caller waits.
+const MAX_QUEUED_COMMANDS: usize = 8;
 
-/// Relays messages until it is dropped.
-pub(super) struct DevToolsRelay {
-    /// Where chromiumoxide finds the browser, once.
-    pub(super) address: SocketAddr,
-    traffic: Arc<Traffic>,
-    task: JoinHandle<()>,
+/// Why a command has no result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DevToolsError {
+    #[error("it refused a command: {0}")]
+    Refused(String),
+    #[error("a DevTools message has an unknown form: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error("its DevTools pipe is closed")]
+    Closed,
 }
 
-#[derive(Default)]
-struct Traffic {
-    /// Octets since each of the open pages began.
-    pages: Mutex<Vec<Weak<AtomicUsize>>>,
-    exceeded: CancellationToken,
+impl From<DevToolsError> for BrowserError {
+    fn from(error: DevToolsError) -> BrowserError {
+        BrowserError::Broken(error.to_string())
+    }
 }
 
-impl DevToolsRelay {
-    /// To the browser whose DevTools listen on this port of loopback.
-    pub(super) async fn open(devtools: u16) -> io::Result<DevToolsRelay> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let (address, told) = (listener.local_addr()?, Arc::<Traffic>::default());
-        let counted = Arc::clone(&told);
-        let task = tokio::spawn(async move {
-            // However it ends, chromiumoxide finds its connection closed.
-            drop(relay(listener, devtools, &counted).await);
-        });
-        Ok(DevToolsRelay { address, traffic: told, task })
+/// A reply, which has an id, or an event.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct DevToolsMessage {
+    id: Option<u64>,
+    session_id: Option<String>,
+    method: String,
+    #[serde(alias = "result")]
+    params: Value,
+    error: Option<Value>,
+}
+
+impl DevToolsMessage {
+    /// Whether this is the event `E`.
+    pub(super) fn is<E: MethodType>(&self) -> bool {
+        self.method == E::method_id()
+    }
+
+    /// The event `E`, if this is one.
+    pub(super) fn event<E: MethodType + DeserializeOwned>(&self) -> Option<E> {
+        self.is::<E>().then(|| E::deserialize(&self.params).ok()).flatten()
+    }
+}
+
+/// The events of a session. They end when the pipe closes.
+pub(super) type DevToolsEvents = mpsc::Receiver<DevToolsMessage>;
+
+/// Sends commands to the browser itself, or to one of its pages.
+#[derive(Clone)]
+pub(super) struct DevToolsSession {
+    /// `None` for the browser.
+    id: Option<String>,
+    commands: mpsc::Sender<String>,
+    dispatcher: Arc<Dispatcher>,
+}
+
+impl DevToolsSession {
+    /// The browser's session. The reader ends with the browser, and the writer with the last session.
+    pub(super) fn connect(pipes: DevToolsPipes) -> io::Result<(DevToolsSession, DevToolsEvents)> {
+        let DevToolsPipes { commands: mut writer, messages } = pipes;
+        let (commands, mut queue) = mpsc::channel::<String>(MAX_QUEUED_COMMANDS);
+        let dispatcher = Arc::<Dispatcher>::default();
+        let (events, reader) = (dispatcher.subscribe(None), Arc::clone(&dispatcher));
+        std::thread::Builder::new().name("devtools-write".to_owned()).spawn(move || {
+            while queue.blocking_recv().is_some_and(|command| writer.write_all(command.as_bytes()).is_ok()) {}
+        })?;
+        std::thread::Builder::new().name("devtools-read".to_owned()).spawn(move || reader.run(messages))?;
+        Ok((DevToolsSession { id: None, commands, dispatcher }, events))
+    }
+
+    /// The session of a page.
+    pub(super) async fn attach(&self, page: TargetId) -> Result<(DevToolsSession, DevToolsEvents), DevToolsError> {
+        let mut attach = AttachToTargetParams::new(page);
+        attach.flatten = Some(true);
+        let id = Some(self.execute(attach).await?.session_id.inner().clone());
+        let events = self.dispatcher.subscribe(id.clone());
+        Ok((DevToolsSession { id, ..self.clone() }, events))
+    }
+
+    /// Waits for the reply without a time limit.
+    pub(super) async fn execute<C: Command>(&self, command: C) -> Result<C::Response, DevToolsError> {
+        let (id, reply) = self.dispatcher.expect_reply();
+        let mut message = json!({ "id": id, "method": command.identifier(), "params": serde_json::to_value(&command)? });
+        if let Some(session) = &self.id {
+            message["sessionId"] = session.as_str().into();
+        }
+        let exchange = async {
+            self.commands.send(format!("{message}\0")).await.ok()?;
+            reply.await.ok()
+        };
+        let reply = self.dispatcher.closed.run_until_cancelled(exchange).await.flatten().ok_or(DevToolsError::Closed)?;
+        match reply.error {
+            Some(error) => Err(DevToolsError::Refused(error["message"].to_string())),
+            None => Ok(C::response_from_value(reply.params)?),
+        }
     }
 
     /// Starts counting for one more page, until the returned counter is dropped.
     pub(super) fn track_page(&self) -> Arc<AtomicUsize> {
         let bytes = Arc::default();
-        self.traffic.pages.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&bytes));
+        self.dispatcher.routes().page_bytes.push(Arc::downgrade(&bytes));
         bytes
     }
 
-    /// Resolves when a page has exceeded the limit. The browser is unusable from then on.
-    pub(super) async fn limit_exceeded(&self) {
-        self.traffic.exceeded.cancelled().await;
+    /// Whether the reader has closed the pipe because of too much traffic.
+    pub(super) fn has_exceeded_limit(&self) -> bool {
+        self.dispatcher.exceeded.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.dispatcher.closed.is_cancelled()
     }
 }
 
-impl Drop for DevToolsRelay {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+/// Passes each message of the browser to the task that waits for it.
+#[derive(Default)]
+struct Dispatcher {
+    routes: Mutex<Routes>,
+    exceeded: AtomicBool,
+    closed: CancellationToken,
 }
 
-impl Traffic {
-    /// False where it is too much.
+#[derive(Default)]
+struct Routes {
+    last_id: u64,
+    replies: HashMap<u64, oneshot::Sender<DevToolsMessage>>,
+    sessions: HashMap<Option<String>, mpsc::Sender<DevToolsMessage>>,
+    /// The traffic since each of the open pages began.
+    page_bytes: Vec<Weak<AtomicUsize>>,
+}
+
+impl Dispatcher {
+    fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn expect_reply(&self) -> (u64, oneshot::Receiver<DevToolsMessage>) {
+        let ((sender, reply), mut routes) = (oneshot::channel(), self.routes());
+        routes.last_id += 1;
+        let id = routes.last_id;
+        routes.replies.retain(|_, caller| !caller.is_closed());
+        routes.replies.insert(id, sender);
+        (id, reply)
+    }
+
+    fn subscribe(&self, session: Option<String>) -> DevToolsEvents {
+        let ((sender, events), mut routes) = (mpsc::channel(MAX_QUEUED_EVENTS), self.routes());
+        routes.sessions.retain(|_, listener| !listener.is_closed());
+        routes.sessions.insert(session, sender);
+        events
+    }
+
+    fn run(&self, pipe: PipeReader) {
+        let mut pipe = BufReader::new(pipe);
+        loop {
+            let mut bytes = Vec::new();
+            let Ok(length @ 1..) = pipe.by_ref().take(MAX_BYTES_PER_PAGE as u64).read_until(0, &mut bytes) else {
+                break;
+            };
+            if length == MAX_BYTES_PER_PAGE || !self.count(length) || !self.deliver(&bytes[..length - 1]) {
+                self.exceeded.store(true, Ordering::Release);
+                break;
+            }
+        }
+        self.closed.cancel();
+        self.routes().sessions.clear();
+    }
+
+    /// False if an open page has had too much traffic.
     fn count(&self, bytes: usize) -> bool {
-        let mut pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
-        pages.retain(|page| page.strong_count() > 0);
-        let mut open = pages.iter().filter_map(Weak::upgrade);
+        let mut routes = self.routes();
+        routes.page_bytes.retain(|page| page.strong_count() > 0);
+        let mut open = routes.page_bytes.iter().filter_map(Weak::upgrade);
         open.all(|page| page.fetch_add(bytes, Ordering::Relaxed) + bytes <= MAX_BYTES_PER_PAGE)
     }
-}
 
-async fn relay(listener: TcpListener, devtools: u16, told: &Traffic) -> io::Result<()> {
-    let (mut node, _) = listener.accept().await?;
-    drop(listener);
-    let mut browser = TcpStream::connect((Ipv4Addr::LOCALHOST, devtools)).await?;
-    // Messages are short, and each is waited for.
-    node.set_nodelay(true)?;
-    browser.set_nodelay(true)?;
-    let (mut from_node, to_node) = node.split();
-    let (from_browser, mut to_browser) = browser.split();
-    tokio::select! {
-        ended = forward_counted(from_browser, to_node, told) => ended,
-        ended = tokio::io::copy(&mut from_node, &mut to_browser) => ended.map(drop),
-    }
-}
-
-async fn forward_counted(
-    mut browser: ReadHalf<'_>,
-    mut node: WriteHalf<'_>,
-    told: &Traffic,
-) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        let length = browser.read(&mut chunk).await?;
-        if length == 0 {
-            return Ok(());
+    /// False if the receiver's queue is full.
+    fn deliver(&self, json: &[u8]) -> bool {
+        // A page can put an unpaired surrogate into a message. That page then times out, and the others continue.
+        let Ok(message) = serde_json::from_slice::<DevToolsMessage>(json) else { return true };
+        let mut routes = self.routes();
+        if let Some(id) = message.id {
+            if let Some(caller) = routes.replies.remove(&id) {
+                drop(caller.send(message));
+            }
+            return true;
         }
-        if !told.count(length) {
-            told.exceeded.cancel();
-            // Whoever shows the page ends the browser. A connection that breaks before is an ERROR in chromiumoxide's log.
-            return std::future::pending().await;
-        }
-        node.write_all(&chunk[..length]).await?;
+        let Some(listener) = routes.sessions.get(&message.session_id) else { return true };
+        !matches!(listener.try_send(message), Err(mpsc::error::TrySendError::Full(_)))
     }
 }

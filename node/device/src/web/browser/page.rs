@@ -5,21 +5,21 @@
 
 use std::time::Duration;
 
+use chromiumoxide::Command;
 use chromiumoxide::cdp::browser_protocol::fetch::{
     self, ContinueRequestParams, EventRequestPaused, FailRequestParams, FulfillRequestParams, HeaderEntry,
 };
 use chromiumoxide::cdp::browser_protocol::inspector::{self, EventTargetCrashed};
 use chromiumoxide::cdp::browser_protocol::network::{ErrorReason, ResourceType};
 use chromiumoxide::cdp::browser_protocol::page::{
-    AddScriptToEvaluateOnNewDocumentParams, EventJavascriptDialogOpening, HandleJavaScriptDialogParams,
+    self, AddScriptToEvaluateOnNewDocumentParams, EventJavascriptDialogOpening, EventFrameNavigated,
+    EventLoadEventFired, HandleJavaScriptDialogParams, NavigateParams,
 };
-use chromiumoxide::cdp::browser_protocol::target::CreateTargetParams;
-use chromiumoxide::error::CdpError;
-use chromiumoxide::page::Page;
+use chromiumoxide::cdp::js_protocol::runtime::EvaluateParams;
 use data_encoding::BASE64;
-use futures::StreamExt as _;
 use tokio::time::Instant;
 
+use super::devtools::{DevToolsError, DevToolsEvents, DevToolsMessage, DevToolsSession};
 use super::process::PageContext;
 use super::{BrowserError, BrowserOutput};
 use crate::web::http::{HttpResponse, HttpSession, WebError};
@@ -31,6 +31,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A page that never finishes loading (one of its frames waits for a refused request) is extracted when it
 /// has made no request for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the extraction is repeated because the page navigated during it.
+const EXTRACT_RETRIES: usize = 2;
 
 /// Removes APIs that no printer page needs and that would bypass any proxy.
 const PRELOAD_SCRIPT: &str =
@@ -54,10 +56,6 @@ const EXTRACT_SCRIPT: &str = "(most => {
     return [window.location.href, html.join('\\n').slice(0, most), text.join('\\n').slice(0, most)];
 })";
 
-fn cdp_error(error: CdpError) -> BrowserError {
-    BrowserError::Broken(error.to_string())
-}
-
 /// Renders a page in a context of its own.
 pub(super) async fn render(
     context: &PageContext,
@@ -65,52 +63,100 @@ pub(super) async fn render(
     first: &HttpResponse,
     most: usize,
 ) -> Result<BrowserOutput, BrowserError> {
-    let mut target = CreateTargetParams::new("about:blank");
-    target.browser_context_id = Some(context.id.clone());
-    let page = context.running.cdp.new_page(target).await.map_err(cdp_error)?;
-    let mut paused = page.event_listener::<EventRequestPaused>().await.map_err(cdp_error)?;
-    let mut dialogs = page.event_listener::<EventJavascriptDialogOpening>().await.map_err(cdp_error)?;
-    let mut crashes = page.event_listener::<EventTargetCrashed>().await.map_err(cdp_error)?;
-    page.execute(inspector::EnableParams::default()).await.map_err(cdp_error)?;
-    page.execute(fetch::EnableParams::default()).await.map_err(cdp_error)?;
-    page.execute(AddScriptToEvaluateOnNewDocumentParams::new(PRELOAD_SCRIPT)).await.map_err(cdp_error)?;
-    let mut feed = RequestHandler { visit, first: Some(first), refused: 0 };
-    let going = page.goto(first.url.as_str());
-    tokio::pin!(going);
-    let (mut loaded_at, mut last) = (None, Instant::now());
-    loop {
-        let settled = loaded_at
-            .map_or(last + STALL_TIMEOUT, |at: Instant| (last + QUIET_PERIOD).min(at + SETTLE_TIMEOUT));
-        tokio::select! {
-            biased;
-            Some(_) = crashes.next() => return Err(BrowserError::TooBig),
-            Some(event) = paused.next() => {
-                feed.answer(&page, &event).await?;
-                last = Instant::now();
-            }
-            Some(_) = dialogs.next() => {
-                // One that is gone already needs no answer.
-                drop(page.execute(HandleJavaScriptDialogParams::new(false)).await);
-            }
-            // Where it went, and whether that is a page, is looked at in the end.
-            _ = &mut going, if loaded_at.is_none() => {
-                last = Instant::now();
-                loaded_at = Some(last);
-            }
-            () = tokio::time::sleep_until(settled) => break,
-        }
-    }
-    let expression = format!("{EXTRACT_SCRIPT}({})", most.saturating_add(1));
-    let taken = page.evaluate_expression(expression).await.map_err(cdp_error)?;
+    let (page, events) = context.new_page().await?;
+    page.execute(inspector::EnableParams::default()).await?;
+    page.execute(page::EnableParams::default()).await?;
+    page.execute(fetch::EnableParams::default()).await?;
+    page.execute(AddScriptToEvaluateOnNewDocumentParams::new(PRELOAD_SCRIPT)).await?;
+    let requests = RequestHandler { visit, first: Some(first), refused: 0 };
+    let mut open = OpenPage { page, events, requests, navigations: 0, loaded_at: None, active_at: Instant::now() };
+    open.execute(NavigateParams::new(first.url.as_str())).await?;
+    let extracted = open.extract(most.saturating_add(1)).await?;
     let (url, html, text): (String, String, String) =
-        taken.into_value().map_err(|error| BrowserError::Broken(format!("take the page: {error}")))?;
+        serde_json::from_value(extracted).map_err(|error| BrowserError::Broken(format!("take the page: {error}")))?;
     // A page that leads somewhere else ends on a page of Chromium's own.
-    feed.visit.permits(&url).map_err(|_| BrowserError::LeftDevice)?;
+    open.requests.visit.permits(&url).map_err(|_| BrowserError::LeftDevice)?;
     if html.len() + text.len() > most {
         return Err(BrowserError::TooBig);
     }
     let elsewhere = u32::try_from(context.proxy.refused()).unwrap_or(u32::MAX);
-    Ok(BrowserOutput { html, text, refused: feed.refused.saturating_add(elsewhere) })
+    Ok(BrowserOutput { html, text, refused: open.requests.refused.saturating_add(elsewhere) })
+}
+
+/// A page with its events, and how far it has loaded.
+struct OpenPage<'a> {
+    page: DevToolsSession,
+    events: DevToolsEvents,
+    requests: RequestHandler<'a>,
+    /// Of all its frames. A load event before the first one is that of the blank page.
+    navigations: u32,
+    loaded_at: Option<Instant>,
+    active_at: Instant,
+}
+
+impl OpenPage<'_> {
+    /// Handles events while it waits: Chromium holds commands back during a navigation, which waits for its request.
+    async fn execute<C: Command>(&mut self, command: C) -> Result<C::Response, BrowserError> {
+        let page = self.page.clone();
+        let mut reply = std::pin::pin!(page.execute(command));
+        loop {
+            let message = tokio::select! {
+                biased;
+                message = self.events.recv() => message,
+                reply = &mut reply => return Ok(reply?),
+            };
+            self.handle(message).await?;
+        }
+    }
+
+    /// The result of [`EXTRACT_SCRIPT`], once the page has settled.
+    async fn extract(&mut self, most: usize) -> Result<serde_json::Value, BrowserError> {
+        let mut script = EvaluateParams::new(format!("{EXTRACT_SCRIPT}({most})"));
+        script.return_by_value = Some(true);
+        let mut retries = 0..EXTRACT_RETRIES;
+        loop {
+            self.settle().await?;
+            let before = self.navigations;
+            let reply = self.execute(script.clone()).await;
+            let is_interrupted = match &reply {
+                Ok(_) => self.navigations != before,
+                Err(error) => matches!(error, BrowserError::Broken(_)),
+            };
+            if !is_interrupted || retries.next().is_none() {
+                return Ok(reply?.result.value.unwrap_or_default());
+            }
+        }
+    }
+
+    async fn settle(&mut self) -> Result<(), BrowserError> {
+        self.active_at = Instant::now();
+        loop {
+            let settled = match self.loaded_at {
+                Some(loaded_at) => (self.active_at + QUIET_PERIOD).min(loaded_at + SETTLE_TIMEOUT),
+                None => self.active_at + STALL_TIMEOUT,
+            };
+            let Ok(message) = tokio::time::timeout_at(settled, self.events.recv()).await else { return Ok(()) };
+            self.handle(message).await?;
+        }
+    }
+
+    async fn handle(&mut self, message: Option<DevToolsMessage>) -> Result<(), BrowserError> {
+        let message = message.ok_or(DevToolsError::Closed)?;
+        if let Some(paused) = message.event::<EventRequestPaused>() {
+            self.requests.answer(&self.page, &paused).await?;
+            self.active_at = Instant::now();
+        } else if message.is::<EventTargetCrashed>() {
+            return Err(BrowserError::TooBig);
+        } else if message.is::<EventJavascriptDialogOpening>() {
+            ignore_withdrawn(self.page.execute(HandleJavaScriptDialogParams::new(false)).await.map(drop))?;
+        } else if message.is::<EventFrameNavigated>() && self.requests.first.is_none() {
+            self.navigations += 1;
+        } else if message.is::<EventLoadEventFired>() && self.navigations > 0 {
+            self.active_at = Instant::now();
+            self.loaded_at.get_or_insert(self.active_at);
+        }
+        Ok(())
+    }
 }
 
 /// Answers the page's requests.
@@ -122,7 +168,7 @@ struct RequestHandler<'a> {
 }
 
 impl RequestHandler<'_> {
-    async fn answer(&mut self, page: &Page, event: &EventRequestPaused) -> Result<(), BrowserError> {
+    async fn answer(&mut self, page: &DevToolsSession, event: &EventRequestPaused) -> Result<(), BrowserError> {
         let id = event.request_id.clone();
         let url = event.request.url.as_str();
         // What the page carries in itself.
@@ -179,11 +225,11 @@ fn fulfilled(event: &EventRequestPaused, fetched: &HttpResponse) -> FulfillReque
     params
 }
 
-/// Ignores the error for a request that was withdrawn meanwhile. Any other error means that the browser is
+/// Ignores the error for a request or dialog that was withdrawn meanwhile. Any other error means that the browser is
 /// gone.
-fn ignore_withdrawn(outcome: Result<(), CdpError>) -> Result<(), BrowserError> {
+fn ignore_withdrawn(outcome: Result<(), DevToolsError>) -> Result<(), BrowserError> {
     match outcome {
-        Ok(()) | Err(CdpError::Chrome(_)) => Ok(()),
-        Err(error) => Err(cdp_error(error)),
+        Ok(()) | Err(DevToolsError::Refused(_)) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }

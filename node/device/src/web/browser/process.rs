@@ -4,26 +4,27 @@
 //! started the process, so a dedicated thread starts it and waits.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use chromiumoxide::browser::Browser as Cdp;
 use chromiumoxide::cdp::browser_protocol::browser::BrowserContextId;
-use chromiumoxide::cdp::browser_protocol::target::CreateBrowserContextParams;
-use chromiumoxide::handler::{Handler, HandlerConfig};
-use futures::StreamExt as _;
+use chromiumoxide::cdp::browser_protocol::fetch::{self, EventRequestPaused, FailRequestParams, RequestPattern};
+use chromiumoxide::cdp::browser_protocol::network::ErrorReason;
+use chromiumoxide::cdp::browser_protocol::target::{
+    CreateBrowserContextParams, CreateTargetParams, DisposeBrowserContextParams,
+};
+use quire_platform::DevToolsPipes;
 use quire_platform::browser::{self, BrowserProgram, ProcessGroup};
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::devtools::DevToolsRelay;
+use super::devtools::{DevToolsError, DevToolsEvents, DevToolsSession};
 use super::proxy::RefusingProxy;
-use super::{BrowserError, CLOSE_TIMEOUT, MEMORY_POLL_INTERVAL, PAGE_TIMEOUT};
+use super::{BrowserError, CLOSE_TIMEOUT, MEMORY_POLL_INTERVAL};
 
-/// Time limit for Chromium to report its DevTools port. A first start on a busy machine was seen to take 9 s.
+/// Time limit for Chromium to answer its first command. A first start on a busy machine was seen to take 9 s.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// JavaScript heap limit of a page, in megabytes. A page that needs more loses its process.
@@ -35,7 +36,7 @@ const NO_PROXY_BYPASS: &str = "<-loopback>";
 /// Flags that do not depend on anything. Chromium has neither a network nor a reason to look for one.
 const FLAGS: &[&str] = &[
     "--headless",
-    "--remote-debugging-port=0",
+    "--remote-debugging-pipe",
     "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
     "--force-webrtc-ip-handling-policy=disable_non_proxied_udp",
     "--disable-quic",
@@ -67,29 +68,36 @@ const FLAGS: &[&str] = &[
      HttpsFirstBalancedModeAutoEnable,LocalNetworkAccessChecks,WebRtcHideLocalIpsWithMdns",
 ];
 
-/// Connects to the DevTools at this address. Without a timeout, a silent browser would block every page and
-/// every read that waits for one.
-pub(super) async fn connect_devtools(
-    address: String,
-    timeout: Duration,
-) -> Result<(Cdp, Handler), BrowserError> {
-    let config = HandlerConfig { viewport: None, request_timeout: PAGE_TIMEOUT, ..HandlerConfig::default() };
-    match tokio::time::timeout(timeout, Cdp::connect_with_config(address, config)).await {
-        Ok(Ok(connected)) => Ok(connected),
-        Ok(Err(error)) => Err(BrowserError::Broken(format!("talk to it: {error}"))),
-        Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
+/// Connects to a starting browser, and blocks `file:` in all its pages: it may run as the user who owns the node's keys.
+/// Without a timeout, a silent browser would block every page and every read that waits for one.
+pub(super) async fn connect_devtools(pipes: DevToolsPipes, timeout: Duration) -> Result<DevToolsSession, String> {
+    let (devtools, events) = DevToolsSession::connect(pipes).map_err(|error| format!("talk to it: {error}"))?;
+    tokio::spawn(refuse_requests(devtools.clone(), events));
+    let files = RequestPattern::builder().url_pattern("file:*").build();
+    match tokio::time::timeout(timeout, devtools.execute(fetch::EnableParams::builder().pattern(files).build())).await {
+        Ok(Ok(_)) => Ok(devtools),
+        Ok(Err(DevToolsError::Closed)) => Err("it ended".to_owned()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("it does not start".to_owned()),
+    }
+}
+
+/// Fails every request that the session pauses, until the browser ends.
+async fn refuse_requests(devtools: DevToolsSession, mut events: DevToolsEvents) {
+    while let Some(message) = events.recv().await {
+        if let Some(paused) = message.event::<EventRequestPaused>() {
+            metrics::counter!("quire_browser_refused_total").increment(1);
+            drop(devtools.execute(FailRequestParams::new(paused.request_id, ErrorReason::BlockedByClient)).await);
+        }
     }
 }
 
 /// A running browser.
 pub(super) struct RunningBrowser {
-    pub(super) cdp: Cdp,
+    pub(super) devtools: DevToolsSession,
     process: Process,
-    relay: DevToolsRelay,
     /// Of the browser itself; pages have proxies of their own.
     _proxy: RefusingProxy,
-    /// Carries messages until the connection breaks.
-    handler: JoinHandle<()>,
 }
 
 impl RunningBrowser {
@@ -109,48 +117,36 @@ impl RunningBrowser {
         command.arg(format!("--js-flags=--max-old-space-size={MAX_HEAP_MB}")).arg("about:blank");
         let log = std::fs::File::create(profile.path.join("log"))
             .map_err(|error| broken("open its log", &error))?;
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        let process = Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
-        let (port, path) = process.devtools().await?;
-        let link = DevToolsRelay::open(port).await.map_err(|error| broken("open a way to it", &error))?;
-        let (cdp, mut handler) =
-            connect_devtools(format!("ws://{}{path}", link.address), START_TIMEOUT).await?;
-        let handler = tokio::spawn(async move { while let Some(Ok(())) = handler.next().await {} });
+        command.stderr(log);
+        let (process, pipes) = Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
+        let devtools =
+            connect_devtools(pipes, START_TIMEOUT).await.map_err(|what| broken(&what, &process.last_log_line()))?;
         tracing::info!(pid = process.pid, "Chromium runs for pages that need JavaScript");
-        Ok(RunningBrowser { cdp, process, relay: link, _proxy: proxy, handler })
+        Ok(RunningBrowser { devtools, process, _proxy: proxy })
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        !self.process.gone.is_cancelled() && !self.handler.is_finished()
+        !self.process.gone.is_cancelled() && !self.devtools.is_closed()
     }
 
     /// Kills it and waits until it is gone.
     pub(super) async fn terminate(&self) {
-        self.handler.abort();
         self.process.terminate().await;
     }
 
-    /// Resolves when the browser's processes use more than `most` bytes, or exceed the DevTools traffic
-    /// limit.
+    /// Resolves when the browser's processes use more than `most` bytes.
     pub(super) async fn memory_exceeded(&self, most: u64) {
-        let mut look = tokio::time::interval(MEMORY_POLL_INTERVAL);
-        loop {
-            tokio::select! {
-                () = self.relay.limit_exceeded() => return,
-                _ = look.tick() => {}
-            }
-            if self.process.group.memory_bytes() > most {
-                return;
-            }
+        while self.process.group.memory_bytes() <= most {
+            tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
         }
     }
 }
 
 #[cfg(test)]
 impl RunningBrowser {
-    /// How many processes it has.
-    pub(super) fn processes(&self) -> usize {
-        self.process.group.members().len()
+    /// The ids of its processes.
+    pub(super) fn processes(&self) -> Vec<u32> {
+        self.process.group.members()
     }
 
     pub(super) fn group(&self) -> i32 {
@@ -164,8 +160,8 @@ impl RunningBrowser {
 
 /// The browser context of one page, isolated from all others. Dropping it closes the context and its pages.
 pub(super) struct PageContext {
-    pub(super) running: Arc<RunningBrowser>,
-    pub(super) id: BrowserContextId,
+    running: Arc<RunningBrowser>,
+    id: BrowserContextId,
     /// Where everything ends that its pages ask for past Fetch.
     pub(super) proxy: RefusingProxy,
     /// Bytes of DevTools traffic since the context was opened.
@@ -179,7 +175,7 @@ impl PageContext {
         running: &Arc<RunningBrowser>,
         own: String,
     ) -> Result<PageContext, BrowserError> {
-        let told = running.relay.track_page();
+        let told = running.devtools.track_page();
         let proxy = RefusingProxy::open(Some(own))
             .await
             .map_err(|error| BrowserError::Broken(format!("open a proxy: {error}")))?;
@@ -188,14 +184,23 @@ impl PageContext {
             .proxy_server(format!("http://{}", proxy.address))
             .proxy_bypass_list(NO_PROXY_BYPASS)
             .build();
-        let made = tokio::time::timeout(CLOSE_TIMEOUT, running.cdp.create_browser_context(params)).await;
+        let made = tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(params)).await;
         match made {
-            Ok(Ok(id)) => {
+            Ok(Ok(created)) => {
+                let id = created.browser_context_id;
                 Ok(PageContext { running: Arc::clone(running), id, proxy, traffic: told, open: true })
             }
             Ok(Err(error)) => Err(BrowserError::Broken(format!("open a context: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
         }
+    }
+
+    /// Opens a blank page.
+    pub(super) async fn new_page(&self) -> Result<(DevToolsSession, DevToolsEvents), DevToolsError> {
+        let mut target = CreateTargetParams::new("about:blank");
+        target.browser_context_id = Some(self.id.clone());
+        let created = self.running.devtools.execute(target).await?;
+        self.running.devtools.attach(created.target_id).await
     }
 
     /// Ends its pages; true when the browser says that they are gone.
@@ -221,7 +226,8 @@ impl Drop for PageContext {
 }
 
 async fn dispose(running: &RunningBrowser, id: BrowserContextId) -> bool {
-    matches!(tokio::time::timeout(CLOSE_TIMEOUT, running.cdp.dispose_browser_context(id)).await, Ok(Ok(())))
+    let disposed = running.devtools.execute(DisposeBrowserContextParams::new(id));
+    matches!(tokio::time::timeout(CLOSE_TIMEOUT, disposed).await, Ok(Ok(_)))
 }
 
 /// Chromium's processes: a group of their own.
@@ -234,52 +240,22 @@ struct Process {
 }
 
 impl Process {
-    async fn start(mut command: Command, profile: ProfileDir) -> std::io::Result<Process> {
+    async fn start(command: Command, profile: ProfileDir) -> std::io::Result<(Process, DevToolsPipes)> {
         let gone = CancellationToken::new();
         let (ended, (tell, told)) = (gone.clone(), oneshot::channel());
         std::thread::Builder::new().name("browser".to_owned()).spawn(move || {
-            let child = match ProcessGroup::spawn(&mut command) {
-                Ok((child, group)) => {
-                    drop(tell.send(Ok((child.id(), group))));
-                    Some(child)
+            match ProcessGroup::spawn(command) {
+                Ok((mut child, group, pipes)) => {
+                    drop(tell.send(Ok((child.id(), group, pipes))));
+                    // This thread lives exactly as long as Chromium.
+                    drop(child.wait());
                 }
-                Err(error) => {
-                    drop(tell.send(Err(error)));
-                    None
-                }
-            };
-            // Windows cannot remove the log while the command holds it open.
-            drop(command);
-            // This thread lives exactly as long as Chromium.
-            drop(child.map(|mut child| child.wait()));
+                Err(error) => drop(tell.send(Err(error))),
+            }
             ended.cancel();
         })?;
-        let (pid, group) = told.await.map_err(|_| std::io::Error::other("the thread ended"))??;
-        Ok(Process { pid, group, gone, profile })
-    }
-
-    /// The port and path where its DevTools listen, as it writes into its profile; or why they do not.
-    async fn devtools(&self) -> Result<(u16, String), BrowserError> {
-        let file = self.profile.path.join("data/DevToolsActivePort");
-        let starting = async {
-            loop {
-                let text = tokio::fs::read_to_string(&file).await.unwrap_or_default();
-                if let Some((port, path)) = text.trim_end().split_once('\n')
-                    && let Ok(port) = port.trim().parse::<u16>()
-                {
-                    return Some((port, path.to_owned()));
-                }
-                tokio::select! {
-                    () = self.gone.cancelled() => return None,
-                    () = tokio::time::sleep(POLL_INTERVAL) => {}
-                }
-            }
-        };
-        match tokio::time::timeout(START_TIMEOUT, starting).await {
-            Ok(Some(devtools)) => Ok(devtools),
-            Ok(None) => Err(BrowserError::Broken(format!("it ended: {}", self.last_log_line()))),
-            Err(_) => Err(BrowserError::Broken(format!("it does not start: {}", self.last_log_line()))),
-        }
+        let (pid, group, pipes) = told.await.map_err(|_| std::io::Error::other("the thread ended"))??;
+        Ok((Process { pid, group, gone, profile }, pipes))
     }
 
     fn last_log_line(&self) -> String {

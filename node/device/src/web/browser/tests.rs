@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use axum::extract::Request;
 use axum::http::{Method, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use chromiumoxide::cdp::browser_protocol::page::NavigateParams;
+use quire_platform::DevToolsPipes;
 use quire_proto::reading::Via;
 use quire_snmp::{Credential, Snmp, SnmpOptions};
 use quire_test_support::{Need, skip};
@@ -114,6 +116,22 @@ async fn counters_that_scripts_build_are_read() {
     let source = format!("http://127.0.0.1:{port}/ui/start#total");
     assert_eq!(reading.sources["counters.total"], source);
     assert_eq!(reading.via, [Via::SnmpV2c, Via::Http]);
+    browser.close().await;
+}
+
+/// The script blocks the page beyond its quiet period, so the extraction is pending when the request comes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_during_the_extraction_is_answered() {
+    let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
+    let port = serve(|request: Request| match request.uri().path() {
+        "/late" => "1234".into_response(),
+        _ => page(
+            "<script>for (const end = Date.now() + 4000; Date.now() < end;) { } const get = new XMLHttpRequest(); \
+             get.open('GET', '/late', false); get.send(); document.body.append(get.responseText);</script>",
+        ),
+    })
+    .await;
+    assert_eq!(show(&browser, port, "/").await.unwrap().text.trim(), "1234");
     browser.close().await;
 }
 
@@ -247,12 +265,12 @@ async fn endless_and_huge_pages_are_ended_and_others_go_on() {
     .await;
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     let running = browser.0.as_ref().unwrap().running.lock().await.clone().unwrap();
-    let before = running.processes();
+    let before = running.processes().len();
     for path in ["/loop", "/later", "/dialogs"] {
         assert_eq!(show(&browser, port, path).await, Err(BrowserError::TooSlow), "{path}");
     }
     // Its process is ended, not left to turn in circles.
-    eventually("a renderer is left", || running.processes() <= before).await;
+    eventually("a renderer is left", || running.processes().len() <= before).await;
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
     drop((running, dir));
@@ -273,16 +291,21 @@ async fn endless_and_huge_pages_are_ended_and_others_go_on() {
     browser.close().await;
 }
 
-/// Whatever a page logs, DevTools tell this node, and chromiumoxide keeps it.
+/// DevTools sends this node every request of a page in full, but not its log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_cannot_fill_the_node() {
     // How much the browser itself holds does not matter here.
     let Some((browser, _dir)) = browser(u64::MAX, TEST_TIMEOUT) else { return };
     let port = serve(|request: Request| match request.uri().path() {
         "/good" => page("<p>good"),
-        _ => page("<p>x<script>for (let n = 0; n < 20; n++) console.log('x'.repeat(1 << 20))</script>"),
+        "/logs" => page("<p>x<script>for (let n = 0; n < 20; n++) console.log('x'.repeat(1 << 20))</script>"),
+        _ => page(
+            "<script>for (let n = 0; n < 20; n++) { const post = new XMLHttpRequest(); post.open('POST', '/', false); \
+             try { post.send('x'.repeat(1 << 20)); } catch (e) { } }</script>",
+        ),
     })
     .await;
+    assert_eq!(show(&browser, port, "/logs").await.unwrap().text.trim(), "x");
     assert_eq!(show(&browser, port, "/").await, Err(BrowserError::OutOfMemory));
     assert_eq!(show(&browser, port, "/good").await.unwrap().text.trim(), "good");
     browser.close().await;
@@ -312,13 +335,55 @@ async fn a_page_that_was_given_up_leaves_no_browser() {
     eventually("Chromium is left", || inner.running.try_lock().is_ok_and(|slot| slot.is_none())).await;
 }
 
-/// Needs no Chromium: whoever took its port says nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_browser_listens_on_no_port_and_loads_no_file() {
+    let Some((browser, _dir)) = browser(MAX_MEMORY_BYTES, TEST_TIMEOUT) else { return };
+    let running = browser.0.as_ref().unwrap().ensure_running().await.unwrap();
+    let context = PageContext::open(&running, String::new()).await.unwrap();
+    // The browser's user can read this directory. Unlike a page's own navigation, one by DevTools passes Chromium's checks.
+    let file = running.profile().join("key.txt");
+    std::fs::write(&file, "secret").unwrap();
+    for path in [file, running.profile()] {
+        let (page, _events) = context.new_page().await.unwrap();
+        let navigated = page.execute(NavigateParams::new(format!("file://{}", path.display()))).await.unwrap();
+        assert!(navigated.error_text.as_ref().is_some_and(|text| text.contains("BLOCKED_BY_CLIENT")), "{navigated:?}");
+    }
+    assert!(listens_on_tcp(std::process::id()), "the check misses this process's proxy");
+    assert!(running.processes().len() > 1 && !running.processes().into_iter().any(listens_on_tcp));
+    assert!(context.close().await);
+    browser.close().await;
+}
+
+fn listens_on_tcp(process: u32) -> bool {
+    const LISTEN: &str = "0A";
+    let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    let open: Vec<PathBuf> = descriptors.filter_map(|entry| entry.path().read_link().ok()).collect();
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default());
+    let mut sockets = tables.iter().flat_map(|table| table.lines()).map(|line| line.split_whitespace().collect::<Vec<_>>());
+    sockets.any(|fields| fields[3] == LISTEN && open.contains(&format!("socket:[{}]", fields[9]).into()))
+}
+
+/// The node's ends of the pipes, and those of a browser.
+fn pipes() -> (DevToolsPipes, std::io::PipeReader, std::io::PipeWriter) {
+    let ((input, commands), (messages, output)) = (std::io::pipe().unwrap(), std::io::pipe().unwrap());
+    (DevToolsPipes { commands, messages }, input, output)
+}
+
 #[tokio::test]
-async fn who_never_answers_is_no_browser() {
-    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = format!("ws://{}/devtools", silent.local_addr().unwrap());
-    let talked = process::connect_devtools(address, Duration::from_millis(1)).await;
-    assert!(matches!(talked, Err(BrowserError::Broken(_))));
+async fn a_browser_that_is_silent_or_ends_is_an_error() {
+    let (silent, _input, _output) = pipes();
+    let error = process::connect_devtools(silent, Duration::from_millis(1)).await.err();
+    assert_eq!(error.as_deref(), Some("it does not start"));
+    let (ended, ..) = pipes();
+    assert_eq!(process::connect_devtools(ended, TEST_TIMEOUT).await.err().as_deref(), Some("it ended"));
+}
+
+#[tokio::test]
+async fn an_oversized_message_closes_the_pipe() {
+    let (node, _input, mut output) = pipes();
+    let (session, mut events) = devtools::DevToolsSession::connect(node).unwrap();
+    assert!(std::io::Write::write_all(&mut output, &vec![b' '; 20 << 20]).is_err());
+    assert!(events.recv().await.is_none() && session.has_exceeded_limit());
 }
 
 /// Needs no Chromium: nobody's turn comes.
