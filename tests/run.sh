@@ -27,7 +27,7 @@ run_clippy() {
 all_clippy() {
     run_clippy clippy deploy/cargo.sh --workspace --all-targets
     if deploy/windows/cargo.sh installed; then
-        run_clippy "clippy for Windows" deploy/windows/cargo.sh -p quire-node -p quire-platform
+        run_clippy "clippy for Windows" deploy/windows/cargo.sh -p quire-node -p quire-platform -p quire-updater
     else
         # Its toolchain is optional, also under QUIRE_REQUIRE_ALL=1. As with a test, a skip first counts as a pass.
         printf 'clippy for Windows\twindows: no toolchain; deploy/setup.sh windows installs it\n' >>"$QUIRE_SKIP_LOG"

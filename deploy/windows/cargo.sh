@@ -31,8 +31,8 @@ export BINDGEN_EXTRA_CLANG_ARGS_x86_64_pc_windows_gnu
 export CARGO_TARGET_X86_64_PC_WINDOWS_GNU_LINKER=$root/deploy/windows/link-gcc.sh
 # A directory of its own, so that these settings never make Cargo rebuild for Linux.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target}/windows
-if [ "$1" = check ] || [ "$1" = clippy ]; then
-    # Nothing is linked, so any directory keeps the crate from compiling RocksDB.
+if [[ $1 == check || $1 == clippy || ($* == *quire-updater* && $* != *quire-node*) ]]; then
+    # RocksDB is not linked, so any directory keeps its crate from compiling it.
     export ROCKSDB_LIB_DIR=$CARGO_TARGET_DIR
 else
     ROCKSDB_LIB_DIR=$(CXX=$mingw-g++-posix AR=$mingw-ar "$root/deploy/dist/rocksdb.sh")

@@ -175,9 +175,10 @@ class Site:
         restored = Cli([self.workspace.programs / "quire", "--data-dir", self.workspace.directory / "restored"])
         restored("restore", backup, "--name", "restored", "--listen", "127.0.0.5:7441").ok()
 
-        status, page = http_get(f"{CONSOLE}/devices")
-        check(status == 200 and "10.77.1.101" in page, f"the console's list of devices: {status} {page[:2000]}")
+        check("10.77.1.101" not in http_get(f"{CONSOLE}/devices")[1], "a new installation's console needs no login")
         api_token = self.windows("api-token", "create", "--role", "viewer").ok().strip()
+        status, page = http_get(f"{CONSOLE}/devices", api_token)
+        check(status == 200 and "10.77.1.101" in page, f"the console's list of devices: {status} {page[:2000]}")
         status, body = http_get(f"{CONSOLE}/api/v1/status", api_token)
         check(status == 200 and json.loads(body)["node"] == WINDOWS, body)
 

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from harness import Workspace, check, run, step, wait
-from wine import CONSOLE, SERVICE_KEY, Machine
+from wine import CONSOLE, SERVICE_KEY, UPDATER_KEY, Machine
 
 EVENT_SOURCE_KEY = r"HKLM\System\CurrentControlSet\Services\EventLog\Application\Quire"
 ENVIRONMENT_KEY = r"HKLM\System\CurrentControlSet\Control\Session Manager\Environment"
@@ -19,8 +19,8 @@ def path_entries(machine: Machine) -> list[str]:
     return machine.registry(ENVIRONMENT_KEY)["PATH"][1].split(";")
 
 
-def check_installed(machine: Machine) -> None:
-    signed = machine.workspace.directory / "current/quire.exe"
+def check_installed(machine: Machine, build: str = "current") -> None:
+    signed = machine.workspace.directory / build / "quire.exe"
     check((machine.program_files / "quire.exe").stat().st_size == signed.stat().st_size, "another program is installed")
     licenses = (machine.program_files / "LICENSES.txt").read_text()
     for library in ("rocksdb", "windows-service", "mingw-w64", "libgcc"):
@@ -37,11 +37,13 @@ def check_installed(machine: Machine) -> None:
     check(source.get("EventMessageFile") == ("REG_EXPAND_SZ", r"%SystemRoot%\System32\EventCreate.exe"), source)
     check(source["TypesSupported"] == ("REG_DWORD", "0x7"), source)
     check(len(machine.service_processes()) == 1, "the service does not run")
+    wait("the updater", lambda: check(len(machine.updater_processes()) == 1, "it does not run"))
 
 
 def check_removed(machine: Machine) -> None:
     wait("the service to end", lambda: check(not machine.service_processes(), "it still runs"))
     wait("the service's removal", lambda: check(not machine.registry(SERVICE_KEY), "it is still registered"))
+    wait("the updater's removal", lambda: check(not machine.updater_processes() and not machine.registry(UPDATER_KEY), "it is there"))
     check(not machine.program_files.exists() and not machine.shortcuts(), "files are left")
     check(not machine.registry(EVENT_SOURCE_KEY) and not machine.installed_products(), "registry keys are left")
     entries = path_entries(machine)
@@ -81,7 +83,9 @@ def check_tables(package: Path) -> None:
     check(SECRETS <= set(properties["MsiHiddenProperties"][0].split(";")), "a secret property would be logged")
     sequence = table("InstallExecuteSequence")
     order = sorted(sequence, key=lambda action: int(sequence[action][1]))
-    check(order[order.index("InstallInitialize") + 1] == "RemoveExistingProducts", order)
+    check(order[-3:] == ["InstallExecute", "RemoveExistingProducts", "InstallFinalize"], order)
+    for action in actions:
+        check(sequence[action][0].startswith(("NOT Installed", "$Program=2")), f"{action} would run in a repair")
 
 
 def test(workspace: Workspace, machine: Machine) -> None:

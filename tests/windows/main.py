@@ -9,10 +9,19 @@ from pathlib import Path
 import cluster
 import discover
 import installer
+import service
+import updater
 from harness import CheckFailed, Workspace, run, step
 from wine import Machine
 
-PARTS = {"discover": discover.test, "installer": installer.test, "cluster": cluster.test, "enroll": cluster.test_enroll}
+PARTS = {
+    "discover": discover.test,
+    "installer": installer.test,
+    "cluster": cluster.test,
+    "enroll": cluster.test_enroll,
+    "service": service.test,
+    "updater": updater.test,
+}
 
 
 def interfaces() -> list[str]:

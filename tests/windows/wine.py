@@ -9,6 +9,9 @@ from harness import Cli, Output, Workspace, check, http_get, run, wait
 
 CONSOLE = "http://127.0.0.1:7480"
 SERVICE_KEY = r"HKLM\System\CurrentControlSet\Services\Quire"
+UPDATER_KEY = SERVICE_KEY + "Updater"
+# The products with the UpgradeCode of quire.wxs, which the registry has in another order of digits.
+RELATED_PRODUCTS_KEY = r"HKLM\Software\Microsoft\Windows\CurrentVersion\Installer\UpgradeCodes\C0A5B41FE0D6B0C4B975E3C1A7296D14"
 # The exit status of msiexec for a refusal and for a failed step, as a Unix process passes it on.
 INSTALL_FAILURES = (1603 % 256, 1627 % 256)
 
@@ -25,6 +28,7 @@ class Machine:
         self.program_files = self.drive / "Program Files/Quire"
         self.program_data = self.drive / "ProgramData/Quire"
         self.quire = Cli(["wine", r"C:\Program Files\Quire\quire.exe"])
+        self.updater = Cli(["wine", r"C:\Program Files\Quire\quire-updater.exe"])
         self.portable = Cli(["wine", workspace.directory / "current/quire.exe"])
 
     def boot(self) -> None:
@@ -45,7 +49,7 @@ class Machine:
         run("wineserver", "-w")
 
     def package(self, build: str) -> Path:
-        """The installer `current`, `rebuilt` (the same version) or `newer`."""
+        """The installer `current`, `rebuilt` (the same version) or `newer`, or the stand-in's `10.0.0` or `11.0.0`."""
         return next((self.workspace.directory / build).glob("*.msi"))
 
     def msiexec(self, action: str, build: str, **properties: str) -> Output:
@@ -55,6 +59,9 @@ class Machine:
 
     def install(self, build: str = "current", **properties: str) -> None:
         self.msiexec("/i", build, **properties).ok()
+        # When an upgrade removes the old product, Wine deletes this whole key, and with it the entry of the new one.
+        for product in re.findall(r"\b[0-9A-F]{32}\b", run("wine", "reg", "query", r"HKLM\Software\Classes\Installer\Products").ok()):
+            run("wine", "reg", "add", RELATED_PRODUCTS_KEY, "/v", product, "/f").ok()
 
     def install_fails(self, build: str = "current", **properties: str) -> None:
         output = self.msiexec("/i", build, **properties)
@@ -94,13 +101,19 @@ class Machine:
         wait("the service to end", lambda: check(not self.service_processes(), "it still runs"))
 
     def service_processes(self) -> list[int]:
+        return self.processes(b"quire.exe\0service\0run")
+
+    def updater_processes(self) -> list[int]:
+        return self.processes(b"quire-updater.exe\0run")
+
+    def processes(self, command: bytes) -> list[int]:
         def command_line(process: Path) -> bytes:
             try:
                 return (process / "cmdline").read_bytes()
             except OSError:
                 return b""
 
-        return [int(path.name) for path in Path("/proc").glob("[0-9]*") if b"quire.exe\0service\0run" in command_line(path)]
+        return [int(path.name) for path in Path("/proc").glob("[0-9]*") if command in command_line(path)]
 
     def await_console(self, path: str, status: int) -> None:
         wait(f"status {status} of {path}", lambda: check((got := http_get(CONSOLE + path))[0] == status, got))

@@ -15,6 +15,9 @@ mod windows;
 #[cfg(windows)]
 pub use windows::*;
 
+#[cfg(any(windows, test))]
+mod supervisor;
+
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -165,6 +168,24 @@ pub enum StopSignal {
     Terminate,
 }
 
+/// The node's ends of the anonymous pipes that carry a browser's DevTools protocol.
+#[derive(Debug)]
+pub struct DevToolsPipes {
+    /// To the browser.
+    pub commands: io::PipeWriter,
+    /// From the browser: replies and events.
+    pub messages: io::PipeReader,
+}
+
+/// The TCP ports on which other machines reach the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServicePorts {
+    /// For other nodes.
+    pub cluster: u16,
+    /// `None` for a console that listens on loopback.
+    pub console: Option<u16>,
+}
+
 /// Where the installed service keeps its files.
 #[derive(Clone, Debug)]
 pub struct ServicePaths {
@@ -181,12 +202,14 @@ pub trait ServiceManager: Sync {
     fn paths(&self) -> io::Result<ServicePaths>;
     /// Creates the directories, closed to all but the service and administrators.
     fn create_directories(&self) -> io::Result<()>;
-    /// Has the service restarted after a failure, and opens the cluster's port in the firewall.
-    fn configure(&self, port: u16) -> io::Result<()>;
-    /// Closes the port again.
+    /// Registers the updater's service, sets the privileges and restarts of both services, and adds the firewall rules. What an
+    /// administrator has changed in them stays.
+    fn configure(&self, ports: ServicePorts) -> io::Result<()>;
+    /// Removes the firewall rules and the updater's service.
     fn unconfigure(&self) -> io::Result<()>;
-    /// Runs `node` as the service. It stops on a [`StopSignal`], and returns false after a failure.
-    fn run(&self, node: Box<dyn FnOnce() -> bool + Send>) -> io::Result<()>;
+    /// Runs `node` as the service, and again after each sleep of the machine. It stops on a [`StopSignal`], and returns false
+    /// after a failure.
+    fn run(&self, node: Box<dyn Fn() -> bool + Send + Sync>) -> io::Result<()>;
     /// Opens the rotating log files.
     fn open_log(&self) -> io::Result<Box<dyn io::Write + Send>>;
     /// Writes an error to the system's log.

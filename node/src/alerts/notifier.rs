@@ -203,7 +203,8 @@ impl Notifier {
         let is_mail = matches!(notify, NotifyTarget::Mail(_));
         let places = Arc::clone(&self.permits[usize::from(is_mail)]);
         let public_only = settings.needs_public_address(&notify);
-        let http = self.hooks.clone().map(|hooks| hooks.restricted(public_only));
+        let proxy = self.cluster.upstream_proxy().ok().flatten();
+        let http = self.hooks.clone().map(|hooks| hooks.restricted(public_only).with_proxy(proxy));
         let gone = self.retry_state.get(&name).and_then(|state| state.gone.clone());
         let cluster = self.cluster.clone();
         self.busy.insert(name.clone());

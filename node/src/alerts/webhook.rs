@@ -14,12 +14,13 @@ use serde_json::Value;
 
 use crate::net::{dns, proxy};
 
-/// Posts to webhooks: directly to this machine, and to other hosts through the proxy named in the
-/// environment.
+/// Posts to webhooks: directly to this machine, and to other hosts through the cluster's proxy, or else the
+/// environment's.
 #[derive(Clone)]
 pub(super) struct WebhookClient {
     direct: Client,
     proxied: Client,
+    stored_proxy: Option<proxy::HttpProxy>,
     /// For servers that the Web Admin named.
     public_only: bool,
 }
@@ -29,7 +30,7 @@ impl WebhookClient {
     /// When this machine has no certificates to check others by.
     pub(super) fn new() -> Result<WebhookClient, String> {
         let (direct, proxied) = (build(builder().no_proxy())?, build(builder())?);
-        Ok(WebhookClient { direct, proxied, public_only: false })
+        Ok(WebhookClient { direct, proxied, stored_proxy: None, public_only: false })
     }
 
     /// The same client, which with `public_only` refuses private addresses.
@@ -37,13 +38,23 @@ impl WebhookClient {
         WebhookClient { public_only, ..self }
     }
 
+    /// The same client with the cluster's proxy.
+    pub(super) fn with_proxy(self, stored_proxy: Option<proxy::HttpProxy>) -> WebhookClient {
+        WebhookClient { stored_proxy, ..self }
+    }
+
     /// The HTTP client for a URL.
     pub(super) async fn client_for(&self, url: &str) -> Result<Client, String> {
         let url: Url = url.parse().map_err(|_| "the address is no URL".to_owned())?;
-        let client = if self.public_only {
+        let host = url.host_str().unwrap_or_default();
+        let checked = if self.public_only { Some(resolve(host, 0, true).await?) } else { None };
+        if let Some(stored) = &self.stored_proxy
+            && let Some(proxy) = stored.for_request(&url).await
+        {
+            return build(builder().proxy(proxy));
+        }
+        let client = if let Some(addresses) = checked {
             // The request goes to the checked addresses, whatever a second lookup would return.
-            let host = url.host_str().unwrap_or_default();
-            let addresses = resolve(host, 0, true).await?;
             build(builder().resolve_to_addrs(host, &addresses))?
         } else if url.scheme() == "http" {
             self.direct.clone()

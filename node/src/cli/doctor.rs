@@ -60,7 +60,7 @@ pub(super) async fn bundle(
     with_devices: bool,
     force: bool,
 ) -> anyhow::Result<()> {
-    let new = AtomicFile::new(file, force)?;
+    let new = AtomicFile::new(file, force)?.for_user();
     let listed = write_and_verify(data_dir, &new, BundleOptions { with_devices, upstream: false }).await?;
     let bytes = new.persist()?;
     for entry in &listed {

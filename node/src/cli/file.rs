@@ -27,6 +27,7 @@ pub(super) struct AtomicFile<'p> {
     path: &'p Path,
     temp_path: PathBuf,
     force: bool,
+    create: fn(&Path) -> io::Result<File>,
 }
 
 impl<'p> AtomicFile<'p> {
@@ -38,7 +39,13 @@ impl<'p> AtomicFile<'p> {
         }
         let mut unfinished = path.as_os_str().to_owned();
         unfinished.push(".unfinished");
-        Ok(AtomicFile { path, temp_path: unfinished.into(), force })
+        Ok(AtomicFile { path, temp_path: unfinished.into(), force, create: files::create_new_private })
+    }
+
+    /// For a file without secrets: on Windows, its maker can then read it without elevation.
+    pub(super) fn for_user(mut self) -> AtomicFile<'p> {
+        self.create = files::create_new_for_user;
+        self
     }
 
     /// The file's path until it is persisted.
@@ -49,7 +56,7 @@ impl<'p> AtomicFile<'p> {
     pub(super) fn create(&self) -> anyhow::Result<File> {
         // Its mode counts for a new file alone.
         drop(fs::remove_file(&self.temp_path));
-        let made = files::create_new_private(&self.temp_path);
+        let made = (self.create)(&self.temp_path);
         made.with_context(|| format!("write {}", self.temp_path.display()))
     }
 

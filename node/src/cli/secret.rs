@@ -160,7 +160,7 @@ pub(crate) fn warn_of_clear_text(matches: &ArgMatches) {
         && innermost.value_source("proxy") == Some(ValueSource::CommandLine)
     {
         super::output::warn(
-            "the proxy's password is visible in the process list: put its URL in a file, and give @FILE",
+            "the proxy's password is visible in the process list: put its URL in a file, and give '@FILE'",
         );
     }
     for id in SECRET_OPTIONS {
@@ -176,7 +176,7 @@ pub(crate) fn warn_of_clear_text(matches: &ArgMatches) {
         if typed && clear {
             let option = id.replace('_', "-");
             super::output::warn(&format!(
-                "--{option} in clear is visible in the process list: use --{option} @FILE or the environment"
+                "--{option} in clear is visible in the process list: use --{option}=@FILE or the environment"
             ));
         }
     }

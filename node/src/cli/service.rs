@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Subcommand};
-use quire_platform::ServiceManager;
+use quire_platform::{ServiceManager, ServicePorts};
 
 use super::args::{NodeArgs, UsageError, node_options};
 use super::enroll::{self, EnrollArgs};
@@ -23,7 +23,9 @@ use crate::telemetry::{self, LogFormat};
 /// The service's `--config` file as the installer creates it.
 const CONFIG_TEMPLATE: &str = "\
 # Options of the Quire service. Restart the service after a change.\r
-# After a change of the port in `listen`, also run `quire service configure`, which opens it in the firewall.\r
+# After a change of `listen` or `console`, also run `quire service configure`, which updates the firewall rules.\r
+\r
+login = true\r
 \r
 # name = \"quire1\"\r
 # zone = \"default\"\r
@@ -37,9 +39,9 @@ const CONFIG_TEMPLATE: &str = "\
 pub(crate) enum ServiceCommand {
     /// Run the node; only the service control manager can start this
     Run,
-    /// Create the service's directories, have it restarted after a failure, and open its port in the firewall
+    /// Create the service's directories, register the updater, and add the firewall rules
     Configure,
-    /// Close the port in the firewall
+    /// Remove the firewall rules and the updater's service
     Unconfigure,
     /// Create or join a cluster, and enrol it, as far as that is not done yet
     SetUp(Box<InstallerProperties>),
@@ -117,7 +119,7 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
         ServiceCommand::Run => {
             start_log();
             let node = move || {
-                let options = node_options(Some(paths.data), NodeArgs::of_service(paths.config));
+                let options = node_options(Some(paths.data.clone()), NodeArgs::of_service(paths.config.clone()));
                 let ended = options.and_then(|options| recovery::run_node(options, log_format));
                 ended.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
             };
@@ -131,7 +133,7 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
             start_log();
             configure(service, &paths.config).inspect_err(log_error)
         }
-        ServiceCommand::Unconfigure => service.unconfigure().context("close the port in the firewall"),
+        ServiceCommand::Unconfigure => service.unconfigure().context("remove the firewall rules and the updater's service"),
         ServiceCommand::SetUp(properties) => {
             start_log();
             let done = runtime()?.block_on(set_up(&paths.data, &properties));
@@ -173,8 +175,14 @@ fn configure(service: &dyn ServiceManager, config: &Path) -> anyhow::Result<()> 
     if !config.exists() {
         std::fs::write(config, CONFIG_TEMPLATE).with_context(|| format!("write {}", config.display()))?;
     }
-    let port = ConfigFile::read(config)?.listen.map_or(DEFAULT_PORT, |listen| listen.port());
-    service.configure(port).context("configure the service")
+    service.configure(public_ports(&ConfigFile::read(config)?)).context("configure the service")
+}
+
+fn public_ports(config: &ConfigFile) -> ServicePorts {
+    ServicePorts {
+        cluster: config.listen.map_or(DEFAULT_PORT, |listen| listen.port()),
+        console: config.console.filter(|console| !console.ip().is_loopback()).map(|console| console.port()),
+    }
 }
 
 async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Result<()> {
@@ -239,8 +247,14 @@ mod tests {
 
     #[test]
     fn every_option_of_the_template_is_known() {
-        let options = CONFIG_TEMPLATE.lines().filter(|line| line.contains(" = ")).map(|line| &line[2..]);
+        let options = CONFIG_TEMPLATE.lines().filter(|line| line.contains(" = ")).map(|line| line.trim_start_matches("# "));
         let file: ConfigFile = toml::from_str(&options.collect::<Vec<_>>().join("\n")).unwrap();
         assert_eq!(file.listen.unwrap().port(), DEFAULT_PORT);
+    }
+
+    #[test]
+    fn only_a_console_for_other_machines_gets_a_firewall_rule() {
+        let port = |config: &str| public_ports(&toml::from_str(config).unwrap()).console;
+        assert_eq!(["", "console = '[::1]:81'", "console = '0.0.0.0:81'"].map(port), [None, None, Some(81)]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use quire_platform::advice::{AS_ADMINISTRATOR, START_SERVICE};
+use quire_platform::advice::{AS_ADMINISTRATOR, START_SERVICE, SUDO};
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
@@ -92,7 +92,7 @@ fn read_token() -> anyhow::Result<Zeroizing<String>> {
     }
     if bytes.trim_ascii().is_empty() {
         let missing = "the token is missing: paste the whole line that `quire token create` shows on a member, or give \
-                       --token @FILE";
+                       --token=@FILE";
         bail!(UsageError(missing.to_owned()));
     }
     Ok(quire_proto::input::decode_secret(&bytes).context("read the token")?.into())
@@ -152,12 +152,12 @@ pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bo
     let JoinTokenReply { token, member } = node.post("control/token", &JoinTokenOptions { ttl_ms }).await?;
     let line = JoinLine { member, token: token.into() };
     if only_line {
-        return Ok(output::line(&line.text())?);
+        return Ok(output::line(&line.text_with(SUDO))?);
     }
     if io::stdout().is_terminal() {
         let advice = "Run this on the new machine, or paste it into its set-up page. Keep it secret; it is not shown again:";
-        return Ok(output::line(&format!("{advice}\n{}", line.text()))?);
+        return Ok(output::line(&format!("{advice}\n{}\nOn Windows, in PowerShell as administrator:\n{}", line.text(), line.text_for_windows()))?);
     }
-    output::print_note(&format!("on the new machine, with the token in FILE: {} <FILE", line.command()));
+    output::print_note(&format!("on the new machine, with the token in FILE: {SUDO}{} --token=@FILE", line.command()));
     Ok(output::line(&line.token)?)
 }

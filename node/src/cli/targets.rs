@@ -47,7 +47,7 @@ pub(super) fn targets_and_exclusions(
     let lists = group(&args.targets)?;
     if lists.iter().chain(&args.exclude).filter(|list| matches!(list.as_str(), "-" | "@-")).count() > 1 {
         return Err(UsageError(
-            "standard input can be read only once: put one of the lists in a file, as @FILE".into(),
+            "standard input can be read only once: put one of the lists in a file, as '@FILE'".into(),
         ));
     }
     let mut targets = Vec::new();
@@ -111,7 +111,7 @@ fn group(arguments: &[String]) -> Result<Vec<String>, UsageError> {
             && (argument.contains('#') || argument.starts_with("//"))
         {
             return Err(UsageError(format!(
-                "`{argument}` starts a comment: name a list with comments as @FILE"
+                "`{argument}` starts a comment: name a list with comments as '@FILE'"
             )));
         }
         let is_stdin = argument == "-" && arguments.get(at + 1).is_none_or(|next| next.starts_with('@'));

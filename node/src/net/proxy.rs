@@ -73,6 +73,24 @@ impl HttpProxy {
         super::host_of(&self.address)
     }
 
+    /// This proxy for an HTTPS request to `url`, unless `NO_PROXY` exempts it or the proxy opens no tunnel to it.
+    pub(crate) async fn for_request(&self, url: &reqwest::Url) -> Option<reqwest::Proxy> {
+        const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+        if url.scheme() != "https" || is_exempt(url.as_str(), &variable("NO_PROXY").unwrap_or_default()) {
+            return None;
+        }
+        let target = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
+        if !matches!(tokio::time::timeout(PROBE_TIMEOUT, self.tunnel(&target, PROBE_TIMEOUT)).await, Ok(Ok(_))) {
+            tracing::info!("the cluster's proxy opens no tunnel for a notification; trying without it");
+            return None;
+        }
+        let proxy = reqwest::Proxy::https(self.to_string()).ok()?;
+        let Some(credentials) = &self.credentials else { return Some(proxy) };
+        let mut login: reqwest::header::HeaderValue = format!("Basic {}", data_encoding::BASE64.encode(credentials)).parse().ok()?;
+        login.set_sensitive(true);
+        Some(proxy.custom_http_auth(login))
+    }
+
     /// Opens a tunnel to `target`, a `HOST:PORT` that the proxy resolves.
     pub(crate) async fn tunnel(&self, target: &str, connect_timeout: Duration) -> Result<TcpStream, String> {
         let connected = super::connect(&self.address, connect_timeout).await;
@@ -152,12 +170,13 @@ fn parse_authority(text: &str) -> Option<String> {
     (!host.is_empty() && (is_name || is_ipv6)).then(|| format!("{host}:{port}"))
 }
 
+fn variable(name: &str) -> Option<String> {
+    let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
+    values.into_iter().flatten().find(|value| !value.trim().is_empty())
+}
+
 /// The value of `HTTPS_PROXY`, unless `NO_PROXY` exempts `url`. Both may also be in lower case.
 pub(crate) fn from_environment(url: &str) -> Option<String> {
-    let variable = |name: &str| {
-        let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
-        values.into_iter().flatten().find(|value| !value.trim().is_empty())
-    };
     variable("HTTPS_PROXY").filter(|_| !is_exempt(url, &variable("NO_PROXY").unwrap_or_default()))
 }
 

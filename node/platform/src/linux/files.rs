@@ -22,6 +22,11 @@ pub fn create_new_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
+/// Like [`create_new_private`], for a file that the user will open or send from the desktop.
+pub fn create_new_for_user(path: &Path) -> io::Result<File> {
+    create_new_private(path)
+}
+
 /// Like [`create_private`], but keeps the file's content.
 pub fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)

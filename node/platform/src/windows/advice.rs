@@ -1,9 +1,9 @@
-//! The parts of messages that name this system's commands and files.
+//! The parts of messages that name this system's commands and files. The shell is PowerShell.
 
 /// Starts the service.
 pub const START_SERVICE: &str = "`sc.exe start Quire`";
 /// Shows the service's log.
-pub const READ_LOG: &str = r"in %ProgramData%\Quire\logs";
+pub const READ_LOG: &str = r"in $env:ProgramData\Quire\logs";
 /// Shows which program has a port.
 pub const LIST_PORTS: &str = "`netstat -abno -p TCP`";
 /// Shows the route to an address.
@@ -13,17 +13,17 @@ pub const TIME_SERVICE: &str = "the Windows Time service, `w32tm /resync`";
 /// Where the name servers are configured.
 pub const NAME_SERVERS: &str = "`ipconfig /all`";
 /// Follows "run this".
-pub const AS_ADMINISTRATOR: &str = "in a terminal that was started with \"Run as administrator\"";
+pub const AS_ADMINISTRATOR: &str = "in a PowerShell that was started with \"Run as administrator\"";
 /// Follows "run this", where the node's own user will do.
 pub const AS_NODE_USER: &str = AS_ADMINISTRATOR;
 /// The fix where the doctor may not read the data directory.
-pub const DENIED_FIX: &str = "run this in a terminal that was started with \"Run as administrator\"";
+pub const DENIED_FIX: &str = "run this in a PowerShell that was started with \"Run as administrator\"";
 /// Precedes a command that needs an administrator.
 pub const SUDO: &str = "";
 /// Prints the service's set-up link.
 pub const SHOW_SETUP_LINK: &str = "quire login-link";
 /// The service's data directory.
-pub const SERVICE_DATA_DIR: &str = r"%ProgramData%\Quire\data";
+pub const SERVICE_DATA_DIR: &str = r"$env:ProgramData\Quire\data";
 /// The error of a page that needs a browser, where there is none.
 pub const NO_BROWSER: &str =
     "neither Edge nor Chrome is installed, or this process is an administrator's, and starts no browser";

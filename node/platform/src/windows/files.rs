@@ -64,6 +64,11 @@ pub fn create_new_private(path: &Path) -> io::Result<File> {
     open(path, CREATE_NEW, &PrivateAccess::new()?)
 }
 
+/// Like [`create_new_private`], for a file that the user will open or send from the desktop. Programs there are not elevated.
+pub fn create_new_for_user(path: &Path) -> io::Result<File> {
+    open(path, CREATE_NEW, &PrivateAccess::with_user()?)
+}
+
 /// Like [`create_private`], but keeps the file's content.
 pub fn open_private(path: &Path) -> io::Result<File> {
     open(path, OPEN_ALWAYS, &PrivateAccess::new()?)

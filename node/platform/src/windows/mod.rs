@@ -3,6 +3,8 @@
 mod access;
 mod desktop;
 mod ffi;
+mod firewall;
+mod scm;
 mod service;
 mod spooler;
 
@@ -17,3 +19,4 @@ pub mod system;
 pub mod tcp;
 pub mod traceroute;
 pub mod udp;
+pub mod update;

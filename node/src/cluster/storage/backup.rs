@@ -159,7 +159,7 @@ impl BackupReader {
         };
         let bytes = match (passphrases, head.cluster_key_sealed.is_empty()) {
             (_, true) => zeroize::Zeroizing::new(head.cluster_key.to_vec()),
-            ([], false) => return Err(invalid_data("it is protected: give --passphrase @FILE")),
+            ([], false) => return Err(invalid_data("it is protected: give --passphrase=@FILE")),
             (_, false) => {
                 let opened = passphrases.iter().find_map(open);
                 opened.ok_or_else(|| invalid_data("--passphrase is not the one it was written with"))?

@@ -57,12 +57,12 @@ struct AddNodePage {
     head: PageHeader,
     /// This node's advertised address.
     address: String,
-    /// Empty until the operator asks for it.
-    line: String,
+    /// `None` until the operator asks for it.
+    line: Option<JoinLine>,
 }
 
 async fn explain_adding(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
-    render_page(&AddNodePage { head, address: site.cluster.me().address.clone(), line: String::new() })
+    render_page(&AddNodePage { head, address: site.cluster.me().address.clone(), line: None })
 }
 
 async fn add(
@@ -73,7 +73,7 @@ async fn add(
     let address = site.cluster.me().address.clone();
     match site.cluster.create_token(JOIN_LINE_LIFETIME, &caller.by).await {
         Ok(token) => {
-            let line = JoinLine { member: address.clone(), token: token.into() }.text();
+            let line = Some(JoinLine { member: address.clone(), token: token.into() });
             render_page(&AddNodePage { head, address, line })
         }
         Err(error) => show_result("/", Err(error.into())),

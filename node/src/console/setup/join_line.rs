@@ -15,16 +15,26 @@ pub(crate) struct JoinLine {
 }
 
 impl JoinLine {
-    /// The text to copy. `echo` is built into the shell, so the token is in neither the process list nor sudo's log.
+    /// The text to copy on Linux. `echo` is built into the shell, so the token is in neither the process list nor sudo's log.
     pub(crate) fn text(&self) -> String {
-        format!("echo {} | {}", *self.token, self.command())
+        self.text_with("sudo ")
+    }
+
+    /// The text to copy into an administrator's PowerShell.
+    pub(crate) fn text_for_windows(&self) -> String {
+        self.text_with("")
+    }
+
+    /// The text with `sudo` before its command.
+    pub(crate) fn text_with(&self, sudo: &str) -> String {
+        format!("echo {} | {sudo}{}", *self.token, self.command())
     }
 
     /// The command that reads the token.
     pub(crate) fn command(&self) -> String {
         // A shell takes the brackets of an IPv6 address for a file name pattern.
         let quote = if self.member.contains('[') { "'" } else { "" };
-        format!("sudo quire join {quote}{}{quote}", self.member)
+        format!("quire join {quote}{}{quote}", self.member)
     }
 
     /// Reads a pasted line. It may be part of a whole command, lack the option names, or be wrapped by a mail program.

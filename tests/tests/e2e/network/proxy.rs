@@ -173,6 +173,32 @@ fn https_proxy_is_used_where_it_works_and_no_proxy_allows() -> Result<()> {
     cluster.finish()
 }
 
+#[test]
+fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
+    let Some(program) = tool(TINYPROXY) else { return Ok(()) };
+    let mut cluster = TestCluster::start(&["n1"])?;
+    cluster.start_admin()?;
+    let proxy = Tinyproxy::start(&program, &cluster)?;
+    cluster.quire_any(&["proxy", "set", &proxy.url(ENCODED_PASSWORD), "--force"])?.ok()?;
+    // The proxy admits the Web Admin's port. The site is not enrolled, so only a webhook can use the proxy.
+    let port = cluster.admin().context("no Web Admin runs")?.listen.port();
+    let (allowed, refused) = (TcpListener::bind((unique_loopback(), port))?, TcpListener::bind((unique_loopback(), 0))?);
+    let targets = format!("'webhook:https://{}/', 'webhook:https://{}/'", allowed.local_addr()?, refused.local_addr()?);
+    cluster.apply(&format!("{BASE_SETTINGS}\n[[alert]]\nname = 'any'\nwhen = 'cluster.devices == 0'\nnotify = [{targets}]\n"))?;
+    for receiver in [allowed, refused] {
+        receiver.set_nonblocking(true)?;
+        wait("a TLS handshake", TRANSITION_TIMEOUT, || {
+            let (stream, _) = receiver.accept()?;
+            stream.set_read_timeout(Some(COMMAND_TIMEOUT))?;
+            ensure!(stream.peek(&mut [0])? == 1, "only the probe has come");
+            Ok(())
+        })?;
+    }
+    ensure!(proxy.tunnels() >= 2, "probe and request: {}", proxy.process.tail());
+    ensure!(!fs::read_to_string(cluster.log_of("n1"))?.contains("s3cret"));
+    cluster.finish()
+}
+
 /// Starts a proxy that answers every CONNECT with a certificate of its own CA. Returns its URL, and the TLS
 /// client hellos that it receives.
 fn start_interceptor() -> Result<(String, Arc<Mutex<String>>)> {

@@ -1,0 +1,147 @@
+//! Calls to the service control manager, for the node's service and the updater's.
+
+use std::io;
+use std::time::Duration;
+
+use windows_service::service::{
+    Service, ServiceAccess, ServiceAction, ServiceActionType, ServiceControlAccept, ServiceErrorControl,
+    ServiceExitCode, ServiceFailureActions, ServiceFailureResetPeriod, ServiceInfo, ServiceStartType, ServiceState,
+    ServiceStatus, ServiceType,
+};
+use windows_service::service_control_handler::ServiceStatusHandle;
+use windows_service::service_manager::{ServiceManager, ServiceManagerAccess};
+use windows_sys::Win32::Foundation::{
+    ERROR_INVALID_LEVEL, ERROR_SERVICE_ALREADY_RUNNING, ERROR_SERVICE_DOES_NOT_EXIST,
+};
+use windows_sys::Win32::System::Services::{
+    ChangeServiceConfig2W, SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO, SERVICE_REQUIRED_PRIVILEGES_INFOW,
+};
+
+use super::ffi::{self, check, wide};
+use crate::supervisor::STOP_TIMEOUT;
+
+pub(super) const NODE_SERVICE: &str = "Quire";
+/// Below `HKEY_LOCAL_MACHINE`.
+pub(super) const NODE_SERVICE_KEY: &str = r"SYSTEM\CurrentControlSet\Services\Quire";
+pub(super) const UPDATER_SERVICE: &str = "QuireUpdater";
+
+/// Seconds before the restarts within an hour. The last is repeated, and keeps a lasting fault from filling the event log.
+const RESTART_DELAYS: [u64; 3] = [5, 5, 60];
+/// Windows removes all others from the process, among them SeImpersonatePrivilege, with which a service can become SYSTEM.
+const PRIVILEGES: &str = "SeChangeNotifyPrivilege\0";
+
+pub(super) fn io_error(error: windows_service::Error) -> io::Error {
+    match error {
+        windows_service::Error::Winapi(error) => error,
+        other => io::Error::other(other),
+    }
+}
+
+fn ignore(code: u32, result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if ffi::is(&error, code) { Ok(()) } else { Err(error) })
+}
+
+fn connect(access: ServiceManagerAccess) -> io::Result<ServiceManager> {
+    ServiceManager::local_computer(None::<&str>, ServiceManagerAccess::CONNECT | access).map_err(io_error)
+}
+
+pub(super) fn open(name: &str, access: ServiceAccess) -> io::Result<Service> {
+    connect(ServiceManagerAccess::empty())?.open_service(name, access).map_err(io_error)
+}
+
+/// Starts a service, unless it runs.
+pub(super) fn start(name: &str) -> io::Result<()> {
+    ignore(ERROR_SERVICE_ALREADY_RUNNING, open(name, ServiceAccess::START)?.start::<&str>(&[]).map_err(io_error))
+}
+
+/// Registers the updater beside this program as a service of SYSTEM, unless that service exists. Windows Installer could not
+/// add it in an upgrade without resetting the account and start type of the node's service.
+pub(super) fn register_updater() -> io::Result<()> {
+    if open(UPDATER_SERVICE, ServiceAccess::QUERY_STATUS).is_ok() {
+        return Ok(());
+    }
+    let updater = ServiceInfo {
+        name: UPDATER_SERVICE.into(),
+        display_name: "Quire updater".into(),
+        service_type: ServiceType::OWN_PROCESS,
+        start_type: ServiceStartType::AutoStart,
+        error_control: ServiceErrorControl::Normal,
+        executable_path: std::env::current_exe()?.with_file_name("quire-updater.exe"),
+        launch_arguments: vec!["run".into()],
+        dependencies: Vec::new(),
+        account_name: None,
+        account_password: None,
+    };
+    connect(ServiceManagerAccess::CREATE_SERVICE)?
+        .create_service(&updater, ServiceAccess::CHANGE_CONFIG)
+        .and_then(|service| service.set_description("Installs releases of Quire that a trusted publisher has signed."))
+        .map_err(io_error)
+}
+
+pub(super) fn unregister_updater() -> io::Result<()> {
+    let deleted = open(UPDATER_SERVICE, ServiceAccess::STOP | ServiceAccess::DELETE).and_then(|service| {
+        // This fails if the installer has stopped it.
+        drop(service.stop());
+        service.delete().map_err(io_error)
+    });
+    ignore(ERROR_SERVICE_DOES_NOT_EXIST, deleted)
+}
+
+/// Limits a service's privileges, gives it time to stop at a shutdown, and sets its recovery actions unless it has some.
+pub(super) fn configure(name: &str) -> io::Result<()> {
+    let service = open(name, ServiceAccess::QUERY_CONFIG | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START)?;
+    let mut names = wide(PRIVILEGES);
+    let privileges = SERVICE_REQUIRED_PRIVILEGES_INFOW { pmszRequiredPrivileges: names.as_mut_ptr() };
+    // SAFETY: the handle is open, and the list ends with two zeros and outlives the call.
+    let limited = check(unsafe {
+        let privileges = (&raw const privileges).cast();
+        ChangeServiceConfig2W(service.raw_handle(), SERVICE_CONFIG_REQUIRED_PRIVILEGES_INFO, privileges)
+    });
+    // Wine lacks some settings.
+    ignore(ERROR_INVALID_LEVEL, limited)?;
+    service.set_preshutdown_timeout(STOP_TIMEOUT).map_err(io_error)?;
+    if service.get_failure_actions().is_ok_and(|set| set.actions.is_some_and(|actions| !actions.is_empty())) {
+        return Ok(());
+    }
+    let restart = |seconds| ServiceAction { action_type: ServiceActionType::Restart, delay: Duration::from_secs(seconds) };
+    let actions = ServiceFailureActions {
+        reset_period: ServiceFailureResetPeriod::After(Duration::from_secs(60 * 60)),
+        reboot_msg: None,
+        command: None,
+        actions: Some(RESTART_DELAYS.map(restart).into()),
+    };
+    service.update_failure_actions(actions).map_err(io_error)?;
+    ignore(ERROR_INVALID_LEVEL, service.set_failure_actions_on_non_crash_failures(true).map_err(io_error))
+}
+
+/// The state of the service that this process runs.
+pub(super) enum OwnServiceState {
+    Running(ServiceControlAccept),
+    Stopping,
+    Stopped { succeeded: bool },
+}
+
+pub(super) fn report(handle: ServiceStatusHandle, state: OwnServiceState) -> io::Result<()> {
+    let stopped = ServiceStatus {
+        service_type: ServiceType::OWN_PROCESS,
+        current_state: ServiceState::Stopped,
+        controls_accepted: ServiceControlAccept::empty(),
+        exit_code: ServiceExitCode::NO_ERROR,
+        checkpoint: 0,
+        wait_hint: Duration::ZERO,
+        process_id: None,
+    };
+    let status = match state {
+        OwnServiceState::Running(controls_accepted) => {
+            ServiceStatus { current_state: ServiceState::Running, controls_accepted, ..stopped }
+        }
+        OwnServiceState::Stopping => {
+            ServiceStatus { current_state: ServiceState::StopPending, checkpoint: 1, wait_hint: STOP_TIMEOUT, ..stopped }
+        }
+        OwnServiceState::Stopped { succeeded: true } => stopped,
+        OwnServiceState::Stopped { succeeded: false } => {
+            ServiceStatus { exit_code: ServiceExitCode::ServiceSpecific(1), ..stopped }
+        }
+    };
+    handle.set_service_status(status).map_err(io_error)
+}

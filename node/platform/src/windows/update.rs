@@ -1,0 +1,212 @@
+//! What the updater needs from the system: its directory, safe access to the node's files, and the service control manager.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::windows::fs::OpenOptionsExt as _;
+use std::os::windows::io::AsRawHandle as _;
+use std::path::{Path, PathBuf};
+use std::sync::{OnceLock, mpsc};
+use std::time::{Duration, Instant};
+
+use windows_service::service::{ServiceAccess, ServiceControl, ServiceControlAccept, ServiceState};
+use windows_service::service_control_handler::{self, ServiceControlHandlerResult};
+use windows_sys::Win32::Foundation::{ERROR_INVALID_PARAMETER, WAIT_OBJECT_0};
+use windows_sys::Win32::Storage::FileSystem::{
+    FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, GetFinalPathNameByHandleW, SECURITY_ANONYMOUS,
+};
+use windows_sys::Win32::System::EventLog::EVENTLOG_INFORMATION_TYPE;
+use windows_sys::Win32::System::Registry::{HKEY_LOCAL_MACHINE, REG_SZ, RegSetKeyValueW};
+use windows_sys::Win32::System::Threading::{
+    OpenProcess, PROCESS_SYNCHRONIZE, PROCESS_TERMINATE, TerminateProcess, WaitForSingleObject,
+};
+use windows_sys::Win32::UI::Shell::FOLDERID_ProgramFiles;
+
+use super::ffi::{self, wide};
+use super::files;
+use super::scm::{self, NODE_SERVICE, NODE_SERVICE_KEY, OwnServiceState, UPDATER_SERVICE};
+use super::service::{self, WindowsService};
+use crate::ServiceManager as _;
+
+/// A node that has not ended by then is killed. Its own time limit is shorter.
+const KILL_AFTER: Duration = Duration::from_secs(30);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Of a replaced program that was still running. The installer removes these files, too.
+const REPLACED_EXTENSION: &str = "replaced";
+
+/// The updater's directory. It inherits the access rights of Program Files, where only administrators can write.
+#[must_use]
+pub fn updater_dir() -> PathBuf {
+    ffi::known_folder(&FOLDERID_ProgramFiles).unwrap_or_else(|_| r"C:\Program Files".into()).join(r"Quire\updater")
+}
+
+/// The default data directory of the node's service.
+#[must_use]
+pub fn node_data_dir() -> PathBuf {
+    WindowsService.paths().map_or_else(|_| r"C:\ProgramData\Quire\data".into(), |paths| paths.data)
+}
+
+/// Creates the updater's directory. Fails if it is a link, or an ordinary user's.
+pub fn prepare_updater_dir(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    service::check_origin(path)
+}
+
+/// Opens a regular file in a directory that the node controls. Neither may be a link or a junction.
+pub fn open_untrusted(directory: &Path, name: &str) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(FILE_FLAG_OPEN_REPARSE_POINT | FILE_FLAG_BACKUP_SEMANTICS);
+    // The server of a pipe behind a junction must not act as this process.
+    options.security_qos_flags(SECURITY_ANONYMOUS);
+    let (parent, file) = (options.open(directory)?, options.open(directory.join(name))?);
+    // The handles are compared, because the node can change what the paths name at any moment.
+    let is_regular = file.metadata()?.is_file() && final_path(&file)? == final_path(&parent)?.join(name);
+    if is_regular { Ok(file) } else { Err(io::Error::other("not a regular file")) }
+}
+
+fn final_path(file: &File) -> io::Result<PathBuf> {
+    const CAPACITY: u32 = 1024;
+    let mut buffer = [0; CAPACITY as usize];
+    // SAFETY: the handle is open, and the buffer has the length that is given.
+    match unsafe { GetFinalPathNameByHandleW(file.as_raw_handle(), buffer.as_mut_ptr(), CAPACITY, 0) } {
+        0 => Err(io::Error::last_os_error()),
+        CAPACITY.. => Err(io::ErrorKind::InvalidFilename.into()),
+        _ => Ok(ffi::text_in(&buffer).into()),
+    }
+}
+
+/// Creates a file for a program that is not verified yet. It inherits the access rights of its directory.
+pub fn create_program(path: &Path) -> io::Result<File> {
+    File::create_new(path)
+}
+
+/// Lets all users run a verified program, which its inherited access rights do already.
+pub fn make_executable(_path: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Renames `from` to `to`, even while `to` runs: Windows can rename a running program, but not delete it.
+pub fn replace_program(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(to.parent().ok_or(io::ErrorKind::InvalidInput)?)?.flatten() {
+        if entry.path().extension().is_some_and(|extension| extension == REPLACED_EXTENSION) {
+            // One that still runs waits for the next update.
+            drop(fs::remove_file(entry.path()));
+        }
+    }
+    files::rename(from, to).or_else(|error| {
+        let aside = to.with_extension(format!("{}.{REPLACED_EXTENSION}", ffi::random_hex()?));
+        files::rename(to, &aside).map_err(|_| error)?;
+        files::rename(from, to).inspect_err(|_| drop(files::rename(&aside, to)))
+    })
+}
+
+/// Notes the version that has passed its trial. The MSI of an older one then refuses to install or repair.
+pub fn record_version(major: u64, minor: u64, patch: u64) -> io::Result<()> {
+    // Conditions of Windows Installer compare 32-bit integers. `msi.sh` computes the same number.
+    let number = wide((major.min(0x7f) << 24 | minor.min(0xff) << 16 | patch.min(0xffff)).to_string());
+    let (key, name, bytes) = (wide(NODE_SERVICE_KEY), wide("UpdatedVersion"), size_of_val(number.as_slice()) as u32);
+    // SAFETY: the strings outlive the call, and the value has the size that is given.
+    ffi::check_code(unsafe {
+        RegSetKeyValueW(HKEY_LOCAL_MACHINE, key.as_ptr(), name.as_ptr(), REG_SZ, number.as_ptr().cast(), bytes)
+    })
+}
+
+/// Stops the node's service, if it runs, and waits for its process to end.
+pub fn stop_node() -> io::Result<()> {
+    let service = scm::open(NODE_SERVICE, ServiceAccess::STOP | ServiceAccess::QUERY_STATUS)?;
+    let (began, mut process) = (Instant::now(), None);
+    while began.elapsed() < GIVE_UP_AFTER {
+        let status = service.query_status().map_err(scm::io_error)?;
+        if let Some(id) = status.process_id.filter(|_| status.current_state == ServiceState::Running) {
+            if has_exited(id) {
+                return Ok(());
+            }
+            // SAFETY: the call opens a handle.
+            process = unsafe { ffi::own(OpenProcess(PROCESS_SYNCHRONIZE | PROCESS_TERMINATE, 0, id)) }.ok();
+            // The next status shows whether this has worked.
+            drop(service.stop());
+        }
+        // SAFETY: the handle is open.
+        let has_ended = process.as_ref().is_none_or(|process| unsafe {
+            if began.elapsed() > KILL_AFTER {
+                TerminateProcess(process.as_raw_handle(), 1);
+            }
+            WaitForSingleObject(process.as_raw_handle(), 0) == WAIT_OBJECT_0
+        });
+        if has_ended && status.current_state == ServiceState::Stopped {
+            return Ok(());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(io::Error::new(io::ErrorKind::TimedOut, "the service Quire does not stop"))
+}
+
+/// Starts the node's service, unless it runs.
+pub fn start_node() -> io::Result<()> {
+    scm::start(NODE_SERVICE).map_err(|error| io::Error::other(format!("the service Quire does not start: {error}")))
+}
+
+/// The process id of the node's service, if it runs.
+pub fn node_process() -> io::Result<Option<u32>> {
+    let status = scm::open(NODE_SERVICE, ServiceAccess::QUERY_STATUS)?.query_status().map_err(scm::io_error)?;
+    Ok(status.process_id.filter(|id| *id != 0 && !has_exited(*id)))
+}
+
+/// The service control manager can still report a process that has crashed. Wine's does until the next start.
+fn has_exited(id: u32) -> bool {
+    // SAFETY: the first call opens the handle that the second uses.
+    unsafe {
+        match ffi::own(OpenProcess(PROCESS_SYNCHRONIZE, 0, id)) {
+            Ok(process) => WaitForSingleObject(process.as_raw_handle(), 0) == WAIT_OBJECT_0,
+            Err(error) => ffi::is(&error, ERROR_INVALID_PARAMETER),
+        }
+    }
+}
+
+/// Starts the updater's service, which the installer has set to start at each boot.
+pub fn start_updater() -> io::Result<()> {
+    scm::start(UPDATER_SERVICE)
+}
+
+/// Runs the updater's service. A stop ends the process at once, which the updater's journal allows.
+pub fn run_updater_service(body: fn() -> io::Result<()>) -> io::Result<()> {
+    static BODY: OnceLock<fn() -> io::Result<()>> = OnceLock::new();
+    extern "system" fn service_main(_count: u32, _arguments: *mut *mut u16) {
+        drop(BODY.get().map(|body| serve(*body).inspect_err(log_failure)));
+    }
+    BODY.get_or_init(|| body);
+    windows_service::service_dispatcher::start(UPDATER_SERVICE, service_main).map_err(|error| {
+        io::Error::other(format!("{}; to start the service: net start {UPDATER_SERVICE}", scm::io_error(error)))
+    })
+}
+
+fn serve(body: fn() -> io::Result<()>) -> io::Result<()> {
+    // The first outcome ends the service, and a second one is dropped.
+    let (end, ended) = mpsc::sync_channel(1);
+    let stop = end.clone();
+    let handler = move |control| match control {
+        ServiceControl::Stop | ServiceControl::Preshutdown => {
+            drop(stop.try_send(Ok(())));
+            ServiceControlHandlerResult::NoError
+        }
+        ServiceControl::Interrogate => ServiceControlHandlerResult::NoError,
+        _ => ServiceControlHandlerResult::NotImplemented,
+    };
+    let status = service_control_handler::register(UPDATER_SERVICE, handler).map_err(scm::io_error)?;
+    // At a shutdown the updater stops together with the node, or it would take the node's stop for a crash.
+    scm::report(status, OwnServiceState::Running(ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN))?;
+    std::thread::spawn(move || {
+        drop(end.try_send(std::panic::catch_unwind(body).unwrap_or_else(|_| Err(io::Error::other("it panicked")))));
+    });
+    let succeeded = ended.recv().is_ok_and(|outcome| outcome.inspect_err(log_failure).is_ok());
+    scm::report(status, OwnServiceState::Stopped { succeeded })
+}
+
+fn log_failure(error: &io::Error) {
+    WindowsService.log_failure(&format!("The updater has failed: {error}"));
+}
+
+/// Writes a line to the system's log.
+pub fn log(line: &str) {
+    service::log_event(EVENTLOG_INFORMATION_TYPE, &format!("Updater: {line}"));
+}
