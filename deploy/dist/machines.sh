@@ -1,14 +1,14 @@
 # shellcheck shell=bash
 # Sourced: containers that boot systemd, as machines for tests. Their images come from `deploy/base-image.sh --systemd`.
 
-# boot_machine NAME IMAGE NETWORK [ADDRESS]: returns when the machine has booted. Its host name is NAME.
+# boot_machine NAME IMAGE NETWORK [ADDRESS [DOCKER_OPTION...]]: returns when the machine has booted. Its host name is NAME.
 #
 # systemd must mount file systems for the units' sandboxes, and Chromium makes namespaces, which Docker's own filters forbid.
 # The container is not privileged: it has no devices of the host, and only its own part of the cgroup tree.
 boot_machine() {
     docker run --detach --name "$1" --hostname "$1" --network "$3" ${4:+--ip "$4"} --env container=docker \
         --cap-add SYS_ADMIN --security-opt seccomp=unconfined --security-opt apparmor=unconfined --cgroupns private \
-        --tmpfs /run --tmpfs /run/lock --stop-signal SIGRTMIN+3 "$2" \
+        --tmpfs /run --tmpfs /run/lock --stop-signal SIGRTMIN+3 "${@:5}" "$2" \
         sh -c 'umount -R /sys/fs/cgroup && mount -t cgroup2 cgroup2 /sys/fs/cgroup && exec /sbin/init' >/dev/null
     await_boot "$1"
 }

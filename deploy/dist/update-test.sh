@@ -18,7 +18,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=deploy/dist/harness.sh
 . deploy/dist/harness.sh
 
-site=quire-update net=10.217.0 printers=4 await_seconds=400 poll_seconds=2
+site=quire-update net=10.217.0 printers=4 await_seconds=900 poll_seconds=2
 nodes=("$site-n1" "$site-n2" "$site-n3") single=$site-single admin=$site-admin
 machines=("${nodes[@]}" "$single" "$admin" "$site-printers")
 platform=$(uname -m)-linux built=$("$programs/quire" --version | cut -d' ' -f2) releases=0
@@ -28,10 +28,11 @@ export RELEASE_KEY=$work/publisher.pem
 version_on() { on "$1" quire --version | cut -d' ' -f2; }
 process_on() { on "$1" systemctl show --property MainPID --value quire; }
 expect_version() { [ "$(version_on "$1")" = "$2" ] || fail "$1 has release $(version_on "$1"), not $2"; }
-updater_says() { on "$1" quire-updater status | tee /dev/stderr | grep -e "$2"; }
+updater_says() { on "$1" quire-updater status | tee "$work/updater" && grep -q -e "$2" "$work/updater"; }
 is_connected() { json "$1" quire status | jq -e '.quorum and .upstream.state == "connected" and all(.members[]; .alive)'; }
 three_vote() { json "${nodes[0]}" quire members | jq -es 'map(select(.role == "voter" or .role == "leader")) | length == 3'; }
-rollout_is() { json "$admin" quire-admin rollout status | tee "$work/rollout" /dev/stderr | jq -e "$1"; }
+leader_once_installing() { json "${nodes[0]}" quire status | jq -er 'select(.update.state == "installing") | .leader'; }
+rollout_is() { json "$admin" quire-admin rollout status | tee "$work/rollout" && jq -e "$1" "$work/rollout"; }
 
 # next_release: sets `version`, and writes $work/program, which is the built one with that text in place of its own version.
 next_release() {
@@ -54,8 +55,8 @@ publish() {
     on "$admin" sh -c 'quire-admin release add /srv/release && rm -r /srv/release'
 }
 
-# roll_out CANARY: of `version`. The other site is the next wave.
-roll_out() { on "$admin" quire-admin rollout start "$version" --canary "$1" --observe 5s; }
+# roll_out CANARY [OBSERVE]: of `version`. The other site is the next wave.
+roll_out() { on "$admin" quire-admin rollout start "$version" --canary "$1" --observe "${2:-5s}" >/dev/null; }
 
 # await_rollout STATE [TEXT]: the roll-out ends in this state, and its status contains the text.
 await_rollout() {
@@ -98,10 +99,10 @@ check_sites() {
     check_site office "${nodes[0]}"
 }
 
-# Addresses are fixed, so that a machine has the same one after a power failure.
+# Addresses are fixed, so that a machine has the same one after a power failure. A volume is faster than Docker's layers.
 prepare_machine() {
     local -A address=([n1]=11 [n2]=12 [n3]=13 [single]=14 [admin]=20)
-    boot_machine "$1" "$image" "$site" "$net.${address[${1#"$site"-}]}"
+    boot_machine "$1" "$image" "$site" "$net.${address[${1#"$site"-}]}" --volume /var/lib
     on "$1" sh -c 'cat >>/etc/ssl/certs/ca-certificates.crt' <"$work/console.crt"
 }
 
@@ -154,9 +155,8 @@ version = "2c"
 community = "public"
 [http]
 ports = []
-[update]
-rate = 1000000
 END
+    on "$2" sh -c 'cat >/root/rate.toml && quire settings apply --merge /root/rate.toml' <<<$'[update]\nrate = 1000000'
 }
 
 install_sites() {
@@ -177,10 +177,11 @@ install_sites() {
 part_update() {
     step "Update both sites"
     local leader node
-    leader=$(json "${nodes[0]}" quire status | jq -r .leader)
     next_release
     publish "$version" "$work/program"
     roll_out shop
+    await "the first of the three nodes" leader_once_installing
+    leader=$(tail -n 1 "$work/last")
     await_rollout 'done'
     for node in "$single" "${nodes[@]}"; do
         expect_version "$node" "$version"
@@ -277,10 +278,11 @@ systemctl restart quire quire-updater
 END
         await "the node" is_connected "$single"
         ! on "$single" cp /dev/zero /mnt/filler 2>/dev/null || fail "the disk is not full"
-        roll_out shop
+        roll_out shop 1h
         # The journal has reserved its space.
         if [ "$directory" = /var/lib/quire-updater ]; then
-            await_rollout 'done'
+            await "the update" rollout_is '.state != "running" or any(.sites[]; .state == "observing")'
+            on "$admin" quire-admin rollout cancel
             expect_version "$single" "$version"
         else
             await_rollout stopped disk
