@@ -19,6 +19,8 @@ if [[ " $* " == *" --release "* ]]; then
     done
     # ahash, with which Rhai hashes the names of functions, otherwise compiles random numbers in.
     export CONST_RANDOM_SEED=quire
+    # Otherwise all SQLite connections share one mutex for allocations, and one for their page caches.
+    export LIBSQLITE3_FLAGS="-DSQLITE_DEFAULT_MEMSTATUS=0 -USQLITE_ENABLE_MEMORY_MANAGEMENT"
 else
     library=/usr/lib/$(uname -m)-linux-gnu/librocksdb.so
     if [ -z "${ROCKSDB_LIB_DIR:-}" ] && [ -e "$library" ]; then export ROCKSDB_LIB_DIR=${library%/*}; fi

@@ -337,8 +337,11 @@ pub(crate) async fn count_alert_work(
     let (conditions, now) = filter.conditions(scope, int(now.0)?);
     let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
         .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql(&now)));
+    // In an aggregate, SQLite looks up each alert's device even if no condition needs it.
+    let needs_devices = given(&filter.q).is_some() || scope.managed.unwrap_or_default() != ManagedFilter::All;
+    let joins = if needs_devices { JOINS } else { "JOIN sites s ON s.key = a.site" };
     let sql = format!(
-        "SELECT {} FROM alerts a {JOINS} WHERE a.open = 1 AND {}",
+        "SELECT {} FROM alerts a {joins} WHERE a.open = 1 AND {}",
         counts.join(", "),
         conditions.sql()
     );

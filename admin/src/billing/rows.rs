@@ -93,6 +93,8 @@ macro_rules! expected_sql {
 /// If `$1` is the end of the last final period, usage counts on from the device's last bill. A device without
 /// a bill was reported too late: all its usage since billing of its site began is still due. A device with
 /// unbilled readings is included, however long ago it expired.
+///
+/// With a bare parameter as its limit, SQLite would compile the statement again for each site.
 pub(super) const USAGE_SQL: &str = concat!(
     "SELECT d.id, d.serial, d.vendor, d.model, coalesce(t.name, d.name) AS name,
             coalesce(t.location, d.location) AS location, coalesce(t.asset, d.asset) AS asset, e.equipment_id,
@@ -121,7 +123,7 @@ pub(super) const USAGE_SQL: &str = concat!(
      LEFT JOIN equipment e ON e.site = $3 AND e.device = d.id
      WHERE d.id >= $4 AND (",
  expected_sql!(),
- " OR d.id IN (SELECT device FROM devices_with_history WHERE site = $3)) ORDER BY d.id LIMIT $5"
+ " OR d.id IN (SELECT device FROM devices_with_history WHERE site = $3)) ORDER BY d.id LIMIT $5 + 0"
 );
 
 /// The same for a final period, from the stored bills.

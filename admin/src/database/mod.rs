@@ -27,6 +27,10 @@ pub(crate) use self::values::{fold_case, int, search_text, strip_nul, uint, unio
 pub(crate) const SQLITE_SESSION: &str =
     "PRAGMA busy_timeout = 10000; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
     PRAGMA foreign_keys = ON; PRAGMA secure_delete = ON";
+/// The pages of a batch stay in the writer's cache (16 MB), and its statement journals in memory. A checkpoint follows 16 MB of
+/// WAL, so a page that several batches change is copied once.
+pub(crate) const SQLITE_WRITER: &str =
+    "PRAGMA cache_size = -16384; PRAGMA temp_store = MEMORY; PRAGMA wal_autocheckpoint = 4000";
 /// Whoever waits for a row sees what was committed meanwhile (`read committed`), so that nothing has to be tried again. A
 /// server that vanished lets go of its rows within a minute. To compile a report's statement takes longer than to answer it.
 const POSTGRES_SESSION: &str =
@@ -62,8 +66,11 @@ pub(crate) async fn open(
     let mut first = connect_with(kind, &options).await?;
     migrations::migrate(kind, &mut first).await?;
     first.close().await?;
-    let writers = if kind == DatabaseKind::Sqlite { 1 } else { MAX_WRITE_CONNECTIONS };
-    let write = pool(kind, writers, None).connect_with(options.clone()).await?;
+    let write = match kind {
+        DatabaseKind::Sqlite => pool(kind, 1, Some(SQLITE_WRITER)),
+        DatabaseKind::Postgres => pool(kind, MAX_WRITE_CONNECTIONS, None),
+    };
+    let write = write.connect_with(options.clone()).await?;
     let read =
         pool(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql())).connect_with(options.clone()).await?;
     // Commands have no streams, and need no connection for them.

@@ -18,6 +18,9 @@ pub(crate) fn strip_nul(text: &str) -> String {
 
 /// Text in lower case and in NFC, for comparison: SQLite folds only ASCII, and neither database normalises.
 pub(crate) fn fold_case(text: &str) -> String {
+    if text.is_ascii() {
+        return strip_nul(&text.trim().to_ascii_lowercase());
+    }
     strip_nul(&quire_proto::input::normalize_name(&text.to_lowercase()))
 }
 

@@ -106,7 +106,7 @@ async fn store_entries(
             let group = bulk::next_group(entries[index..].iter().map_while(BatchEntry::reading));
             (group_end, is_stored) = (index + group.len(), false);
             match bulk::put_group(&mut tx, target, &group).await? {
-                GroupOutcome::Stored { revived } => (devices, is_stored) = (devices + revived, true),
+                GroupOutcome::Stored { listed } => (devices, is_stored) = (devices + listed, true),
                 GroupOutcome::Unusual => {}
                 GroupOutcome::IdTaken => return Ok(tx.rollback().await.map(|()| None)?),
             }

@@ -1,6 +1,6 @@
 //! Storing of a group of readings with four statements, where one reading at a time takes four each.
 //!
-//! It covers the usual case only: each reading is the next one of a different, known device. `reading` stores all
+//! It covers the usual case only: each reading is the first or the next one of a different device. `reading` stores all
 //! other readings one at a time, with the same result.
 
 use jiff::tz::TimeZone;
@@ -33,8 +33,8 @@ pub(super) struct IntakeTarget<'a> {
 pub(super) type NumberedReading<'a> = (u64, &'a SiteReading);
 
 pub(super) enum GroupOutcome {
-    /// All are stored, and so many of their devices had expired.
-    Stored { revived: i64 },
+    /// All are stored, and so many of their devices are new or had expired.
+    Stored { listed: i64 },
     /// The group is empty, or a reading is not the usual case. Nothing was written.
     Unusual,
     /// An id is taken. The transaction must be rolled back.
@@ -123,27 +123,32 @@ pub(super) fn next_group<'a>(
 
 /// What a reading makes of its device.
 struct Advanced {
-    last: Tally,
+    /// `None` for a new device.
+    last: Option<Tally>,
     tally: Tally,
     meters: Vec<u8>,
-    revived: bool,
+    was_unlisted: bool,
 }
 
-/// `None` unless the reading simply follows the device's latest one.
+/// `None` unless the reading is its device's first, or simply follows the latest one.
 fn advance(known: &[StoredDevice], fact: &SiteReading, now: Millis) -> Option<Advanced> {
-    let device = known.iter().find(|device| device.id == fact.row.device)?;
-    let last = tally::decode(device.tally.as_deref()?);
-    // A reading is billed no later than it arrived.
-    let at_ms = fact.row.at_ms.min(now.0);
-    if at_ms <= uint(device.metered_at_ms).max(last.at_ms)
-        || history::may_be_thinned_out(fact, now)
-        || identity::is_other_agent(&device.reading, fact)
-    {
+    if history::may_be_thinned_out(fact, now) {
         return None;
     }
-    let mut meters = tally::decode_meters(&device.meters);
-    let tally = tally::advance(&mut meters, &last, &fact.reading, at_ms);
-    Some(Advanced { last, tally, meters: tally::encode_meters(meters), revived: device.expired_at_ms > 0 })
+    // A reading is billed no later than it arrived.
+    let at_ms = fact.row.at_ms.min(now.0);
+    let (last, mut meters, was_unlisted) = match known.iter().find(|device| device.id == fact.row.device) {
+        None => (None, Vec::new(), true),
+        Some(device) => {
+            let last = tally::decode(device.tally.as_deref()?);
+            if at_ms <= uint(device.metered_at_ms).max(last.at_ms) || identity::is_other_agent(&device.reading, fact) {
+                return None;
+            }
+            (Some(last), tally::decode_meters(&device.meters), device.expired_at_ms > 0)
+        }
+    };
+    let tally = tally::advance(&mut meters, last.as_ref().unwrap_or(&Tally::default()), &fact.reading, at_ms);
+    Some(Advanced { last, tally, meters: tally::encode_meters(meters), was_unlisted })
 }
 
 /// Stores a group that [`next_group`] made.
@@ -160,17 +165,19 @@ pub(super) async fn put_group(
     let advanced: Option<Vec<Advanced>> =
         group.iter().map(|(_, fact)| advance(&known, fact, target.now)).collect();
     let Some(advanced) = advanced else { return Ok(GroupOutcome::Unusual) };
-    let (mut readings, mut devices, mut revived) = (Vec::new(), Vec::new(), 0);
+    let (mut readings, mut devices, mut listed) = (Vec::new(), Vec::new(), 0);
     for (&(seq, fact), next) in group.iter().zip(&advanced) {
         let device = (target.site, fact.row.device.as_str());
-        month_ends::record(tx, device, (&next.last, &next.tally), target.zone).await?;
+        if let Some(last) = &next.last {
+            month_ends::record(tx, device, (last, &next.tally), target.zone).await?;
+        }
         readings.push((seq, &fact.row, &next.tally));
         devices.push(DeviceUpdate { fact, meters: &next.meters, tally: Some(&next.tally) });
-        revived += i64::from(next.revived);
+        listed += i64::from(next.was_unlisted);
     }
     if !add_readings(tx, target, &readings).await? {
         return Ok(GroupOutcome::IdTaken);
     }
     put_devices(tx, target.site, &devices).await?;
-    Ok(GroupOutcome::Stored { revived })
+    Ok(GroupOutcome::Stored { listed })
 }

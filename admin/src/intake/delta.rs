@@ -14,6 +14,9 @@ use crate::model::LinkError;
 use crate::model::error::malformed;
 use crate::store::AdminStore;
 
+/// The query cuts a packed reading off here. A condition on its length would make the view assemble it twice.
+const MAX_PACKED_BYTES: usize = 2 * MAX_BASE_BYTES;
+
 #[derive(sqlx::FromRow)]
 struct StoredBase {
     id: String,
@@ -45,8 +48,8 @@ pub(crate) async fn delta_bases(
         let mut query = sqlx::query_as(union_all(group.len(), |n| {
             let (device, at_ms) = (2 * n + 2, 2 * n + 3);
             format!(
-                "SELECT id, device, unit, address, face, node, epoch, reading FROM packed_readings
-                 WHERE length(reading) + length(face) <= {MAX_BASE_BYTES} AND key =
+                "SELECT id, device, unit, address, face, node, epoch, coalesce(substr(reading, 1, {MAX_PACKED_BYTES}), reading) AS reading
+                 FROM packed_readings WHERE length(face) <= {MAX_BASE_BYTES} AND key =
                      (SELECT key FROM readings WHERE site = $1 AND device = ${device} AND at_ms < ${at_ms}
                       ORDER BY at_ms DESC, key DESC LIMIT 1)"
             )
@@ -55,11 +58,14 @@ pub(crate) async fn delta_bases(
         for (device, at_ms) in group {
             query = query.bind(*device).bind(int(*at_ms)?);
         }
-        let found: Vec<StoredBase> = query.fetch_all(&mut *connection).await?;
+        let mut found: Vec<StoredBase> = query.fetch_all(&mut *connection).await?;
+        found.retain(|base| base.reading.len() < MAX_PACKED_BYTES);
         for StoredBase { id, device, unit, address, face, node, epoch, reading } in found {
             let (node, epoch, reading) = (uint(node), uint(epoch), unpack(reading).into());
             let row = ReadingRow { id, unit, address, face, node, epoch, reading, ..ReadingRow::default() };
-            bases.insert(device, row);
+            if row.reading.len() + row.face.len() <= MAX_BASE_BYTES {
+                bases.insert(device, row);
+            }
         }
     }
     Ok(bases)

@@ -137,7 +137,7 @@ impl<'q> DeviceSql<'q> {
             sql.search(&term, now);
         }
         let conditions = &mut sql.conditions;
-        if conditions.is_empty() && !query.silent {
+        if conditions.is_empty() && !query.silent && !query.new {
             // Always true. If the first conditions are on indexed columns, SQLite scans that index and looks up every
             // row, which takes three times as long as a scan of the table.
             conditions.and("x.search <> ''");
@@ -290,7 +290,7 @@ mod tests {
         ] {
             let steps = steps(&store, &query).await;
             assert!(steps.contains(step), "{query:?}: {steps}");
-            assert!(steps.contains("SEARCH d USING PRIMARY KEY (site=? AND id=?)"), "{query:?}: {steps}");
+            assert!(steps.contains("SEARCH d USING INDEX sqlite_autoindex_devices_1 (site=? AND id=?)"), "{query:?}: {steps}");
         }
 
         store.close().await;

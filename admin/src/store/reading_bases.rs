@@ -4,7 +4,7 @@
 
 use sqlx::{Any, Transaction};
 
-use crate::database::{AdminStoreError, union_all};
+use crate::database::{AdminStoreError, union_all, value_rows};
 use crate::model::packed_reading::pack;
 use crate::secret::sha256;
 use crate::store::AdminStore;
@@ -20,15 +20,18 @@ pub(crate) async fn put_bases(tx: &mut Transaction<'_, Any>, site: i64, readings
     let sql = union_all(packed.len(), |n| format!("SELECT hash FROM reading_bases WHERE site = $1 AND hash = ${}", n + 2));
     let lookup = packed.iter().fold(sqlx::query_scalar(sql).bind(site), |query, (hash, _)| query.bind(*hash));
     let known: Vec<i64> = lookup.fetch_all(&mut **tx).await?;
-    let mut columns = Vec::with_capacity(packed.len());
-    for (hash, reading) in packed {
-        if !known.contains(&hash) {
-            let insert = sqlx::query("INSERT INTO reading_bases (site, hash, content) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING");
-            insert.bind(site).bind(hash).bind(reading.base).execute(&mut **tx).await?;
+    let new: Vec<_> = packed.iter().filter(|(hash, _)| !known.contains(hash)).collect();
+    // All at once or one by one, because each number of rows takes one of the connection's cached statements.
+    for rows in new.chunks(if known.is_empty() { new.len() } else { 1 }) {
+        let values = value_rows(rows.len(), 1, 2);
+        let sql = format!("INSERT INTO reading_bases (site, hash, content) VALUES {values} ON CONFLICT DO NOTHING");
+        let mut insert = sqlx::query(sqlx::AssertSqlSafe(sql)).bind(site);
+        for (hash, reading) in rows {
+            insert = insert.bind(*hash).bind(&reading.base);
         }
-        columns.push((reading.values, hash));
+        insert.execute(&mut **tx).await?;
     }
-    Ok(columns)
+    Ok(packed.into_iter().map(|(hash, reading)| (reading.values, hash)).collect())
 }
 
 /// Replaces the content of a stored reading.

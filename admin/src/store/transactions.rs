@@ -4,7 +4,7 @@ use sqlx::any::{AnyArguments, AnyQueryResult};
 use sqlx::query::Query;
 use sqlx::{Any, AnyConnection, ConnectOptions as _, Executor as _, Transaction};
 
-use crate::database::{AdminStoreError, DatabaseKind, SQLITE_SESSION};
+use crate::database::{AdminStoreError, DatabaseKind, SQLITE_SESSION, SQLITE_WRITER};
 use crate::store::AdminStore;
 
 /// `secure_delete` leaves copies of rows that moved between pages, and only `VACUUM` removes them. It stops all
@@ -96,10 +96,11 @@ impl AdminStore {
             sqlx::query_scalar("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
         let bytes: i64 = size.fetch_one(&mut *connection).await?;
         if bytes <= MAX_VACUUM_BYTES
-            && let Err(error) = connection.execute("VACUUM").await
+            && let Err(error) = connection.execute("PRAGMA temp_store = FILE; VACUUM").await
         {
             tracing::warn!(%error, "cannot rewrite the database file: unused parts of it may hold masked values");
         }
+        connection.execute(SQLITE_WRITER).await?;
         truncate_wal(&mut connection).await
     }
 
