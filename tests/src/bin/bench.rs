@@ -21,6 +21,8 @@ enum Part {
     Sweep,
     /// At the default rate: time until 95 % are listed, packets in empty networks.
     Breadth,
+    /// Three nodes report the 32,768 printers of a /14, beside `discover`; then the Web Admin's pages.
+    Slash14,
     /// A /8 at ten sites of three nodes, under virtual time.
     Slash8,
     /// Reads, beside net-snmp's library, snmp2 and the Prometheus exporter.
@@ -108,6 +110,7 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
     match part {
         Part::Sweep => sweep::rows(lab, options.runs.max(1)),
         Part::Breadth => breadth::rows(lab),
+        Part::Slash14 => admin::large_network::rows(),
         Part::Slash8 => breadth::simulated_slash_8().map(|row| vec![row]),
         Part::Reads => reads::rows(lab),
         Part::FirstRead => first_read::rows(lab),

@@ -3,6 +3,7 @@
 //! Each measurement has a new `quire-admin serve` process with an empty database.
 
 pub mod dealer;
+pub mod large_network;
 mod read_now;
 mod server;
 mod site;
@@ -135,11 +136,12 @@ async fn connected_sites(admin: &AdminProcess, sizes: AdminBenchSizes) -> Result
 async fn storing_rates(admin: &AdminProcess, devices: u32) -> Result<Vec<BenchRow>> {
     let mut sites = Vec::new();
     for number in 0..SENDING_SITES {
-        let fleet = HourlyFleet::new(number, devices, 1 + 2 * BACKLOG_HOURS);
+        let mut fleet = HourlyFleet::new(number, devices, 1 + 2 * BACKLOG_HOURS);
+        fleet.uses_supplies = true;
         sites.push((SimulatedSite::start(admin, &fleet, admin.listen).await?, fleet));
     }
     let on = format!("{SENDING_SITES} sites of {} devices at once", with_commas(devices.into()));
-    let (mut rows, mut sent) = (Vec::new(), 0.0);
+    let (mut rows, mut sent, mut sizes) = (Vec::new(), 0.0, Vec::new());
     for (what, hours, form) in [
         ("readings stored, new devices", 1, BatchForm::Whole),
         ("readings stored", BACKLOG_HOURS, BatchForm::Delta),
@@ -158,7 +160,12 @@ async fn storing_rates(admin: &AdminProcess, devices: u32) -> Result<Vec<BenchRo
         let row = BenchRow::new(what, "", format!("{} a second", with_commas(rate)), &on);
         rows.push(if form == BatchForm::Delta { row.against(goal(rate, true, 20_000.0, "")) } else { row });
         sent += readings;
+        sizes.push(admin.reading_bytes().await? as f64 / f64::from(SENDING_SITES * devices));
     }
+    let bytes = (sizes[2] - sizes[0]) / f64::from(2 * BACKLOG_HOURS);
+    let value = format!("{bytes:.0} bytes; a device's first {:.0}", sizes[0]);
+    let row = BenchRow::new("disk for a reading", "", value, "only meters and levels changed; with indexes");
+    rows.push(row.against(goal(bytes, false, 150.0, " bytes")));
     let stored = admin.metric("quire_admin_readings_stored_total").await?;
     ensure!(stored == sent, "{stored} of {sent} readings are stored");
     Ok(rows)

@@ -35,9 +35,7 @@ pub(super) async fn measure(admin: &AdminProcess, clicks: u32) -> Result<Vec<f64
     let address = SocketAddr::new(host, free_udp_port(host)?);
     let mut printer = start_printer(address, FIRST_TOTAL)?;
     let cluster = TestCluster::start(&["n1"])?;
-    let connect = cluster.scratch("connect");
-    std::fs::write(&connect, admin.add_site(SITE).await?["connect"].as_str().context("no connect string")?)?;
-    cluster.quire_any(&["enroll", "--connect", &format!("@{}", connect.display())])?.ok()?;
+    admin.enroll(&cluster, SITE).await?;
     cluster.apply(&format!(
         "[discovery]\nsegments = [\"{host}/32\"]\nlocal = false\nport = {}\n[metering]\nevery = \"1h\"\n\
          [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n[http]\nports = []\nchromium = false\n\

@@ -10,9 +10,10 @@ use quire_test_support::Postgres;
 use reqwest::header::{COOKIE, SET_COOKIE};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
+use sqlx::{Connection as _, PgConnection, SqliteConnection};
 use tempfile::TempDir;
 
-use crate::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT};
+use crate::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster};
 use crate::process::{ChildProcess, free_tcp_port, http_get, run, wait};
 
 const USER: &str = "bench@example.com";
@@ -23,6 +24,8 @@ pub(super) struct AdminProcess {
     process: ChildProcess,
     pub(super) listen: SocketAddr,
     pub(super) data: PathBuf,
+    /// The URL of its database.
+    pub(super) database: String,
     console: SocketAddr,
     client: reqwest::Client,
     cookies: String,
@@ -69,8 +72,10 @@ impl AdminProcess {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
         let client = client.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?;
+        let file = format!("sqlite://{}", data.join("admin.db").display());
+        let database = postgres.and(common.last()).cloned().unwrap_or(file);
         let mut admin =
-            AdminProcess { process, listen, data, console, client, cookies: String::new(), _dir: dir };
+            AdminProcess { process, listen, data, database, console, client, cookies: String::new(), _dir: dir };
         let login = admin.submit("/login", format!("email={USER}&password={PASSWORD}")).await?;
         let cookies = login.headers().get_all(SET_COOKIE).iter();
         let cookies = cookies.filter_map(|line| line.to_str().ok()?.split(';').next());
@@ -112,6 +117,25 @@ impl AdminProcess {
     pub(super) async fn add_site(&self, name: &str) -> Result<Value> {
         let post = self.request(Method::POST, "/api/v1/sites").json(&json!({ "site": name }));
         Ok(post.send().await?.error_for_status()?.json().await?)
+    }
+
+    /// Enrols a cluster as a new site.
+    pub(super) async fn enroll(&self, cluster: &TestCluster, site: &str) -> Result<()> {
+        let connect = cluster.scratch("connect");
+        std::fs::write(&connect, self.add_site(site).await?["connect"].as_str().context("no connect string")?)?;
+        cluster.quire_any(&["enroll", "--connect", &format!("@{}", connect.display())])?.ok().map(drop)
+    }
+
+    /// The disk space of the readings and their bases, with all indexes.
+    pub(super) async fn reading_bytes(&self) -> Result<i64> {
+        Ok(if self.database.starts_with("sqlite:") {
+            let sql = "SELECT sum(pgsize) FROM dbstat
+                WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name IN ('readings', 'reading_bases'))";
+            sqlx::query_scalar(sql).fetch_one(&mut SqliteConnection::connect(&self.database).await?).await?
+        } else {
+            let sql = "SELECT pg_total_relation_size('readings') + pg_total_relation_size('reading_bases')";
+            sqlx::query_scalar(sql).fetch_one(&mut PgConnection::connect(&self.database).await?).await?
+        })
     }
 
     /// The value of a metric without labels; 0 while it is absent.

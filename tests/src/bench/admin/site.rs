@@ -55,8 +55,10 @@ pub(super) enum BatchForm {
     Whole,
 }
 
-/// The outbox of a site whose devices are read once an hour. Only their counters change.
+/// The outbox of a site whose devices are read once an hour. Their counters change.
 pub(super) struct HourlyFleet {
+    /// Supply levels fall too.
+    pub(super) uses_supplies: bool,
     cluster_id: [u8; 16],
     random: StdRng,
     /// Each device's last entry.
@@ -87,7 +89,7 @@ impl HourlyFleet {
             OutboxEntry { row: Some(row), zone: "hq".to_owned(), first_seen_ms, ..OutboxEntry::default() }
         };
         let last = (0..devices).map(entry).collect();
-        HourlyFleet { cluster_id, random, last, next_seq: 1, hour_ms }
+        HourlyFleet { uses_supplies: false, cluster_id, random, last, next_seq: 1, hour_ms }
     }
 
     /// The next hour's readings, spread over it, in batches of at most `size`.
@@ -113,6 +115,10 @@ impl HourlyFleet {
                     (&mut counters.scans, scans),
                 ] {
                     *counter = counter.map(|count| count + pages);
+                }
+                for supply in reading.supplies.iter_mut().filter(|_| self.uses_supplies) {
+                    supply.level = supply.level.map(|level| level.saturating_sub(1));
+                    supply.percent = supply.percent.map(|percent| percent.saturating_sub(1));
                 }
                 row.reading = convert::encode(&reading);
                 row.at_ms = self.hour_ms + self.random.random_range(0..slot_ms);

@@ -30,7 +30,7 @@ pub fn rows(lab: &DirectLab) -> Result<Vec<BenchRow>> {
     let mut rows =
         vec![BenchRow::new(LISTED, "one packet an address, no reads", format!("{floor:.1} s"), LISTED_ON)];
     for (who, seconds) in
-        [("quire discover", listed_by_discover(lab)?), ("three nodes, one zone", listed_by_cluster()?)]
+        [("quire discover", listed_by_discover(lab)?), ("three nodes, one zone", listed_by_cluster("zone")?), ("three nodes, rate_per = \"node\"", listed_by_cluster("node")?)]
     {
         let times = seconds / floor;
         let ratio = format!("{times:.2} times as long; {}", goal(times, false, 1.5, " times"));
@@ -81,12 +81,13 @@ pub fn settings(segment: &str, port: u16, rate: u32) -> String {
 }
 
 /// Seconds from `settings apply` until `quire status` counts [`WANTED`] devices.
-fn listed_by_cluster() -> Result<f64> {
+fn listed_by_cluster(rate_per: &str) -> Result<f64> {
     let lab = DirectLab::loopback()?;
     let far = lab.start_responder(lossy_network())?;
     let cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     let began = Instant::now();
-    cluster.apply(&settings(&format!("{}/18", lab.first_address()), far.spec.port, 500))?;
+    let settings = settings(&format!("{}/18", lab.first_address()), far.spec.port, 500);
+    cluster.apply(&settings.replace("[discovery]", &format!("[discovery]\nrate_per = \"{rate_per}\"")))?;
     let seconds = wait("95 % of the printers", RUN_TIMEOUT, || {
         let devices = cluster.status()?.devices;
         ensure!(devices >= WANTED, "{devices} devices");

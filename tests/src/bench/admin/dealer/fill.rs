@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use quire_admin::billing::bills::finalize_month;
+use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use quire_admin::database::DatabaseUrl;
 use quire_admin::sim::EnrolledSite;
 use quire_admin::store::AdminStore;
@@ -22,8 +23,8 @@ const SITES_PER_CUSTOMER: u32 = 5;
 const ORIGINAL: u32 = 1;
 /// What makes a copy's text its own. No such ending is the beginning of another.
 const SUFFIX_SQL: &str = "'-' || CAST(s.key AS TEXT) || 'x'";
-/// Tables that triggers keep, and the readings, which are copied site by site.
-const NOT_COPIED: [&str; 2] = ["device_list", "readings"];
+/// Tables that triggers keep or the server derives, and the readings, which are copied site by site.
+const NOT_COPIED: [&str; 3] = ["device_list", "machine_sources", "readings"];
 /// The columns of `sites` that tell sites apart.
 const OWN_SITE_COLUMNS: [&str; 9] = [
     "key",
@@ -79,6 +80,13 @@ pub(super) async fn fill(data: &Path, url: Option<&str>, sizes: DealerBenchSizes
     let readings = copier.copy_all().await?;
     let least = i64::from(sizes.dealer_sites * sizes.dealer_site_devices) * i64::from(sizes.dealer_days);
     ensure!(readings >= least, "{readings} of {least} readings are stored");
+    // A report registers the copies as machines, which the server would otherwise do during the measurements.
+    let store = AdminStore::open(data, server.as_ref()).await?;
+    usage_report(&store, &UsageQuery::new(UsagePeriod::Open), now).await?;
+    store.close().await;
+    if let Some(url) = url {
+        execute(&mut AnyConnection::connect(url).await?, "VACUUM ANALYZE machine_sources").await?;
+    }
     let serial =
         original.printers[0].latest.facts.serial.as_deref().context("a printer has no serial number")?;
     Ok(FilledDatabase { serial: format!("{serial}-{}x", sizes.dealer_sites), forecast_seconds })

@@ -81,9 +81,8 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
         sizes.dealer_days
     );
     let (any, full) = (1..=usize::MAX, devices.min(20)..=usize::MAX);
-    let mut rows = Vec::new();
+    let mut rows = summary_pages(&admin).await?;
     for (what, path, shown, text) in [
-        ("home", "/", any.clone(), "site-"),
         ("device list", "/devices", full, "site-"),
         ("search for make and model", "/devices?q=m605+hp", any.clone(), "LaserJet M605"),
         ("search for a part number", "/devices?q=Q5942X", any.clone(), "LaserJet 4250"),
@@ -116,6 +115,15 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
         format!("{per_device:.1} ms a device"),
         "the first site",
     ));
+    Ok(rows)
+}
+
+/// The times of the pages that sum up the whole fleet.
+pub(super) async fn summary_pages(admin: &AdminProcess) -> Result<Vec<BenchRow>> {
+    let (usage, mut rows) = (format!("/usage?month={}", &now().rfc3339()[..7]), Vec::new());
+    for (what, path) in [("home", "/"), ("alerts", "/alerts"), ("this month's usage page", &usage)] {
+        rows.push(page_time(admin, what, path, 1..=usize::MAX, "site-").await.context(what)?);
+    }
     Ok(rows)
 }
 
