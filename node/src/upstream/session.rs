@@ -379,11 +379,12 @@ impl ActiveSession {
             self.send(Up::Goodbye(Goodbye {})).await?;
             return Ok(Some(UpstreamSessionEnd::Changed));
         }
-        let quiet = clock::monotonic().duration_since(self.quiet_since) > LINGER
+        let quiet = now == UpstreamMode::Normal
+            && clock::monotonic().duration_since(self.quiet_since) > LINGER
             && self.bundles.is_idle()
             && self.jobs.is_idle()
             && self.reporter.is_idle();
-        if now == UpstreamMode::Normal && quiet && self.received >= self.pending_at_welcome {
+        if quiet && self.received >= self.pending_at_welcome {
             self.send(Up::Goodbye(Goodbye {})).await?;
             let every = settings(&self.session.cluster).upstream.check_in_ms;
             let next = Duration::from_millis(every).min(self.reporter.max_check_in_interval());

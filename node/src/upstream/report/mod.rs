@@ -170,7 +170,9 @@ impl SiteReporter {
             matches!(&*update.state, "downloading" | "installing")
                 || update.nodes.iter().any(|node| matches!(&*node.state, "installing" | "trial"))
         });
-        !self.is_accepted || (self.built.is_some() && !self.awaits_checks && !is_updating)
+        // Only a change after the check-in causes another one, so an earlier change must be reported now.
+        let is_reported = || crate::update::status(&self.cluster).is_ok_and(|now| now == self.update);
+        !self.is_accepted || (self.built.is_some() && !self.awaits_checks && !is_updating && is_reported())
     }
 
     /// The limit that the reported update puts on the pause after a check-in.
@@ -197,7 +199,7 @@ impl SiteReporter {
         } else if !changed.rows.is_empty() {
             self.max_age = self.max_age.min(MAX_AGE_AFTER_READINGS);
         }
-        self.awaits_checks = is_checking || findings != self.findings || update != self.update;
+        self.awaits_checks = is_checking || findings != self.findings;
         let started = clock::monotonic();
         let is_due =
             self.built.is_none_or(|(at, pause)| started.duration_since(at) >= pause.max(self.max_age));
