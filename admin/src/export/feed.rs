@@ -40,7 +40,10 @@ fn lifetime_json(line: &UsageLine) -> Value {
     if let Some(fields) = json.as_object_mut() {
         fields.retain(|key, _| !PERIOD_KEYS.contains(&key.as_str()));
     }
-    json["used"] = json!(UsedCounters::from(line.end.counters.clone()));
+    let mut meters = UsedCounters::from(line.end.counters.clone());
+    // Mono and colour can exceed a total that counts sheets, but no lifetime meter is negative.
+    meters.unclassified.take_if(|pages| *pages < 0);
+    json["used"] = json!(meters);
     json
 }
 

@@ -152,6 +152,7 @@ impl TestBrowser {
             let name = file.file_name().to_string_lossy().into_owned();
             ensure!(!name.ends_with(".crdownload") && !name.starts_with('.'), "it is incomplete");
             let content = std::fs::read(file.path())?;
+            ensure!(!content.is_empty(), "it is still empty");
             std::fs::remove_file(file.path())?;
             Ok((name, content))
         })

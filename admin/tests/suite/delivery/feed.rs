@@ -62,6 +62,9 @@ async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() 
     assert!(all.lines().count() == 4 && all.contains(",Other,Bonn,,OLD-00001,") && all.contains(",1250,"), "{all}");
     let bill = world.root.send(&format!("GET /api/v1/usage/export?from={}&layout=ERP&to={}", day(40), now().rfc3339()), "").await;
     assert!(bill.text.contains(";BW;-300,00\n"), "{}", bill.text);
+    database::execute(world.dir.path(), "UPDATE typed_meters SET total = 300 WHERE total = 540").await;
+    let below_its_parts = feed("").await.text;
+    assert!(below_its_parts.contains(",300,500,40,,"), "{below_its_parts}");
     world.admin.stop().await;
 }
 

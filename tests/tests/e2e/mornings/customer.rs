@@ -25,6 +25,7 @@ pub(crate) fn get_feed(browser: &TestBrowser) -> Result<String> {
     browser.fill("Date pattern", "DD.MM.YYYY");
     browser.inspect("feed-layout");
     browser.click("Save layout");
+    browser.fill("Columns", "Meter import");
     browser.click("Meters as CSV");
     Ok(String::from_utf8(browser.download().1)?)
 }
@@ -64,7 +65,10 @@ fn request_meters(office: &Office, console: &str) -> Result<String> {
     let port = relay.local_addr()?.port().to_string();
     office.cluster.quire_admin(&["mail-relay", "set", "127.0.0.1", "--port", &port, "--security", "none", "--from", "q@example.com"])?.ok()?;
     browser.goto(&format!("{console}/usage/devices"));
-    browser.eval(&format!("fetch('/usage/devices', {{method: 'POST', body: new URLSearchParams({{site: '{SITE}', serial: '{UNREAD}'}})}})"));
+    browser.fill("Site", SITE);
+    browser.fill("Serial number", UNREAD);
+    browser.click("Add device");
+    browser.click("Billing");
     wait("the missing meter", TRANSITION_TIMEOUT, || {
         browser.click("Checks");
         ensure!(browser.text().contains(UNREAD), "it is not listed");
