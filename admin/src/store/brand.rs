@@ -1,4 +1,4 @@
-//! What a customer sees of the dealer: its name and logo, and not the names of its staff.
+//! What a customer sees of the dealer: its name and logo, and not the addresses of its staff.
 
 use crate::database::AdminStoreError;
 use crate::model::ActionError;
@@ -32,9 +32,9 @@ impl AdminStore {
         Ok(DealerBrand { name, has_logo: logos > 0 })
     }
 
-    /// The author of an action as this handle may see it. A customer's viewer gets the dealer's name.
+    /// The author of an action as this handle may see it. A customer's viewer gets the dealer's name in place of an address.
     pub(crate) fn shown_author(&self, author: String) -> String {
-        self.customer_view.as_ref().map_or(author, |brand| brand.name.clone())
+        self.customer_view.as_ref().filter(|_| author.contains('@')).map_or(author, |brand| brand.name.clone())
     }
 
     pub(crate) async fn logo(&self) -> Result<Option<Vec<u8>>, AdminStoreError> {

@@ -36,7 +36,7 @@ const PAGES: &[&str] = &[
     "/metrics",
 ];
 
-/// Marks the store of a customer's viewer, which then hides the names of staff.
+/// Marks the store of a customer's viewer, which then hides the addresses of staff.
 pub(super) async fn mark(mut caller: AdminCaller) -> Result<AdminCaller, AdminStoreError> {
     if caller.role == AdminRole::Viewer && !caller.store.is_unrestricted() {
         caller.store.customer_view = Some(Arc::new(caller.store.brand().await?));

@@ -51,5 +51,7 @@ async fn a_customers_viewer_keeps_the_api_and_sees_no_staff_and_none_of_their_pa
         viewer.expect(403, &format!("GET {page}"), "").await;
     }
     assert_eq!(viewer.send("GET /", "").await.headers["location"], "/usage/machines");
+    database::execute(world.dir.path(), "UPDATE typed_meters SET typed_by = 'command line'").await;
+    assert_eq!(viewer.expect(200, "GET /api/v1/billing/meters", "").await[0]["by"], "command line");
     world.admin.stop().await;
 }
