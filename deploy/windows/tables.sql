@@ -17,16 +17,13 @@ INSERT INTO `InstallExecuteSequence` (`Action`, `Sequence`) VALUES ('RemoveExist
 UPDATE `InstallExecuteSequence` SET `Condition` = 'NOT SERVICE_START' WHERE `Action` = 'InstallServices';
 UPDATE `InstallExecuteSequence` SET `Condition` = 'SERVICE_START <> "#4"' WHERE `Action` = 'StartServices';
 
--- A removal (2) deletes what the updater has written, and with it the trusted keys.
+-- A removal (2) deletes the updater's copies of the program.
 INSERT INTO `RemoveFile` (`FileKey`, `Component_`, `FileName`, `DirProperty`, `InstallMode`)
     VALUES ('New', 'Updater', 'QUIRE-NE.EXE|quire-new.exe', 'QuireFolder', 2);
 INSERT INTO `RemoveFile` (`FileKey`, `Component_`, `FileName`, `DirProperty`, `InstallMode`)
     VALUES ('Previous', 'Updater', 'QUIRE-PR.EXE|quire-previous.exe', 'QuireFolder', 2);
 INSERT INTO `RemoveFile` (`FileKey`, `Component_`, `FileName`, `DirProperty`, `InstallMode`)
     VALUES ('Replaced', 'Updater', '*.REP|*.replaced', 'QuireFolder', 2);
-INSERT INTO `RemoveFile` (`FileKey`, `Component_`, `FileName`, `DirProperty`, `InstallMode`)
-    VALUES ('State', 'Updater', '*', 'UpdaterFolder', 2);
-INSERT INTO `RemoveFile` (`FileKey`, `Component_`, `DirProperty`, `InstallMode`) VALUES ('StateFolder', 'Updater', 'UpdaterFolder', 2);
 
 -- The Start menu entry. Its console window starts minimised (7).
 INSERT INTO `Shortcut` (`Shortcut`, `Directory_`, `Name`, `Component_`, `Target`, `Arguments`, `Description`, `ShowCmd`, `WkDir`)
@@ -66,8 +63,6 @@ INSERT INTO `CustomAction` (`Action`, `Type`, `Source`, `Target`) VALUES ('Confi
 INSERT INTO `InstallExecuteSequence` (`Action`, `Condition`, `Sequence`) VALUES ('ConfigureService', 'NOT Installed', 5850);
 
 -- Before the set-up, so that a mistyped key does not use up a token.
-INSERT INTO `CustomAction` (`Action`, `Type`, `Source`, `Target`) VALUES ('UndoTrust', 3410, 'updater.exe', 'disable');
-INSERT INTO `InstallExecuteSequence` (`Action`, `Condition`, `Sequence`) VALUES ('UndoTrust', 'NOT Installed AND NOT REPLACED', 5860);
 INSERT INTO `CustomAction` (`Action`, `Type`, `Source`, `Target`)
     VALUES ('TrustPublisher', 3090, 'updater.exe', 'enable --no-start --key="[PUBLISHER]"');
 INSERT INTO `InstallExecuteSequence` (`Action`, `Condition`, `Sequence`) VALUES ('TrustPublisher', 'NOT Installed AND PUBLISHER', 5870);

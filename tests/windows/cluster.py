@@ -4,7 +4,7 @@ import json
 
 import devices
 from harness import CheckFailed, Cli, Row, Workspace, check, http_get, run, step, wait
-from installer import check_installed, check_removed
+from installer import check_installed, check_removed, check_rolled_back
 from linux import Node, WebAdmin
 from wine import CONSOLE, Machine, windows_path
 
@@ -86,7 +86,7 @@ class Site:
         self.machine.install_fails(TOKEN=used, **properties)
         self.machine.check_log_lacks(used)
         check("token" in self.machine.service_log(), "the log does not say why")
-        check_removed(self.machine)
+        check_rolled_back(self.machine)
 
         step("Join two Linux nodes with JOIN and TOKEN")
         self.machine.install(TOKEN=self.machine.secret("token.txt", self.token + "\r\n"), **properties)

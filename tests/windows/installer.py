@@ -1,6 +1,7 @@
 """The installer on a single machine: install, repair, replace and remove."""
 
 import re
+import shutil
 from pathlib import Path
 
 from harness import Workspace, check, run, step, wait
@@ -48,6 +49,14 @@ def check_removed(machine: Machine) -> None:
     check(not machine.registry(EVENT_SOURCE_KEY) and not machine.installed_products(), "registry keys are left")
     entries = path_entries(machine)
     check(entries != [""] and not any("Quire" in entry for entry in entries), entries)
+
+
+def check_rolled_back(machine: Machine) -> None:
+    """Wine deletes quire.exe before it runs the rollback action, which would remove the updater's directory."""
+    if machine.program_files.exists():
+        check([path.name for path in machine.program_files.iterdir()] == ["updater"], "files are left")
+        shutil.rmtree(machine.program_files)
+    check_removed(machine)
 
 
 def await_cluster(machine: Machine, cluster: str, node: str) -> None:

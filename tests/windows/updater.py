@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 
 from harness import Row, Workspace, check, run, step, wait
-from installer import check_removed
+from installer import check_removed, check_rolled_back
 from wine import Machine
 
 MANIFEST_SCRIPT = Path(__file__).parents[2] / "deploy/dist/manifest.sh"
@@ -55,6 +55,10 @@ def check_result(machine: Machine, version: str, phase: str, reason: str, runnin
 def test(workspace: Workspace, machine: Machine) -> None:
     step("PUBLISHER turns updates on; a mistyped key fails the installation")
     machine.install_fails("10.0.0", PUBLISHER="mistyped")
+    check_rolled_back(machine)
+    # The stand-in cannot be set up, so this fails when both services run.
+    machine.install_fails("10.0.0", CLUSTER="office")
+    check_rolled_back(machine)
     publisher = (workspace.directory / "10.0.0/publisher.pub").read_text().strip()
     machine.install("10.0.0", PUBLISHER=publisher)
     check(publisher in machine.updater("enable", "--settle", "1s").ok(), "the key is not trusted")

@@ -205,7 +205,7 @@ pub trait ServiceManager: Sync {
     /// Registers the updater's service, sets the privileges and restarts of both services, and adds the firewall rules. What an
     /// administrator has changed in them stays.
     fn configure(&self, ports: ServicePorts) -> io::Result<()>;
-    /// Removes the firewall rules and the updater's service.
+    /// Removes the firewall rules, and the updater's service and keys.
     fn unconfigure(&self) -> io::Result<()>;
     /// Runs `node` as the service, and again after each sleep of the machine. It stops on a [`StopSignal`], and returns false
     /// after a failure.

@@ -41,7 +41,7 @@ pub(crate) enum ServiceCommand {
     Run,
     /// Create the service's directories, register the updater, and add the firewall rules
     Configure,
-    /// Remove the firewall rules and the updater's service
+    /// Remove the firewall rules, and the updater's service and keys
     Unconfigure,
     /// Create or join a cluster, and enrol it, as far as that is not done yet
     SetUp(Box<InstallerProperties>),

@@ -79,11 +79,7 @@ pub(super) fn register_updater() -> io::Result<()> {
 }
 
 pub(super) fn unregister_updater() -> io::Result<()> {
-    let deleted = open(UPDATER_SERVICE, ServiceAccess::STOP | ServiceAccess::DELETE).and_then(|service| {
-        // This fails if the installer has stopped it.
-        drop(service.stop());
-        service.delete().map_err(io_error)
-    });
+    let deleted = open(UPDATER_SERVICE, ServiceAccess::DELETE).and_then(|service| service.delete().map_err(io_error));
     ignore(ERROR_SERVICE_DOES_NOT_EXIST, deleted)
 }
 

@@ -88,7 +88,7 @@ impl ServiceManager for WindowsService {
 
     fn unconfigure(&self) -> io::Result<()> {
         firewall::delete_rules();
-        scm::unregister_updater()
+        super::update::remove_updater()
     }
 
     fn run(&self, node: Box<dyn Fn() -> bool + Send + Sync>) -> io::Result<()> {

@@ -113,7 +113,11 @@ pub fn record_version(major: u64, minor: u64, patch: u64) -> io::Result<()> {
 
 /// Stops the node's service, if it runs, and waits for its process to end.
 pub fn stop_node() -> io::Result<()> {
-    let service = scm::open(NODE_SERVICE, ServiceAccess::STOP | ServiceAccess::QUERY_STATUS)?;
+    stop_service(NODE_SERVICE)
+}
+
+fn stop_service(name: &str) -> io::Result<()> {
+    let service = scm::open(name, ServiceAccess::STOP | ServiceAccess::QUERY_STATUS)?;
     let (began, mut process) = (Instant::now(), None);
     while began.elapsed() < GIVE_UP_AFTER {
         let status = service.query_status().map_err(scm::io_error)?;
@@ -138,7 +142,7 @@ pub fn stop_node() -> io::Result<()> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(io::Error::new(io::ErrorKind::TimedOut, "the service Quire does not stop"))
+    Err(io::Error::new(io::ErrorKind::TimedOut, format!("the service {name} does not stop")))
 }
 
 /// Starts the node's service, unless it runs.
@@ -166,6 +170,14 @@ fn has_exited(id: u32) -> bool {
 /// Starts the updater's service, which the installer has set to start at each boot.
 pub fn start_updater() -> io::Result<()> {
     scm::start(UPDATER_SERVICE)
+}
+
+/// Removes the updater's service and its directory with the trusted keys, also after an installation that failed.
+pub(super) fn remove_updater() -> io::Result<()> {
+    // The service may not exist.
+    drop(stop_service(UPDATER_SERVICE));
+    let (unregistered, directory) = (scm::unregister_updater(), updater_dir());
+    if directory.exists() { fs::remove_dir_all(directory).and(unregistered) } else { unregistered }
 }
 
 /// Runs the updater's service. A stop ends the process at once, which the updater's journal allows.
