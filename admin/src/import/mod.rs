@@ -18,6 +18,7 @@ mod rows;
 mod write;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
@@ -80,14 +81,20 @@ pub struct FleetImport {
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FleetImportRow {
     /// The sheet of a workbook.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub sheet: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    #[serde(serialize_with = "shared_text")]
+    #[schema(value_type = String)]
+    pub sheet: Arc<str>,
     /// Its number, as a spreadsheet shows it.
     pub row: u32,
     /// As the file has it.
-    pub customer: String,
+    #[serde(serialize_with = "shared_text")]
+    #[schema(value_type = String)]
+    pub customer: Arc<str>,
     /// As the file has it.
-    pub site: String,
+    #[serde(serialize_with = "shared_text")]
+    #[schema(value_type = String)]
+    pub site: Arc<str>,
     /// As the file has it.
     pub serial: String,
     /// What it changes, in words.
@@ -96,6 +103,10 @@ pub struct FleetImportRow {
     /// Why it is not used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+fn shared_text<S: serde::Serializer>(text: &str, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(text)
 }
 
 impl FleetImport {

@@ -258,10 +258,14 @@ impl ImportPlaces {
         Some(site.keep(&mut self.sites, changes))
     }
 
-    /// Notes on customers that share an account number, which may be one customer in two spellings.
-    pub(super) fn shared_accounts(&self) -> Vec<String> {
+    /// Notes on customers that share an account number or differ only in punctuation.
+    pub(super) fn possible_duplicates(&self) -> Vec<String> {
         let (mut owners, mut notes) = (HashMap::<&str, &ImportPlace>::new(), Vec::new());
+        let mut names = HashMap::new();
         for customer in &self.customers {
+            if let Some(other) = names.insert(fold_word(&customer.name), &customer.name).filter(|_| customer.key.is_none()) {
+                notes.push(format!("`{other}` and `{}` are nearly the same name: are they one customer?", customer.name));
+            }
             if let Some(number) = &customer.details.account_number
                 && let Some(other) = owners.insert(number, customer)
                 && (customer.has_new_details || other.has_new_details)

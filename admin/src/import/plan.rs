@@ -1,8 +1,9 @@
 //! The plan of an import: what each row changes, or why it is not used. No I/O.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use quire_proto::id::Millis;
 use quire_web::counted;
@@ -29,7 +30,7 @@ pub(super) struct PlannedMachine {
     /// Its registration and id, unless it is new.
     pub(super) device: Option<(i64, String)>,
     pub(super) serial: String,
-    pub(super) title: Option<String>,
+    pub(super) title: Option<Arc<str>>,
     pub(super) edit: EquipmentEdit,
     pub(super) address: Option<IpAddr>,
     pub(super) meter: Option<OpeningMeter>,
@@ -42,7 +43,22 @@ pub(super) struct ImportPlan {
     pub(super) result: FleetImport,
 }
 
+/// One copy of each text that many rows repeat.
+#[derive(Default)]
+struct SharedTexts(HashSet<Arc<str>>);
+
+impl SharedTexts {
+    fn get(&mut self, text: &str) -> Arc<str> {
+        self.0.get(text).cloned().unwrap_or_else(|| {
+            let shared = Arc::<str>::from(text);
+            self.0.insert(Arc::clone(&shared));
+            shared
+        })
+    }
+}
+
 struct Planner<'a> {
+    texts: SharedTexts,
     places: ImportPlaces,
     known: &'a KnownMachines,
     claims: EquipmentIdClaims<'a>,
@@ -150,7 +166,7 @@ impl<'a> Planner<'a> {
             site: self.places.keep(place, &mut changes).ok_or("the row names no site")?,
             device: device.map(|it| (it.registration, it.id.clone())),
             serial: serial.to_owned(),
-            title,
+            title: title.map(|title| self.texts.get(&title)),
             edit: EquipmentEdit { managed, equipment_id },
             address: address.and_then(Result::ok).filter(|address| listed != Some(&address.to_string())),
             meter,
@@ -167,7 +183,7 @@ impl PlannedMachine {
         let was = |old: Option<String>| old.map(|old| format!(" (was {old})")).unwrap_or_default();
         let changes = [
             before.map_or(Some("new machine"), |_| (!was_imported).then_some("known machine")).map(str::to_owned),
-            self.title.clone(),
+            self.title.as_deref().map(str::to_owned),
             self.edit.equipment_id.as_ref().map(|id| format!("equipment ID {id}{}", was(before.and_then(|it| it.equipment_id.clone())))),
             self.edit.managed.map(|is| if is { "managed" } else { "not managed" }.to_owned()),
             self.address.map(|address| format!("at {address}")),
@@ -200,7 +216,7 @@ pub(super) fn plan(sheet: Spreadsheet, places: ImportPlaces, known: &KnownMachin
     let stored = stored.filter_map(|it| Some((if it.key.is_empty() { &it.id } else { &it.key }.as_str(), it.equipment_id.as_deref()?)));
     let claims = EquipmentIdClaims::new(keys.iter().map(String::as_str).zip(&rows).filter(|it| !it.0.is_empty()), stored);
     let padded = known.devices.iter().filter(|it| it.key.starts_with('0')).filter_map(|it| Some((as_number(&it.key)?, it.key.as_str()))).collect();
-    let mut planner = Planner { places, known, claims, padded, date_order, now, machines: Vec::new(), remarks: BTreeMap::new() };
+    let mut planner = Planner { places, known, claims, padded, date_order, now, machines: Vec::with_capacity(rows.len()), texts: SharedTexts::default(), remarks: BTreeMap::new() };
     let mut outcomes: Vec<RowOutcome> = vec![None; rows.len()];
     for group in groups(&rows, &keys, &mut (0..rows.len()).collect::<Vec<_>>()) {
         match planner.add(&keys[group[0]], RowGroup(&group.iter().map(|n| &rows[*n]).collect::<Vec<_>>())) {
@@ -208,9 +224,9 @@ pub(super) fn plan(sheet: Spreadsheet, places: ImportPlaces, known: &KnownMachin
             Err(why) => group.iter().for_each(|n| outcomes[*n] = Some(Err(why.chars().take(300).collect()))),
         }
     }
-    let Planner { places, machines, remarks, claims, .. } = planner;
+    let Planner { places, machines, remarks, claims, mut texts, .. } = planner;
     drop(claims);
-    notes.extend(places.shared_accounts());
+    notes.extend(places.possible_duplicates());
     for (what, (count, named)) in remarks {
         let more = if count > named.len() as u64 { " and others" } else { "" };
         notes.push(format!("for {}, {what}: {}{more}", counted(&count, "machine"), named.join(", ")));
@@ -221,16 +237,17 @@ pub(super) fn plan(sheet: Spreadsheet, places: ImportPlaces, known: &KnownMachin
         machines: machines.iter().filter(|it| it.device.is_none()).count() as u64,
         meters: machines.iter().filter(|it| it.meter.is_some()).count() as u64,
         columns: headings,
+        rows: Vec::with_capacity(outcomes.iter().flatten().count()),
         notes,
         ..FleetImport::default()
     };
     drop(keys);
-    rows.into_iter().zip(outcomes).for_each(|(row, outcome)| result.add_row(&row, outcome));
+    rows.into_iter().zip(outcomes).for_each(|(row, outcome)| result.add_row(&row, outcome, &mut texts));
     ImportPlan { places, machines, result }
 }
 
 impl FleetImport {
-    fn add_row(&mut self, row: &SheetRow, outcome: RowOutcome) {
+    fn add_row(&mut self, row: &SheetRow, outcome: RowOutcome, texts: &mut SharedTexts) {
         let (count, change, problem) = match outcome {
             None => (&mut self.unchanged, None, None),
             Some(Ok(change)) => (&mut self.changed, Some(change), None),
@@ -238,8 +255,9 @@ impl FleetImport {
         };
         *count += 1;
         if change.is_some() || problem.is_some() {
-            let [customer, site, serial] = [SheetColumn::Customer, SheetColumn::Site, SheetColumn::Serial].map(|column| row.shown(column).to_owned());
-            self.rows.push(FleetImportRow { sheet: row.sheet().to_owned(), row: row.number, customer, site, serial, change, problem });
+            let [sheet, customer, site] = [row.sheet(), row.shown(SheetColumn::Customer), row.shown(SheetColumn::Site)].map(|text| texts.get(text));
+            let serial = row.shown(SheetColumn::Serial).to_owned();
+            self.rows.push(FleetImportRow { sheet, row: row.number, customer, site, serial, change, problem });
         }
     }
 }

@@ -101,7 +101,7 @@ async fn write_machines(store: &AdminStore, tx: &mut Transaction<'_, Any>, site:
     }
     let into = ("manual_devices (site, id, serial, folded, model)", "ON CONFLICT (site, id) DO UPDATE SET model = excluded.model");
     insert_all(tx, into, &manual, |insert, (machine, line)| {
-        insert.bind(line.site_key).bind(line.device.clone()).bind(machine.serial.clone()).bind(fold_case(&machine.serial)).bind(machine.title.clone())
+        insert.bind(line.site_key).bind(line.device.clone()).bind(machine.serial.clone()).bind(fold_case(&machine.serial)).bind(machine.title.as_deref().map(str::to_owned))
     })
     .await?;
     write_edits(store, tx, &edits, "equipment.import").await?;

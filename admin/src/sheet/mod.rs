@@ -166,5 +166,13 @@ pub(crate) fn read(file: &[u8], rules: &SheetRules<'_>) -> Result<Spreadsheet, S
         [0xd0, 0xcf, 0x11, 0xe0, ..] => Err("this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned()),
         _ => delimited::read(file, &mut collector),
     };
-    collector.finish(outcome)
+    let mut sheet = collector.finish(outcome)?;
+    // Some dealers do write their numbers in groups, so these rows are used.
+    for column in [SheetColumn::AccountNumber, SheetColumn::SiteAccountNumber, SheetColumn::EquipmentId] {
+        if let Some(row) = sheet.rows.iter().find(|row| values::is_grouped(row.shown(column))) {
+            let (what, value, place) = (column.noun(), row.shown(column), row.place());
+            sheet.notes.push(format!("the {what} `{value}` in {place} is stored with its separator, as are others like it: if the spreadsheet added that, format the column as text"));
+        }
+    }
+    Ok(sheet)
 }

@@ -35,6 +35,14 @@ pub(crate) fn without_zero_decimals(text: &str) -> Option<&str> {
     [".0", ",0", ".00", ",00"].iter().find_map(|zeros| text.strip_suffix(zeros))
 }
 
+/// Whether a text is a number with thousands separators, such as `10 042`.
+pub(super) fn is_grouped(text: &str) -> bool {
+    let separators = [' ', ',', '.', '\'', '’'];
+    text.split_once(separators).is_some_and(|(first, rest)| {
+        first.len() <= 3 && is_digits(first) && rest.split(separators).all(|group| group.len() == 3 && is_digits(group))
+    })
+}
+
 /// Whether a text is a date as spreadsheets show what they took for one: `01. Mrz`, `Mar-01`, `3/1/2026`.
 fn is_date(text: &str) -> bool {
     let day = text.rsplit_once(' ').filter(|(_, time)| time.contains(':')).map_or(text, |(day, _)| day);

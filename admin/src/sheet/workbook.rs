@@ -12,7 +12,7 @@ use crate::sheet::mark;
 
 const MAX_SHEETS: usize = 500;
 /// Sheets can share one part, and cells one long text, so a workbook's size does not bound the time.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(600);
 /// Spreadsheets keep 15 digits of a number.
 const FIRST_ROUNDED_NUMBER: f64 = 1e15;
 

@@ -100,6 +100,9 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
     assert_eq!(root.expect(200, "GET /api/v1/sites/HQ/details", "").await, json!({"contacts": [{"email": "ann@example.com"}]}));
     assert_eq!(root.expect(200, "GET /api/v1/sites/HQ", "").await["problems"], Value::Null);
 
+    let doubtful = send(&root, "import", "Customer;Account No\nAcme.;10 042", json!({"preview": true})).await["notes"].to_string();
+    assert!(doubtful.contains("nearly the same name") && doubtful.contains("`10 042` in row 2"), "{doubtful}");
+
     let bolt = client(&admin, AdminRole::Admin, &["Bolt"]).await;
     let result = send(&bolt, "import", "Customer,Serial,Managed\nAcme,CNB71,no\nNew,CNB80,no\n,CNB72,no\nBolt,CNB73,no", json!({})).await;
     assert_refused(&result, &[(2, "you have no customer"), (3, "you have no customer"), (4, "names no customer")]);

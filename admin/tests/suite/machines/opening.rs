@@ -29,24 +29,30 @@ impl BillingFixture {
 async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_the_readings() {
     let readings = [("2023-11-25", 9_800), ("2023-12-06", 10_000), ("2023-12-10", 10_100), ("2023-12-20", 10_500)];
     // Before all readings, before billing began, between two, and lower or higher than the readings around its day.
-    for meter in [("2023-10-31", 9_000), ("2023-10-31", 9_900), ("2023-11-28", 9_850), ("2023-12-08", 10_040), ("2023-12-08", 9_700), ("2023-12-08", 10_300), ("2023-12-20", 10_550)] {
-        for is_imported_first in [true, false] {
-            let mut world = BillingFixture::new().await;
-            if is_imported_first {
-                assert_eq!(world.import("2023-12-21", "acme", meter).await.meters, 1);
-            }
-            for (day, total) in readings {
-                world.read_total(day, "sn41", total).await;
-            }
-            assert_eq!(world.import("2023-12-21", "acme", meter).await.meters, u64::from(!is_imported_first));
-            world.read_total("2023-12-30", "sn41", 10_600).await;
-            assert!(world.end_month("2024-01-05").await);
-            assert_eq!(world.import("2024-01-06", "acme", meter).await.unchanged, 1);
-            world.read_total("2024-01-20", "sn41", 10_900).await;
-            let bills = [world.billed("2023-12").await, world.billed("2024-01").await];
-            assert_eq!(bills, [[(meter.1, 10_600 - meter.1 as i64)], [(10_600, 300)]], "{meter:?} {is_imported_first}");
-            world.store.close().await;
+    let meters = [("2023-10-31", 9_000), ("2023-10-31", 9_900), ("2023-11-28", 9_850), ("2023-12-08", 10_040), ("2023-12-08", 9_700), ("2023-12-08", 10_300), ("2023-12-20", 10_550)];
+    let rows: Vec<String> = meters.iter().zip(0..).map(|((day, total), n)| format!("acme,SN4{n},{day},{total}")).collect();
+    let file = format!("Site,Serial,Meter Date,Total\n{}", rows.join("\n"));
+    let import = async |world: &BillingFixture, now: &str| import_file(&world.store, file.as_bytes(), at(now)).await.unwrap();
+    let read = async |world: &mut BillingFixture, day: &str, total| {
+        for n in 0..meters.len() {
+            world.read_total(day, &format!("sn4{n}"), total).await;
         }
+    };
+    for is_imported_first in [true, false] {
+        let mut world = BillingFixture::new().await;
+        if is_imported_first {
+            assert_eq!(import(&world, "2023-12-21").await.machines, 7);
+        }
+        for (day, total) in readings {
+            read(&mut world, day, total).await;
+        }
+        assert_eq!(import(&world, "2023-12-21").await.meters, if is_imported_first { 0 } else { 7 });
+        read(&mut world, "2023-12-30", 10_600).await;
+        assert!(world.end_month("2024-01-05").await);
+        assert_eq!(import(&world, "2024-01-06").await.unchanged, 7);
+        read(&mut world, "2024-01-20", 10_900).await;
+        assert_eq!(world.billed("2023-12").await, meters.map(|(_, total): (_, u64)| (total, 10_600 - total.cast_signed())));
+        assert_eq!(world.billed("2024-01").await, [(10_600, 300); 7]);
     }
 }
 
@@ -55,7 +61,8 @@ async fn a_period_that_the_old_tool_billed_has_no_pages() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "sn41", 1_000).await;
     world.read_total("2023-12-30", "sn41", 1_400).await;
-    world.import("2024-01-02", "acme", ("2024-01-01 08:00:00", 1_450)).await;
+    world.import("2024-01-02", "acme", ("2024-01-01 08:00:00", 1_440)).await;
+    world.type_total("2024-01-02", ("sn41", "2024-01-01"), 1_450).await.unwrap();
     world.read_total("2024-01-03", "sn41", 1_500).await;
     for _ in 0..2 {
         assert_eq!((world.billed("2023-12").await, world.billed("2024-01").await), (vec![], vec![(1_450, 50)]));

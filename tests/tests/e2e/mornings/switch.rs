@@ -104,7 +104,7 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     })?;
     browser.click("Customers");
     browser.click("Import report");
-    for text in ["Found (1)", "Not found (1)", "Meter differs (1)", "Site not connected (147)", "39,100 lower"] {
+    for text in ["Found (1)", "Not found (1)", "Meter differs (1)", "Site not connected (147)", "100 lower than the imported one"] {
         browser.wait_for_text(text);
     }
     browser.inspect("import-report");
@@ -113,9 +113,8 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     let month = today.strftime("%Y-%m").to_string();
     browser.goto(&format!("{console}/usage/statement?customer=Firm%2007&month={month}"));
     browser.inspect("import-first-bill");
-    for text in ["EQ-7-1", "40,000", "41,234"] {
-        browser.wait_for_text(text);
-    }
+    let bill = browser.text().replace(char::is_whitespace, "");
+    ensure!(["EQ-7-1", "40000", "41234"].iter().all(|text| bill.contains(text)), "{bill}");
     let lines = cluster.quire_admin(&["usage", "--month", &month, "--format", "json"])?.json()?;
     let used: Vec<_> = lines.iter().filter(|line| line["used"]["total"] != 0).collect();
     ensure!(matches!(used[..], [line] if line["serial"] == SERIAL && line["used"]["total"] == 1_234), "{used:?}");
