@@ -260,18 +260,21 @@ pub(super) async fn put_meter(
         at_ms = typed_time::when_restarted(&read, day, total.unwrap_or(0), at_ms)
             .max(device.site.foreign_until().0 + 1);
     }
+    // The correction of an imported meter still opens the first bill.
+    let opening = sqlx::query_scalar("SELECT count(*) FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 AND opening = 1");
+    let opening: i64 = opening.bind(device.site.key).bind(&device.id).bind(day.to_string()).fetch_one(&mut **tx).await?;
     let was = delete_meter(tx, device, day).await?;
     let counts = checked_counts(tx, device, new, at_ms).await?;
     let mut insert = sqlx::query(
-        "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",
+        "INSERT INTO typed_meters (site, device, day, at_ms, total, mono, color, restarted, typed_by, typed_at_ms, opening)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)",
     );
     insert = insert.bind(device.site.key).bind(&device.id).bind(day.to_string()).bind(int(at_ms)?);
     for count in counts {
         insert = insert.bind(count.map(int).transpose()?);
     }
     let insert = insert.bind(i64::from(new.restarted)).bind(strip_nul(store.actor())).bind(int(now.0)?);
-    insert.execute(&mut **tx).await?;
+    insert.bind(if new.restarted { 0 } else { opening }).execute(&mut **tx).await?;
     let named = ["total", "mono", "colour"].into_iter().zip(counts);
     let mut parts: Vec<String> =
         named.filter_map(|(name, count)| Some(format!("{name} {}", count?))).collect();
