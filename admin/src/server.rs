@@ -154,15 +154,9 @@ impl Server {
             web.tls = Some(renewal.files());
             tasks.spawn(renewal.run(stop.clone()));
         }
-        let pages = console::start(
-            console_listener,
-            store.clone(),
-            &web,
-            options.login,
-            link_port,
-            stop.clone(),
-        )
-        .await?;
+        let pages =
+            console::start(console_listener, store.clone(), &web, options.login, link_port, stop.clone())
+                .await?;
         let bound = ServerOptions { listen, console, ..options.clone() };
         let public_host = store.dealer().await?.public_host;
         use_public_address(&store, &bound, public_host.as_deref()).await?;
@@ -179,7 +173,12 @@ impl Server {
         tasks.spawn(crate::releases::rollout::run(store.clone(), stop.clone()));
         tasks.spawn(alerts::run(store.clone(), stop.clone()));
         tasks.spawn(supplies::run_refresh(store.clone(), stop.clone()));
-        tasks.spawn(sender::run(store.clone(), jobs::ServerJobKey::of(&authority), options.feed_dir.clone(), stop.clone()));
+        tasks.spawn(sender::run(
+            store.clone(),
+            jobs::ServerJobKey::of(&authority),
+            options.feed_dir.clone(),
+            stop.clone(),
+        ));
         tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));
         Ok(Server { listen, console, pin: authority.pin(), tasks, store, stop, _lock: lock })
     }
@@ -298,18 +297,35 @@ async fn poll_database(
 
 /// Records where new sites connect: the option, else the stored address, else the listener's. A console without a URL or
 /// address of its own gets the stored host for links in mail.
-async fn use_public_address(store: &AdminStore, options: &ServerOptions, stored: Option<&str>) -> anyhow::Result<()> {
+async fn use_public_address(
+    store: &AdminStore,
+    options: &ServerOptions,
+    stored: Option<&str>,
+) -> anyhow::Result<()> {
     let stored: Option<connect_string::PublicAddress> = stored.and_then(|address| address.parse().ok());
-    connect_string::record_address(&store.dir, options.public_address.as_ref().or(stored.as_ref()), options.listen)?;
-    if let Some(address) = stored.filter(|_| options.web.url.is_none() && options.console.ip().is_unspecified()) {
+    connect_string::record_address(
+        &store.dir,
+        options.public_address.as_ref().or(stored.as_ref()),
+        options.listen,
+    )?;
+    if let Some(address) =
+        stored.filter(|_| options.web.url.is_none() && options.console.ip().is_unspecified())
+    {
         let scheme = if options.web.tls.is_some() { "https" } else { "http" };
-        store.set_console_url(&format!("{scheme}://{}:{}", address.host_and_port().0, options.console.port())).await?;
+        store
+            .set_console_url(&format!("{scheme}://{}:{}", address.host_and_port().0, options.console.port()))
+            .await?;
     }
     Ok(())
 }
 
 /// Applies the time zone and the public address that an admin saves, through this server or another.
-async fn follow_company(store: AdminStore, options: ServerOptions, mut public_host: Option<String>, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+async fn follow_company(
+    store: AdminStore,
+    options: ServerOptions,
+    mut public_host: Option<String>,
+    stop: CancellationToken,
+) -> (&'static str, anyhow::Result<()>) {
     let following = async {
         loop {
             tokio::time::sleep(COMPANY_POLL_INTERVAL).await;
@@ -337,7 +353,11 @@ async fn follow_company(store: AdminStore, options: ServerOptions, mut public_ho
 async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let thinning = async {
         loop {
-            let step = async { Ok::<_, AdminStoreError>(compact(&store, clock::now()).await? | store.pack_old_readings().await?) };
+            let step = async {
+                Ok::<_, AdminStoreError>(
+                    compact(&store, clock::now()).await? | store.pack_old_readings().await?,
+                )
+            };
             let more = step.await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "old readings cannot be thinned out: trying again in a minute");
                 false

@@ -66,7 +66,9 @@ impl EnrolledSite {
     ) -> anyhow::Result<EnrolledSite> {
         let code = match store.site(name, now).await {
             // An import has added it.
-            Ok(site) if site.state == "waiting" => crate::sites::renew_site_code(store, name, now).await?.code,
+            Ok(site) if site.state == "waiting" => {
+                crate::sites::renew_site_code(store, name, now).await?.code
+            }
             _ => add_site_to(store, name, customer, now).await?.code,
         };
         let registration = SiteRegistration {
@@ -162,7 +164,12 @@ impl SiteStream {
 ///
 /// # Errors
 /// When the file cannot be read, or the store fails.
-pub async fn import_file(store: &AdminStore, file: &[u8], now: Millis) -> anyhow::Result<crate::import::FleetImport> {
-    let sheet = crate::import::read_fleet(file, &Default::default()).map_err(|refusal| anyhow::anyhow!(refusal.why))?;
+pub async fn import_file(
+    store: &AdminStore,
+    file: &[u8],
+    now: Millis,
+) -> anyhow::Result<crate::import::FleetImport> {
+    let sheet = crate::import::read_fleet(file, &Default::default())
+        .map_err(|refusal| anyhow::anyhow!(refusal.why))?;
     Ok(crate::import::import_fleet(store, sheet, None, true, now).await?)
 }

@@ -48,7 +48,12 @@ impl NodeOptions {
 
     /// The options of a start that recovers. The data directory remembers all others.
     pub(crate) fn for_recovery(&self) -> NodeOptions {
-        NodeOptions { data_dir: self.data_dir.clone(), recover: true, login: self.login, ..NodeOptions::default() }
+        NodeOptions {
+            data_dir: self.data_dir.clone(),
+            recover: true,
+            login: self.login,
+            ..NodeOptions::default()
+        }
     }
 
     /// The options that the cluster needs.

@@ -317,7 +317,9 @@ impl Leader {
             ways,
             explored_index: meta.explored_index,
             turn: now.0 / REPLAN_INTERVAL_MS,
-            trial: update_row(&tables)?.turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
+            trial: update_row(&tables)?
+                .turn
+                .and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         };
         if self.planned.as_ref() == Some(&inputs) {
             return Ok(());

@@ -78,7 +78,8 @@ async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         .max_concurrent_streams(MAX_STREAMS)
         .keep_alive_interval(timeout)
         .keep_alive_timeout(timeout);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
+    let mut connection =
+        pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
     // hyper times neither the detection of the protocol nor an idle HTTP/2 connection.
     let mut is_used = false;
     let idle = async {
@@ -121,7 +122,8 @@ async fn limit_upload_time(State(timeout): State<Duration>, request: Request, ne
     });
     let response = next.run(request).await;
     if is_late.load(Ordering::Relaxed) {
-        return (StatusCode::REQUEST_TIMEOUT, "the request arrived too slowly: send it again\n").into_response();
+        return (StatusCode::REQUEST_TIMEOUT, "the request arrived too slowly: send it again\n")
+            .into_response();
     }
     response
 }
@@ -144,7 +146,11 @@ impl<S> WriteTimeout<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }

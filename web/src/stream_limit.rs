@@ -47,7 +47,8 @@ mod tests {
     #[test]
     fn all_viewers_together_are_limited_until_a_stream_ends() {
         let limit = EventStreamLimit::default();
-        let mut open: Vec<_> = (0..MAX_EVENT_STREAMS).map(|at| limit.admit(&at.to_string()).unwrap()).collect();
+        let mut open: Vec<_> =
+            (0..MAX_EVENT_STREAMS).map(|at| limit.admit(&at.to_string()).unwrap()).collect();
         assert_eq!(limit.admit("ann").unwrap_err().0, StatusCode::SERVICE_UNAVAILABLE);
         open.pop();
         assert!(limit.admit("ann").is_ok());

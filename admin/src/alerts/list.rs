@@ -266,7 +266,10 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
         () if is_acknowledged => "acknowledged",
         () => "todo",
     };
-    let notes: Vec<AlertNote> = parse_notes(&row.notes).into_iter().map(|note| AlertNote { by: store.shown_author(note.by), ..note }).collect();
+    let notes: Vec<AlertNote> = parse_notes(&row.notes)
+        .into_iter()
+        .map(|note| AlertNote { by: store.shown_author(note.by), ..note })
+        .collect();
     AlertLine {
         site: row.site,
         id: row.id,

@@ -19,7 +19,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::announce::announce_due_alerts;
-pub(crate) use self::list::{AlertFilter, AlertView, count_alert_work, filtered_alerts, ordered_sql, rules_with_alerts};
+pub(crate) use self::list::{
+    AlertFilter, AlertView, count_alert_work, filtered_alerts, ordered_sql, rules_with_alerts,
+};
 pub use self::list::{AlertLine, AlertsToDo, alerts, alerts_to_do, count_open_alerts};
 pub use self::overdue::{clear_overdue_alerts, raise_overdue_alerts};
 pub(crate) use self::overdue_delay::{OverdueDelay, overdue_delay, set_overdue_delay};

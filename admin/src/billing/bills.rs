@@ -144,7 +144,8 @@ async fn store_bills(
     }
     let mut lines = 0;
     for of in &due {
-        lines += store_site_bills(&mut tx, of, of.zone.iana_name().filter(|_| of.zone != store.zone())).await?;
+        lines +=
+            store_site_bills(&mut tx, of, of.zone.iana_name().filter(|_| of.zone != store.zone())).await?;
     }
     if lines > 0 {
         delivery_queue::queue_bill(&mut tx, customer, first).await?;

@@ -226,7 +226,11 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
 }
 
 /// The ids of the same devices in some open periods, by the key of their site.
-pub(crate) async fn devices_without_meter(store: &AdminStore, sites: &[SitePeriod], now: Millis) -> Result<BTreeMap<i64, Vec<String>>, AdminStoreError> {
+pub(crate) async fn devices_without_meter(
+    store: &AdminStore,
+    sites: &[SitePeriod],
+    now: Millis,
+) -> Result<BTreeMap<i64, Vec<String>>, AdminStoreError> {
     let mut by_site = BTreeMap::<i64, Vec<String>>::new();
     for row in missing_rows(store, sites, now, (false, i64::MAX)).await? {
         by_site.entry(row.site).or_default().push(row.id);
@@ -283,8 +287,10 @@ pub async fn billing_checks(
     ))
     .fetch_all(&store.read)
     .await?;
-    let accepted: BTreeMap<_, _> =
-        accepted.into_iter().map(|(site, device, kind, by)| ((site, device, kind), store.shown_author(by))).collect();
+    let accepted: BTreeMap<_, _> = accepted
+        .into_iter()
+        .map(|(site, device, kind, by)| ((site, device, kind), store.shown_author(by)))
+        .collect();
     let mut found = usage_findings(store, &report).await?;
     let missing = missing_rows(store, &report.sites, now, (true, i64::MAX)).await?;
     found.extend(missing.into_iter().map(|row| missing_finding(store, row)));

@@ -216,10 +216,13 @@ impl SiteHistories {
         let is_first_bill = billed.is_none() && of.site.ended_ms == Some(from_ms);
         let Some(mut start) = billed.or_else(|| history.start(uint(since_ms))) else { return Vec::new() };
         // Another tool has billed all pages up to an opening meter, and none after it.
-        let opening = history.opening().filter(|opening| of.final_at.is_some() || opening.at_ms <= of.period.to.0);
+        let opening =
+            history.opening().filter(|opening| of.final_at.is_some() || opening.at_ms <= of.period.to.0);
         match opening {
             Some(opening) if is_first_bill => start = (opening.clone(), true),
-            Some(opening) if start.0.at_ms <= opening.at_ms => start = (tally::at_least(opening, &start.0), true),
+            Some(opening) if start.0.at_ms <= opening.at_ms => {
+                start = (tally::at_least(opening, &start.0), true)
+            }
             Some(opening) => start.0 = tally::at_least(&start.0, opening),
             None => {}
         }

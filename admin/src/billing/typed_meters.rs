@@ -261,8 +261,11 @@ pub(super) async fn put_meter(
             .max(device.site.foreign_until().0 + 1);
     }
     // The correction of an imported meter still opens the first bill.
-    let opening = sqlx::query_scalar("SELECT count(*) FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 AND opening = 1");
-    let opening: i64 = opening.bind(device.site.key).bind(&device.id).bind(day.to_string()).fetch_one(&mut **tx).await?;
+    let opening = sqlx::query_scalar(
+        "SELECT count(*) FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3 AND opening = 1",
+    );
+    let opening: i64 =
+        opening.bind(device.site.key).bind(&device.id).bind(day.to_string()).fetch_one(&mut **tx).await?;
     let was = delete_meter(tx, device, day).await?;
     let counts = checked_counts(tx, device, new, at_ms).await?;
     let mut insert = sqlx::query(

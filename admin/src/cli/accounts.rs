@@ -162,7 +162,9 @@ fn check_ttl(text: &str) -> Result<String, ActionError> {
 /// Parses one value of `--trusted-proxy`.
 pub(super) fn parse_proxy(text: &str) -> Result<ipnet::IpNet, &'static str> {
     let address = text.trim().parse::<std::net::IpAddr>().map(Into::into);
-    address.or_else(|_| text.trim().parse()).map_err(|_| "write an address or a network, such as 127.0.0.1 or 10.1.0.0/24")
+    address
+        .or_else(|_| text.trim().parse())
+        .map_err(|_| "write an address or a network, such as 127.0.0.1 or 10.1.0.0/24")
 }
 
 /// Parses `--console-url`. The console cannot be served below a path.
@@ -208,7 +210,8 @@ pub(super) async fn run_user(place: StoreLocation<'_>, command: &UserCommand) ->
         }
         UserCommand::Disable { email } | UserCommand::Enable { email } => {
             let disabled = matches!(command, UserCommand::Disable { .. });
-            let user = place.open().await?.set_user_disabled(email, disabled, clock::now()).await.map_err(hint)?;
+            let user =
+                place.open().await?.set_user_disabled(email, disabled, clock::now()).await.map_err(hint)?;
             print_line(io::stderr(), &format!("{} is {}", user.email, user.state));
         }
         UserCommand::Logout { email } => {
@@ -266,10 +269,14 @@ async fn print_link(store: &AdminStore, user: &UserLine) -> anyhow::Result<()> {
 pub(super) async fn run_sso(store: &AdminStore, command: &SsoCommand) -> anyhow::Result<()> {
     match command {
         SsoCommand::Set(settings) => {
-            let client_secret = delivery::read_secret_option("client-secret", settings.client_secret.as_deref())?;
+            let client_secret =
+                delivery::read_secret_option("client-secret", settings.client_secret.as_deref())?;
             set_provider(store, &SsoSettings { client_secret, ..settings.clone() }).await?;
             let url = store.console_url().await?;
-            print_line(io::stderr(), &format!("single sign-on is on; its redirect URI is {url}{CALLBACK_PATH}"));
+            print_line(
+                io::stderr(),
+                &format!("single sign-on is on; its redirect URI is {url}{CALLBACK_PATH}"),
+            );
         }
         SsoCommand::Show => print_line(io::stdout(), &serde_json::to_string(&sso_status(store).await?)?),
         SsoCommand::Remove => {

@@ -201,7 +201,9 @@ pub(super) async fn run_relay(store: &AdminStore, command: &RelayCommand) -> any
                 from: from.clone(),
                 user: user.clone(),
                 password: read_secret_option("password", password.as_deref())?,
-                oauth: oauth.token_url.clone().zip(oauth.client_id.clone()).map(|(token_url, client_id)| RelayOAuth { token_url, client_id, scope: oauth.scope.clone() }),
+                oauth: oauth.token_url.clone().zip(oauth.client_id.clone()).map(|(token_url, client_id)| {
+                    RelayOAuth { token_url, client_id, scope: oauth.scope.clone() }
+                }),
                 client_secret: read_secret_option("client-secret", oauth.client_secret.as_deref())?,
             };
             set_mail_relay(store, &change).await?;

@@ -12,17 +12,17 @@ use quire_web::input_file;
 use crate::billing::changes::{ChangeDate, change_equipment};
 use crate::billing::machine::refresh::try_refresh_machines;
 use crate::cli::billing::effect_text;
+use crate::cli::import::print_result;
 use crate::cli::{List, print};
 use crate::clock;
 use crate::equipment::import::import_equipment;
 use crate::equipment::sheet::read_sheet;
-use crate::sheet::MAX_SHEET_BYTES;
-use crate::cli::import::print_result;
 use crate::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, equipment};
 use crate::list::ListFilter;
 use crate::list::columns::IMPORTED_ROWS;
 use crate::list::writer::{ListingFormat, print_line};
 use crate::model::choice::parse_managed;
+use crate::sheet::MAX_SHEET_BYTES;
 use crate::store::{AdminStore, ListScope};
 
 const EQUIPMENT: &[Column] = &[

@@ -165,7 +165,9 @@ pub(super) enum LayoutCommand {
 }
 
 fn parse_meter_code(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(meter, code)| (meter.to_owned(), code.to_owned())).ok_or("write it as in mono=BW")
+    text.split_once('=')
+        .map(|(meter, code)| (meter.to_owned(), code.to_owned()))
+        .ok_or("write it as in mono=BW")
 }
 
 impl LayoutOptions {
@@ -176,7 +178,16 @@ impl LayoutOptions {
             LayoutColumn { column: column.to_owned(), header: header.to_owned(), value: value.to_owned() }
         });
         let columns = (!self.column.is_empty()).then(|| columns.collect());
-        LayoutChange { name: name.cloned(), customer: customer.cloned(), columns, delimiter: self.delimiter, date_pattern: self.date_pattern.clone(), decimals: self.decimals, decimal_mark: self.decimal_mark, meter_codes: (!self.meter_code.is_empty()).then(|| self.meter_code.iter().cloned().collect()) }
+        LayoutChange {
+            name: name.cloned(),
+            customer: customer.cloned(),
+            columns,
+            delimiter: self.delimiter,
+            date_pattern: self.date_pattern.clone(),
+            decimals: self.decimals,
+            decimal_mark: self.decimal_mark,
+            meter_codes: (!self.meter_code.is_empty()).then(|| self.meter_code.iter().cloned().collect()),
+        }
     }
 }
 

@@ -39,11 +39,19 @@ pub(super) struct ImportArgs {
 fn parse_assignment(text: &str) -> Result<(String, SheetColumn), String> {
     let form = "write the heading and what its column holds, such as \"Cust. Name=customer\"";
     let (heading, column) = text.rsplit_once('=').ok_or(form)?;
-    Ok((heading.to_owned(), parse_choice("COLUMN", column.trim()).map_err(|error| error.to_string())?.ok_or(form)?))
+    Ok((
+        heading.to_owned(),
+        parse_choice("COLUMN", column.trim()).map_err(|error| error.to_string())?.ok_or(form)?,
+    ))
 }
 
 /// Prints the rows and the notes of either import.
-pub(super) fn print_result<T: serde::Serialize>(format: ListingFormat, columns: &[quire_web::columns::Column], rows: &[T], notes: &[String]) -> anyhow::Result<()> {
+pub(super) fn print_result<T: serde::Serialize>(
+    format: ListingFormat,
+    columns: &[quire_web::columns::Column],
+    rows: &[T],
+    notes: &[String],
+) -> anyhow::Result<()> {
     match format {
         ListingFormat::Table => rows.chunks(TABLE_ROWS).try_for_each(|rows| print(format, columns, rows))?,
         _ => print(format, columns, rows)?,
@@ -54,7 +62,10 @@ pub(super) fn print_result<T: serde::Serialize>(format: ListingFormat, columns: 
 
 pub(super) async fn run(store: &AdminStore, args: &ImportArgs) -> anyhow::Result<()> {
     let assigned = args.column.iter().cloned().collect();
-    let read = || read_fleet(&input_file::read_bytes(&args.file, MAX_SHEET_BYTES)?, &assigned).map_err(|refusal| anyhow!(refusal.why));
+    let read = || {
+        read_fleet(&input_file::read_bytes(&args.file, MAX_SHEET_BYTES)?, &assigned)
+            .map_err(|refusal| anyhow!(refusal.why))
+    };
     let sheet = read().with_context(|| format!("read {}", input_file::display_name(&args.file)))?;
     let result = import_fleet(store, sheet, args.date_order, !args.preview, clock::now()).await?;
     print_result(args.format, ROW_COLUMNS, &result.rows, &result.notes)?;

@@ -465,7 +465,11 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
     if options.acme && tls.is_some() {
         bail!("--acme and --tls-cert both give the console a certificate: choose one");
     }
-    let acme = options.acme.then(|| AcmeOptions { directory: options.acme_directory.clone(), ca: options.acme_ca.clone(), listen: options.acme_listen });
+    let acme = options.acme.then(|| AcmeOptions {
+        directory: options.acme_directory.clone(),
+        ca: options.acme_ca.clone(),
+        listen: options.acme_listen,
+    });
     let options = ServerOptions {
         data_dir: place.dir.to_owned(),
         database: place.server.cloned(),
@@ -473,7 +477,12 @@ async fn serve(place: StoreLocation<'_>, options: &Serve, settings: String) -> a
         public_address: options.public_address.clone(),
         console: options.console,
         login: options.login,
-        web: ConsoleOptions { trusted_proxies: options.trusted_proxy.clone(), acme, url: options.console_url.clone(), tls },
+        web: ConsoleOptions {
+            trusted_proxies: options.trusted_proxy.clone(),
+            acme,
+            url: options.console_url.clone(),
+            tls,
+        },
         time_zone: options.zone.time_zone.clone(),
         backups: options.backups.schedule(place)?,
         feed_dir: options.feed_dir.clone(),

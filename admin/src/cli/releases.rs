@@ -17,7 +17,9 @@ use crate::list::writer::{ListingFormat, print_line};
 use crate::model::choice::word_of;
 use crate::releases::catalog::{add_release, release_lines, remove_release};
 use crate::releases::installers::offered_installers;
-use crate::releases::rollout::{NewRollout, ROLLOUT_COLUMNS, RolloutAction, act_on_rollout, rollout_status, start_rollout};
+use crate::releases::rollout::{
+    NewRollout, ROLLOUT_COLUMNS, RolloutAction, act_on_rollout, rollout_status, start_rollout,
+};
 use crate::sites::install_link::{self, NewInstallLink};
 use crate::store::{AdminStore, ListScope};
 
@@ -83,10 +85,15 @@ pub(super) async fn run_release(place: StoreLocation<'_>, command: &ReleaseComma
     match command {
         ReleaseCommand::Add { directory } => {
             for added in add_release(&store, directory, now).await? {
-                print_line(io::stderr(), &format!("added {} for {}, signed by {}", added.version, added.platform, added.publisher));
+                print_line(
+                    io::stderr(),
+                    &format!("added {} for {}, signed by {}", added.version, added.platform, added.publisher),
+                );
             }
         }
-        ReleaseCommand::List { format } => print(*format, RELEASE_COLUMNS, &release_lines(&store, now).await?)?,
+        ReleaseCommand::List { format } => {
+            print(*format, RELEASE_COLUMNS, &release_lines(&store, now).await?)?
+        }
         ReleaseCommand::Remove { release } => {
             remove_release(&store, release, now).await?;
             print_line(io::stderr(), &format!("removed {release}"));
@@ -113,7 +120,9 @@ async fn create_link(store: &AdminStore, site: &str, new: &NewInstallLink) -> an
     let url = install_link::page_url(&console_url, &link.code);
     print_line(io::stdout(), &format!("link: {url}\nexpires: {}", link.expires_at.rfc3339()));
     let connect = connect_string::for_code(&store.dir, &link.code)?;
-    let installers = offered_installers(store, &install_link::downloads_url(&console_url, &link.code), &connect, now).await?;
+    let installers =
+        offered_installers(store, &install_link::downloads_url(&console_url, &link.code), &connect, now)
+            .await?;
     for installer in &installers {
         print_line(io::stdout(), &format!("{}: {}", installer.system(), installer.command));
     }
@@ -130,7 +139,9 @@ async fn create_link(store: &AdminStore, site: &str, new: &NewInstallLink) -> an
 
 pub(super) async fn run_rollout(store: &AdminStore, command: &RolloutCommand) -> anyhow::Result<()> {
     match command {
-        RolloutCommand::Start(new) => start_rollout(store, new, clock::now()).await.map_err(with_hint("site list"))?,
+        RolloutCommand::Start(new) => {
+            start_rollout(store, new, clock::now()).await.map_err(with_hint("site list"))?
+        }
         RolloutCommand::Act(action) => act_on_rollout(store, *action, clock::now()).await?,
         RolloutCommand::Status(list) => return print_status(&list.scope(store).await?, list.format).await,
     }
@@ -143,8 +154,14 @@ async fn print_status(scope: &ListScope, format: ListingFormat) -> anyhow::Resul
     if matches!(format, ListingFormat::Json) {
         return print(format, &[], &[status]);
     }
-    let reason = status.reason.map(|why| format!(": {}", why.replace(char::is_control, " "))).unwrap_or_default();
-    let summary = status.version.map(|version| format!("the roll-out of {version} is {}{reason}", word_of(&status.state)));
-    print_line(io::stderr(), summary.as_deref().unwrap_or("no roll-out yet: `rollout start VERSION` begins one"));
+    let reason =
+        status.reason.map(|why| format!(": {}", why.replace(char::is_control, " "))).unwrap_or_default();
+    let summary = status
+        .version
+        .map(|version| format!("the roll-out of {version} is {}{reason}", word_of(&status.state)));
+    print_line(
+        io::stderr(),
+        summary.as_deref().unwrap_or("no roll-out yet: `rollout start VERSION` begins one"),
+    );
     print(format, ROLLOUT_COLUMNS, &status.sites)
 }

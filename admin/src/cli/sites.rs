@@ -177,12 +177,18 @@ async fn add_site(place: StoreLocation<'_>, name: &str, customer: Option<&str>) 
     let store = place.initialize().await?;
     let added = match add_site_to(&store, &name, customer, clock::now()).await {
         Err(ActionError::Conflict(why)) => {
-            bail!("{why}, or get a new code for it with `site code \"{}\"`", why.split('`').nth(1).unwrap_or(&name))
+            bail!(
+                "{why}, or get a new code for it with `site code \"{}\"`",
+                why.split('`').nth(1).unwrap_or(&name)
+            )
         }
         added => added.map_err(with_hint("site list"))?,
     };
     if added.site != name {
-        print_line(io::stderr(), &format!("another customer has a site of this name: commands call this one `{}`", added.site));
+        print_line(
+            io::stderr(),
+            &format!("another customer has a site of this name: commands call this one `{}`", added.site),
+        );
     }
     if store.registrations(&added.site).await?.len() > 1 {
         let before = "what a revoked site of this name delivered is listed with it: is it the same customer?";

@@ -12,7 +12,10 @@ use anyhow::{Context as _, bail, ensure};
 use axum::Router;
 use axum::http::Uri;
 use axum::routing::get;
-use instant_acme::{Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy};
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus,
+    RetryPolicy,
+};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -55,12 +58,19 @@ pub(super) fn warning(data_dir: &Path) -> Option<String> {
 
 impl AcmeRenewal {
     /// Makes sure that [`Self::files`] can be loaded. `None` without options.
-    pub(crate) fn prepare(data_dir: &Path, options: Option<&AcmeOptions>, console_url: Option<&str>) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn prepare(
+        data_dir: &Path,
+        options: Option<&AcmeOptions>,
+        console_url: Option<&str>,
+    ) -> anyhow::Result<Option<Self>> {
         let folder = data_dir.join(FOLDER);
         let _ = fs::remove_file(folder.join(FAILURE_MARKER));
         let Some(options) = options else { return Ok(None) };
-        let url = console_url.and_then(|url| url.parse::<Uri>().ok()).filter(|url| url.scheme_str() == Some("https"));
-        let host = url.as_ref().and_then(Uri::host).context("--acme needs --console-url https://NAME[:PORT]")?;
+        let url = console_url
+            .and_then(|url| url.parse::<Uri>().ok())
+            .filter(|url| url.scheme_str() == Some("https"));
+        let host =
+            url.as_ref().and_then(Uri::host).context("--acme needs --console-url https://NAME[:PORT]")?;
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
         let renewal = AcmeRenewal { options: options.clone(), host: host.to_ascii_lowercase(), folder };
         if renewal.files().load().is_err() {
@@ -106,7 +116,8 @@ impl AcmeRenewal {
     fn renewal_time(&self) -> Option<u64> {
         let pair = self.files().load().ok()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(pair.cert.first()?).ok()?;
-        let (from, to) = (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
+        let (from, to) =
+            (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
         u64::try_from(to - (to - from) / 3).ok().filter(|_| certificate.issuer() != certificate.subject())
     }
 
@@ -114,7 +125,8 @@ impl AcmeRenewal {
         if self.renewal_time().is_some_and(|due| clock::now().0 / 1000 < due) {
             return Ok(());
         }
-        let account = self.account().await.with_context(|| format!("log in at {}", self.options.directory))?;
+        let account =
+            self.account().await.with_context(|| format!("log in at {}", self.options.directory))?;
         let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(self.host.clone())])).await?;
         let polling = RetryPolicy::new().timeout(ORDER_TIMEOUT / 3);
         self.prove_control(&mut order, &polling).await.with_context(|| {
@@ -127,7 +139,9 @@ impl AcmeRenewal {
 
     async fn account(&self) -> anyhow::Result<Account> {
         let builder = match &self.options.ca {
-            Some(ca) => Account::builder_with_root(ca).with_context(|| format!("--acme-ca {}", ca.display()))?,
+            Some(ca) => {
+                Account::builder_with_root(ca).with_context(|| format!("--acme-ca {}", ca.display()))?
+            }
             None => Account::builder()?,
         };
         let path = self.path("account.json");
@@ -147,10 +161,12 @@ impl AcmeRenewal {
         let _responder = match authorization.status {
             AuthorizationStatus::Valid => None,
             AuthorizationStatus::Pending => {
-                let mut challenge = authorization.challenge(ChallengeType::Http01).context("no HTTP challenge is offered")?;
+                let mut challenge =
+                    authorization.challenge(ChallengeType::Http01).context("no HTTP challenge is offered")?;
                 let answer = challenge.key_authorization().as_str().to_owned();
                 let router = Router::new().route("/.well-known/acme-challenge/{token}", get(answer));
-                let listener = TcpListener::bind(self.options.listen).await.context("listen on --acme-listen")?;
+                let listener =
+                    TcpListener::bind(self.options.listen).await.context("listen on --acme-listen")?;
                 let serving = axum::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router);
                 let responder = AbortOnDropHandle::new(tokio::spawn(serving.into_future()));
                 challenge.set_ready().await?;

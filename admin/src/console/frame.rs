@@ -27,13 +27,26 @@ const TABS: &[(&str, &str, bool)] = &[
 ];
 
 /// The tabs of a customer's viewer.
-const CUSTOMER_TABS: [(&str, &str); 5] =
-    [("/usage/machines", "Machines"), ("/usage", "Usage"), ("/usage/statement", "Statements"), ("/supplies", "Supplies"), ("/alerts", "Alerts")];
+const CUSTOMER_TABS: [(&str, &str); 5] = [
+    ("/usage/machines", "Machines"),
+    ("/usage", "Usage"),
+    ("/usage/statement", "Statements"),
+    ("/supplies", "Supplies"),
+    ("/alerts", "Alerts"),
+];
 
 /// So many of the first tabs are for the daily work. A phone shows the others under "More".
 const MAIN_TABS: usize = 6;
 /// Pages outside the path of their tab: their own path, and the tab's.
-const OTHER_PAGES: &[(&str, &str)] = &[("/account", "/account"), ("/sso", "/users"), ("/add-site", "/sites"), ("/updates", "/sites"), ("/equipment", "/devices"), ("/import", "/customers"), ("/exports", "/usage")];
+const OTHER_PAGES: &[(&str, &str)] = &[
+    ("/account", "/account"),
+    ("/sso", "/users"),
+    ("/add-site", "/sites"),
+    ("/updates", "/sites"),
+    ("/equipment", "/devices"),
+    ("/import", "/customers"),
+    ("/exports", "/usage"),
+];
 
 /// What `console.html` shows around a page, and which buttons a page offers.
 #[derive(Clone, Debug, Default)]

@@ -45,14 +45,20 @@ impl<S: Sync> FromRequestParts<S> for ImportTurn {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
         match tokio::time::timeout(TURN_TIMEOUT, TURNS.acquire()).await {
             Ok(Ok(permit)) => Ok(ImportTurn { _permit: Arc::new(permit) }),
-            _ => Err(refusal(&parts.uri, ActionError::Conflict("another import is running: try again in a minute".to_owned()))),
+            _ => Err(refusal(
+                &parts.uri,
+                ActionError::Conflict("another import is running: try again in a minute".to_owned()),
+            )),
         }
     }
 }
 
 impl ImportTurn {
     /// Runs work on a thread that may block. The turn lasts until that ends, even if the client has left.
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
         let turn = self.clone();
         let working = tokio::task::spawn_blocking(move || (work(), turn).0);
         working.await.map_err(|_| "the file is damaged: save it again as .xlsx or CSV".to_owned())?
@@ -66,7 +72,9 @@ impl ImportTurn {
     ) -> Result<T, ActionError> {
         let reading = self.run(move || {
             encoded.retain(|c| !c.is_ascii_whitespace());
-            let file = BASE64.decode(encoded.as_bytes()).map_err(|error| format!("`file` is not in base64: {error}"))?;
+            let file = BASE64
+                .decode(encoded.as_bytes())
+                .map_err(|error| format!("`file` is not in base64: {error}"))?;
             drop(encoded);
             read(&file)
         });
@@ -122,14 +130,19 @@ impl UploadForm {
     }
 
     /// Reads the file once. Also returns the value of `rows` for the next form.
-    pub(super) async fn read<T: Send + 'static>(&mut self, turn: &ImportTurn, read: impl FnOnce(&[u8]) -> T + Send + 'static) -> Result<(T, String), String> {
+    pub(super) async fn read<T: Send + 'static>(
+        &mut self,
+        turn: &ImportTurn,
+        read: impl FnOnce(&[u8]) -> T + Send + 'static,
+    ) -> Result<(T, String), String> {
         let (content, is_packed) = (std::mem::take(&mut self.content), self.is_packed);
         turn.run(move || {
             let file = if is_packed { unpack(content).ok_or(NO_FILE)? } else { content };
             if file.len() > MAX_SHEET_BYTES {
                 return Err(sheet::too_large());
             }
-            let (read, compressed) = (read(&file), zstd::encode_all(&file[..], 1).map_err(|error| error.to_string())?);
+            let (read, compressed) =
+                (read(&file), zstd::encode_all(&file[..], 1).map_err(|error| error.to_string())?);
             drop(file);
             Ok((read, BASE64.encode(&compressed)))
         })

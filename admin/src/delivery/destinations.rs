@@ -261,7 +261,10 @@ pub(crate) async fn destinations(
     let mut grants = store.grants("destination_customers", id).await?;
     let line = |row: DestinationRow| DestinationLine {
         feed: row.feed(),
-        next_feed_at: row.feed().and_then(|feed| feed.next_ms(row.feed_after_ms?, &store.zone())).map(format_time),
+        next_feed_at: row
+            .feed()
+            .and_then(|feed| feed.next_ms(row.feed_after_ms?, &store.zone()))
+            .map(format_time),
         granted: take_grant(&mut grants, &row.id, row.all_customers),
         id: row.id,
         name: row.name,
@@ -304,7 +307,13 @@ pub(crate) async fn save_destination(
         Some(wanted) => destination(store, wanted).await?,
         None => DestinationLine {
             id: secret::random_word(12).map_err(AdminStoreError::Random)?,
-            kind: if change.url.is_some() { DestinationKind::Webhook } else if change.folder.is_some() { DestinationKind::Folder } else { DestinationKind::Mail },
+            kind: if change.url.is_some() {
+                DestinationKind::Webhook
+            } else if change.folder.is_some() {
+                DestinationKind::Folder
+            } else {
+                DestinationKind::Mail
+            },
             ..DestinationLine::empty(change.sends.unwrap_or_default())
         },
     };
@@ -315,7 +324,9 @@ pub(crate) async fn save_destination(
     apply_content(store, &mut line, change).await?;
     let mut others = destinations(store, None).await?;
     others.retain(|other| other.id != line.id);
-    if existing.is_none() && others.iter().filter(|other| other.sends == line.sends).count() >= MAX_DESTINATIONS {
+    if existing.is_none()
+        && others.iter().filter(|other| other.sends == line.sends).count() >= MAX_DESTINATIONS
+    {
         return Err(ActionError::Conflict(format!(
             "there are {MAX_DESTINATIONS} destinations: remove one first"
         )));
@@ -396,7 +407,8 @@ async fn apply_address(
         line.webhook.url = Some(encrypt_to_server(store, &line.context("url"), url.as_str()).await?);
         line.webhook.allow_internal = store.is_unrestricted();
     }
-    let is_chat = *line.payload.insert(change.payload.or(line.payload).unwrap_or_default()) != WebhookPayload::Json;
+    let is_chat =
+        *line.payload.insert(change.payload.or(line.payload).unwrap_or_default()) != WebhookPayload::Json;
     if is_chat && line.sends != DeliveryTopic::Alerts {
         return invalid("the webhooks of Slack and Teams take no files: send them alerts, or choose mail");
     }
@@ -432,11 +444,17 @@ async fn apply_content(
         DeliveryTopic::Alerts if has_file_options => {
             return invalid("format, layout and delimiter are for bills, meters and statements");
         }
-        sends if sends != DeliveryTopic::Alerts && line.digest_hour.is_some() => return invalid("a digest is for alerts"),
+        sends if sends != DeliveryTopic::Alerts && line.digest_hour.is_some() => {
+            return invalid("a digest is for alerts");
+        }
         DeliveryTopic::Meters => line.feed = Some(line.feed.take().unwrap_or_default().with(&change.feed)?),
         _ if line.kind == DestinationKind::Folder => return invalid("a folder receives only meters"),
-        _ if change.feed != FeedChange::default() => return invalid("a schedule and an age limit are for meters"),
-        DeliveryTopic::Statements if line.kind != DestinationKind::Mail => return invalid("statements are sent by mail"),
+        _ if change.feed != FeedChange::default() => {
+            return invalid("a schedule and an age limit are for meters");
+        }
+        DeliveryTopic::Statements if line.kind != DestinationKind::Mail => {
+            return invalid("statements are sent by mail");
+        }
         DeliveryTopic::Statements if line.granted.all_customers => {
             return invalid("choose the customer whose statements these addresses get");
         }
@@ -479,7 +497,10 @@ pub(super) async fn audit_destination_in(
         .await
 }
 
-pub(super) async fn write_destination(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {
+pub(super) async fn write_destination(
+    tx: &mut Transaction<'_, Any>,
+    line: &DestinationLine,
+) -> Result<(), sqlx::Error> {
     let scope = line.granted.scope();
     sqlx::query(
         "INSERT INTO destinations (id, name, kind, address, url, secret, allow_internal, all_customers, sends,

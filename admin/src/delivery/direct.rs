@@ -23,7 +23,12 @@ pub(crate) async fn has_relay(store: &AdminStore) -> Result<bool, AdminStoreErro
 
 /// Sends one mail to one address, once, and returns when the relay has accepted it. A wrong address is
 /// [`ActionError::Invalid`]; a missing or failing relay is [`ActionError::Conflict`].
-pub(crate) async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -> Result<(), ActionError> {
+pub(crate) async fn mail_now(
+    store: &AdminStore,
+    to: &str,
+    subject: &str,
+    text: &str,
+) -> Result<(), ActionError> {
     let to = checked_mailbox(to)?.to_string();
     let relay = stored_relay(store).await?.ok_or_else(|| ActionError::Conflict(NO_RELAY.to_owned()))?;
     // `AdminCa::open` would create a missing file.

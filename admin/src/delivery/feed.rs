@@ -81,7 +81,9 @@ impl FeedSettings {
             max_age_days: parse_max_age(&change.max_age_days.unwrap_or(self.max_age_days).to_string())?,
         };
         let why = match (changed.day_label(), changed.hour) {
-            (None, _) => "the day of a feed is `daily`, a weekday such as `monday`, a number from 1 to 28, or `last`",
+            (None, _) => {
+                "the day of a feed is `daily`, a weekday such as `monday`, a number from 1 to 28, or `last`"
+            }
             (_, 24..) => "the hour of a feed is a number from 0 to 23",
             _ => return Ok(changed),
         };
@@ -100,14 +102,18 @@ impl FeedSettings {
     pub(super) fn next_ms(&self, after_ms: i64, zone: &TimeZone) -> Option<i64> {
         let time = Time::new(i8::try_from(self.hour).ok()?, 0, 0, 0).ok()?;
         let dates = period::local(Millis(uint(after_ms)), zone).date().series(1.day()).take(33);
-        let times = dates.filter(|date| self.is_due_on(*date)).filter_map(|date| zone.to_timestamp(date.to_datetime(time)).ok());
+        let times = dates
+            .filter(|date| self.is_due_on(*date))
+            .filter_map(|date| zone.to_timestamp(date.to_datetime(time)).ok());
         times.map(|at| at.as_millisecond()).find(|at_ms| *at_ms > after_ms)
     }
 }
 
 /// The caller has locked the destination's row.
 async fn queue_feed(tx: &mut Transaction<'_, Any>, id: &str, now_ms: i64) -> Result<(), sqlx::Error> {
-    let hasten = sqlx::query("UPDATE deliveries SET due_ms = $2 WHERE destination = $1 AND state = 'pending' AND kind = 'meters'");
+    let hasten = sqlx::query(
+        "UPDATE deliveries SET due_ms = $2 WHERE destination = $1 AND state = 'pending' AND kind = 'meters'",
+    );
     if hasten.bind(id).bind(now_ms).execute(&mut **tx).await?.rows_affected() > 0 {
         return Ok(());
     }
@@ -120,14 +126,19 @@ async fn queue_feed(tx: &mut Transaction<'_, Any>, id: &str, now_ms: i64) -> Res
 
 /// Queues the feeds whose time has come. Of several servers, the one that advances `feed_after_ms` does so.
 pub(super) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<(), AdminStoreError> {
-    let feeds = sqlx::query_as::<_, (String, String, i64)>("SELECT id, feed, feed_after_ms FROM destinations WHERE feed IS NOT NULL");
+    let feeds = sqlx::query_as::<_, (String, String, i64)>(
+        "SELECT id, feed, feed_after_ms FROM destinations WHERE feed IS NOT NULL",
+    );
     for (id, feed, after_ms) in feeds.fetch_all(&store.read).await? {
-        let next_ms = serde_json::from_str::<FeedSettings>(&feed).ok().and_then(|feed| feed.next_ms(after_ms, &store.zone()));
+        let next_ms = serde_json::from_str::<FeedSettings>(&feed)
+            .ok()
+            .and_then(|feed| feed.next_ms(after_ms, &store.zone()));
         if next_ms.is_none_or(|next_ms| next_ms > now_ms) {
             continue;
         }
         let mut tx = store.begin().await?;
-        let advance = sqlx::query("UPDATE destinations SET feed_after_ms = $1 WHERE id = $2 AND feed_after_ms = $3");
+        let advance =
+            sqlx::query("UPDATE destinations SET feed_after_ms = $1 WHERE id = $2 AND feed_after_ms = $3");
         if advance.bind(now_ms).bind(&id).bind(after_ms).execute(&mut *tx).await?.rows_affected() == 1 {
             queue_feed(&mut tx, &id, now_ms).await?;
         }
@@ -137,20 +148,37 @@ pub(super) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<()
 }
 
 /// Stores a feed's settings. Changed ones count from now on.
-pub(super) async fn write_feed(tx: &mut Transaction<'_, Any>, line: &DestinationLine) -> Result<(), sqlx::Error> {
+pub(super) async fn write_feed(
+    tx: &mut Transaction<'_, Any>,
+    line: &DestinationLine,
+) -> Result<(), sqlx::Error> {
     let Some(feed) = &line.feed else { return Ok(()) };
-    let update = sqlx::query("UPDATE destinations SET feed = $1, feed_after_ms = $2 WHERE id = $3 AND coalesce(feed, '') <> $1");
-    update.bind(serde_json::json!(feed).to_string()).bind(now_ms()).bind(&line.id).execute(&mut **tx).await.map(drop)
+    let update = sqlx::query(
+        "UPDATE destinations SET feed = $1, feed_after_ms = $2 WHERE id = $3 AND coalesce(feed, '') <> $1",
+    );
+    update
+        .bind(serde_json::json!(feed).to_string())
+        .bind(now_ms())
+        .bind(&line.id)
+        .execute(&mut **tx)
+        .await
+        .map(drop)
 }
 
 /// Queues a destination's feed outside its schedule, and returns the destination's name.
 pub(crate) async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
     let line = destination(store, wanted).await?;
     if line.feed.is_none() {
-        return Err(ActionError::Conflict(format!("`{}` does not receive meters: choose a meter feed", line.name)));
+        return Err(ActionError::Conflict(format!(
+            "`{}` does not receive meters: choose a meter feed",
+            line.name
+        )));
     }
     let mut tx = store.begin().await?;
-    sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
+    sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE id = $1")
+        .bind(&line.id)
+        .execute(&mut *tx)
+        .await?;
     queue_feed(&mut tx, &line.id, now_ms()).await?;
     audit_destination_in(store, &mut tx, &line, "destination.send", "").await?;
     tx.commit().await?;
@@ -158,7 +186,12 @@ pub(crate) async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<St
 }
 
 /// The message with the id `id`, which was queued at `queued_ms`. A repetition has the same file name.
-pub(super) async fn feed_message(store: &AdminStore, destination: &DestinationLine, id: String, queued_ms: i64) -> anyhow::Result<OutgoingMessage> {
+pub(super) async fn feed_message(
+    store: &AdminStore,
+    destination: &DestinationLine,
+    id: String,
+    queued_ms: i64,
+) -> anyhow::Result<OutgoingMessage> {
     let (now, console) = (Millis(uint(now_ms())), store.console_url().await?);
     let store = &store.restricted(destination.granted.scope(), AuditActor::command_line());
     let max_age_days = destination.feed.clone().unwrap_or_default().max_age_days;
@@ -166,8 +199,11 @@ pub(super) async fn feed_message(store: &AdminStore, destination: &DestinationLi
     let export = export_feed(store, style, max_age_days, now).await?;
     let mut text = format!("The file has the lifetime meters of {}.\n", counted(&export.lines, "machine"));
     if export.left_out > 0 {
-        let (machines, days) = (counted(&export.left_out, "machine"), counted(&u64::from(max_age_days), "day"));
-        text += &format!("Left out: {machines} not read within {days}, or without a meter of the layout.\n{console}/usage/checks?kind=missing\n");
+        let (machines, days) =
+            (counted(&export.left_out, "machine"), counted(&u64::from(max_age_days), "day"));
+        text += &format!(
+            "Left out: {machines} not read within {days}, or without a meter of the layout.\n{console}/usage/checks?kind=missing\n"
+        );
     }
     let fits = destination.kind != DestinationKind::Mail || export.bytes <= MAX_ATTACHMENT_BYTES;
     if !fits {
@@ -175,13 +211,19 @@ pub(super) async fn feed_message(store: &AdminStore, destination: &DestinationLi
     }
     let queued = period::local(Millis(uint(queued_ms)), &store.zone()).strftime("%Y%m%d-%H%M%S").to_string();
     let name = format!("meters-{queued}-{id:.8}.{}", word_of(&destination.format));
-    let headers = vec![("quire-machines", export.lines.to_string()), ("quire-left-out", export.left_out.to_string())];
+    let headers =
+        vec![("quire-machines", export.lines.to_string()), ("quire-left-out", export.left_out.to_string())];
     Ok(OutgoingMessage {
         id,
         event: "meters",
         subject: format!("Meters of {}", period::long_day(now, &store.zone())),
         text,
         json: serde_json::Value::Null,
-        file: fits.then(|| BillFile { name, content_type: destination.format.content_type(), export, headers }),
+        file: fits.then(|| BillFile {
+            name,
+            content_type: destination.format.content_type(),
+            export,
+            headers,
+        }),
     })
 }

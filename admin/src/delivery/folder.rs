@@ -23,7 +23,9 @@ const MAX_NAME_BYTES: usize = 64;
 
 pub(super) fn checked_folder(name: &str) -> Result<String, ActionError> {
     let name = name.trim();
-    if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+    if (1..=MAX_NAME_BYTES).contains(&name.len())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    {
         return Ok(name.to_owned());
     }
     Err(ActionError::Invalid(format!(
@@ -32,13 +34,23 @@ pub(super) fn checked_folder(name: &str) -> Result<String, ActionError> {
 }
 
 /// Writes the message's file. A test has none, and only proves that a file can be made.
-pub(super) async fn send_to_folder(root: Option<PathBuf>, folder: &str, message: OutgoingMessage) -> Result<(), SendFailure> {
-    let no_root = || SendFailure::Unreachable("the server has no feed directory: its operator sets one with `serve --feed-dir`".to_owned());
+pub(super) async fn send_to_folder(
+    root: Option<PathBuf>,
+    folder: &str,
+    message: OutgoingMessage,
+) -> Result<(), SendFailure> {
+    let no_root = || {
+        SendFailure::Unreachable(
+            "the server has no feed directory: its operator sets one with `serve --feed-dir`".to_owned(),
+        )
+    };
     let root = root.ok_or_else(no_root)?;
     let name = checked_folder(folder).map_err(|error| SendFailure::Unreachable(error.to_string()))?;
     let written = tokio::task::spawn_blocking(move || write(&open_folder(&root, &name)?, message)).await;
     written.map_err(io::Error::other).and_then(|written| written).map_err(|error| {
-        SendFailure::Unreachable(format!("the folder `{folder}` in the server's feed directory cannot be written: {error}"))
+        SendFailure::Unreachable(format!(
+            "the folder `{folder}` in the server's feed directory cannot be written: {error}"
+        ))
     })
 }
 
@@ -48,7 +60,12 @@ fn open_folder(root: &Path, name: &str) -> io::Result<File> {
     if made != Err(Errno::EEXIST) {
         made?;
     }
-    let folder = File::from(openat(&root, name, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?);
+    let folder = File::from(openat(
+        &root,
+        name,
+        OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC,
+        Mode::empty(),
+    )?);
     if made.is_ok() {
         share_with_group(&folder, 0o770);
     }

@@ -25,7 +25,11 @@ pub(crate) struct UserLink {
 }
 
 /// Makes a user's link and tries to mail it. The link is valid even if the mail fails.
-pub(crate) async fn send_user_link(store: &AdminStore, user: &UserLine, console_url: &str) -> Result<UserLink, ActionError> {
+pub(crate) async fn send_user_link(
+    store: &AdminStore,
+    user: &UserLine,
+    console_url: &str,
+) -> Result<UserLink, ActionError> {
     let made = store.create_password_link(user, clock::now()).await?;
     let (link, expires_at) = (format!("{console_url}{}", made.path), made.expires_at.rfc3339());
     let mut sent = None;
@@ -43,6 +47,7 @@ pub(crate) async fn send_user_link(store: &AdminStore, user: &UserLine, console_
         );
         sent = Some(mail_now(store, &user.email, subject, &text).await);
     }
-    let (mailed, mail_error) = (matches!(sent, Some(Ok(()))), sent.and_then(Result::err).map(|error| error.to_string()));
+    let (mailed, mail_error) =
+        (matches!(sent, Some(Ok(()))), sent.and_then(Result::err).map(|error| error.to_string()));
     Ok(UserLink { email: user.email.clone(), link, expires_at, mailed, mail_error })
 }

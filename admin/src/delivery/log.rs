@@ -140,15 +140,17 @@ fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
     let (title, parts) = match row.kind.as_str() {
         "test" => ("Test message", [None, None, None]),
         "meters" => ("Meters", [None, None, None]),
-        kind @ ("bill" | "statement") => {
-            (if kind == "bill" { "Bill" } else { "Statement" }, [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &store.zone())), None])
-        }
+        kind @ ("bill" | "statement") => (
+            if kind == "bill" { "Bill" } else { "Statement" },
+            [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &store.zone())), None],
+        ),
         "open" => ("Alert opened", [row.rule, row.site, row.serial]),
         _ => ("Alert cleared", [row.rule, row.site, row.serial]),
     };
     let parts = parts.into_iter().flatten().collect::<Vec<_>>().join(", ");
     let state = parse_choice("state", &row.state).ok().flatten().unwrap_or_default();
-    let next_ms = row.due_ms.filter(|_| state == DeliveryState::Pending && row.not_before_ms != STOPPED_UNTIL_MS);
+    let next_ms =
+        row.due_ms.filter(|_| state == DeliveryState::Pending && row.not_before_ms != STOPPED_UNTIL_MS);
     DeliveryLine {
         id: row.key,
         destination: row.name,

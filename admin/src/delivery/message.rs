@@ -115,7 +115,8 @@ impl QueuedRow {
 
     /// False once its alert is gone, or its site or customer is not the destination's.
     pub(super) fn is_deliverable(&self) -> bool {
-        matches!(self.kind.as_str(), "test" | "meters") || (self.customer.is_some() && (self.alert.is_some() || !self.is_alert()))
+        matches!(self.kind.as_str(), "test" | "meters")
+            || (self.customer.is_some() && (self.alert.is_some() || !self.is_alert()))
     }
 
     fn link(&self, console: &str) -> String {
@@ -179,7 +180,10 @@ impl QueuedRow {
             ("Serial number", one_line(&self.serial)),
             ("Equipment ID", one_line(&self.equipment_id)),
             ("Location", one_line(&self.location)),
-            ("Supply ordered", self.ordered_at_ms.map(|at_ms| local(at_ms, zone, "%-d %b %Y")).unwrap_or_default()),
+            (
+                "Supply ordered",
+                self.ordered_at_ms.map(|at_ms| local(at_ms, zone, "%-d %b %Y")).unwrap_or_default(),
+            ),
             (if is_cleared { "Cleared" } else { "Opened" }, local(self.at_ms, zone, "%-d %b %Y, %H:%M %Z")),
             ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
         ] {
@@ -270,7 +274,9 @@ pub(super) async fn write_message(
 ) -> anyhow::Result<OutgoingMessage> {
     let (id, console) = (message_id(destination, rows), store.console_url().await?);
     let mut message = match rows {
-        [row] if row.kind == "statement" => return statement_message(store, destination, row, &console, now_ms).await,
+        [row] if row.kind == "statement" => {
+            return statement_message(store, destination, row, &console, now_ms).await;
+        }
         [row] if row.kind == "meters" => feed_message(store, destination, id, row.at_ms).await?,
         [row] if row.kind == "bill" => bill_message(store, destination, row, &console, now_ms).await?,
         [row] if row.kind == "test" => OutgoingMessage {
@@ -301,21 +307,35 @@ async fn final_report(store: &AdminStore, row: &QueuedRow, now_ms: i64) -> anyho
     Ok(usage_report(store, &query, Millis(uint(now_ms))).await?)
 }
 
-async fn statement_message(store: &AdminStore, destination: &DestinationLine, row: &QueuedRow, console: &str, now_ms: i64) -> anyhow::Result<OutgoingMessage> {
+async fn statement_message(
+    store: &AdminStore,
+    destination: &DestinationLine,
+    row: &QueuedRow,
+    console: &str,
+    now_ms: i64,
+) -> anyhow::Result<OutgoingMessage> {
     let (customer, dealer) = (one_line(&row.customer), store.brand().await?.name);
     let report = final_report(store, row, now_ms).await?;
     let zone = &report.sites.first().map_or_else(|| store.zone(), |of| of.zone.clone());
     let month = Month::of_period_end(Millis(uint(row.at_ms)), zone).short();
-    let title = format!("Statement for {customer}, {}", period_words(row.from_ms.unwrap_or_default(), row.at_ms, zone));
-    let export = export_usage(store, &report, destination.style(store).await?.or_columns(STATEMENT_COLUMNS)).await?;
-    let (figures, name) = (statement_text(&report).await?, file_name(Some(&customer), &month, destination.format));
+    let title = format!(
+        "Statement for {customer}, {}",
+        period_words(row.from_ms.unwrap_or_default(), row.at_ms, zone)
+    );
+    let export =
+        export_usage(store, &report, destination.style(store).await?.or_columns(STATEMENT_COLUMNS)).await?;
+    let (figures, name) =
+        (statement_text(&report).await?, file_name(Some(&customer), &month, destination.format));
     let link = format!("{console}/usage/statement?month={month}&customer={}", percent_encode(&customer));
-    let file = BillFile { name, content_type: destination.format.content_type(), export, headers: Vec::new() };
+    let file =
+        BillFile { name, content_type: destination.format.content_type(), export, headers: Vec::new() };
     Ok(OutgoingMessage {
         id: bill_id(destination, row, &report).await?,
         event: "statement",
         subject: format!("[{dealer}] {title}"),
-        text: format!("{title}\n\n{figures}\nWith a login, you can see the meters of each day:\n{link}\n\n-- \n{dealer}\n"),
+        text: format!(
+            "{title}\n\n{figures}\nWith a login, you can see the meters of each day:\n{link}\n\n-- \n{dealer}\n"
+        ),
         json: Value::Null,
         file: Some(file).filter(|file| file.export.bytes <= MAX_ATTACHMENT_BYTES),
     })
@@ -354,7 +374,11 @@ async fn bill_message(
         ("quire-period-to", format_time(row.at_ms)),
     ];
     if export.left_out > 0 {
-        let _ = writeln!(text, "\nLeft out: {} without a meter of the layout.", quire_web::counted(&export.left_out, "device"));
+        let _ = writeln!(
+            text,
+            "\nLeft out: {} without a meter of the layout.",
+            quire_web::counted(&export.left_out, "device")
+        );
         headers.push(("quire-left-out", export.left_out.to_string()));
     }
     if may_repeat_bill(store, row).await? {

@@ -17,9 +17,9 @@
 mod attempts;
 pub(crate) mod destinations;
 mod direct;
-pub(crate) mod invitation;
 pub(crate) mod feed;
 mod folder;
+pub(crate) mod invitation;
 pub(crate) mod log;
 mod message;
 pub(crate) mod meter_requests;

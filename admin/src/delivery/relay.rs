@@ -54,14 +54,23 @@ impl RelayOAuth {
     fn checked(&self) -> Result<RelayOAuth, ActionError> {
         let invalid = |why: &str| ActionError::Invalid(why.to_owned());
         let typed = self.token_url.trim();
-        let is_tenant = !typed.is_empty() && typed.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
-        let url = if is_tenant { &format!("https://login.microsoftonline.com/{typed}/oauth2/v2.0/token") } else { typed };
+        let is_tenant =
+            !typed.is_empty() && typed.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
+        let url = if is_tenant {
+            &format!("https://login.microsoftonline.com/{typed}/oauth2/v2.0/token")
+        } else {
+            typed
+        };
         let url = webhook_url::checked(url, true).ok().filter(|url| url.password().is_none());
-        let url = url.ok_or_else(|| invalid("enter a Microsoft 365 tenant ID, or a token URL that begins with https://"))?;
+        let url = url.ok_or_else(|| {
+            invalid("enter a Microsoft 365 tenant ID, or a token URL that begins with https://")
+        })?;
         let (client_id, scope) = (self.client_id.trim(), self.scope.as_deref().unwrap_or_default().trim());
         let is_line = |text: &str| text.len() <= MAX_FIELD_BYTES && !text.contains(char::is_control);
         if client_id.is_empty() || !is_line(client_id) || !is_line(scope) {
-            return Err(invalid("enter the client ID; it and the scope are each one line of at most 254 characters"));
+            return Err(invalid(
+                "enter the client ID; it and the scope are each one line of at most 254 characters",
+            ));
         }
         let scope = (!scope.is_empty()).then(|| scope.to_owned());
         Ok(RelayOAuth { token_url: url.into(), client_id: client_id.to_owned(), scope })
@@ -143,11 +152,14 @@ impl RelayChange {
 
     /// The password or the client secret, if one was entered.
     fn secret(&self) -> Result<Option<&str>, ActionError> {
-        let [password, client_secret] = [&self.password, &self.client_secret].map(|it| it.as_deref().filter(|it| !it.is_empty()));
+        let [password, client_secret] =
+            [&self.password, &self.client_secret].map(|it| it.as_deref().filter(|it| !it.is_empty()));
         match (&self.oauth, password, client_secret) {
             (None, secret, None) => Ok(secret),
             (Some(_), None, secret) => Ok(secret.map(str::trim).filter(|secret| !secret.is_empty())),
-            _ => Err(ActionError::Invalid("enter either a password, or a client ID with its client secret".to_owned())),
+            _ => Err(ActionError::Invalid(
+                "enter either a password, or a client ID with its client secret".to_owned(),
+            )),
         }
     }
 }
@@ -155,11 +167,21 @@ impl RelayChange {
 pub(super) async fn stored_relay(store: &AdminStore) -> Result<Option<RelayLine>, AdminStoreError> {
     type Row = (String, i64, String, String, Option<String>, Option<Vec<u8>>, Option<String>);
     let row = sqlx::query_as("SELECT host, port, security, sender, login, password, oauth FROM mail_relay");
-    Ok(row.fetch_optional(&store.read).await?.map(|(host, port, security, from, user, password, oauth): Row| {
-        let oauth = oauth.map(|json| serde_json::from_str(&json).unwrap_or_default());
-        let security = parse_choice("security", &security).ok().flatten().unwrap_or_default();
-        RelayLine { host, port: u16::try_from(port).unwrap_or_default(), security, from, user, oauth, password }
-    }))
+    Ok(row.fetch_optional(&store.read).await?.map(
+        |(host, port, security, from, user, password, oauth): Row| {
+            let oauth = oauth.map(|json| serde_json::from_str(&json).unwrap_or_default());
+            let security = parse_choice("security", &security).ok().flatten().unwrap_or_default();
+            RelayLine {
+                host,
+                port: u16::try_from(port).unwrap_or_default(),
+                security,
+                from,
+                user,
+                oauth,
+                password,
+            }
+        },
+    ))
 }
 
 pub(crate) async fn mail_relay(store: &AdminStore) -> Result<RelayStatus, AdminStoreError> {
@@ -177,12 +199,17 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
         (Some(_), Some(password)) => Some(encrypt_to_server(store, PASSWORD_CONTEXT, password).await?),
         // Otherwise an admin could learn the stored password by sending it to another server.
         (Some(_), None) => {
-            let login =
-                |relay: &RelayLine| (relay.host.clone(), relay.port, relay.security, relay.user.clone(), relay.oauth.clone());
+            let login = |relay: &RelayLine| {
+                (relay.host.clone(), relay.port, relay.security, relay.user.clone(), relay.oauth.clone())
+            };
             let kept = stored_relay(store).await?.filter(|old| login(old) == login(&line));
             let why = match line.oauth {
-                Some(_) => "enter the client secret: a stored one is kept only for the same server, user and application",
-                None => "enter the password: a stored one is kept only for the same server, port, encryption and user",
+                Some(_) => {
+                    "enter the client secret: a stored one is kept only for the same server, user and application"
+                }
+                None => {
+                    "enter the password: a stored one is kept only for the same server, port, encryption and user"
+                }
             };
             Some(kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(why.to_owned()))?)
         }
@@ -206,7 +233,8 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
     let resume =
         sqlx::query("UPDATE destinations SET not_before_ms = 0 WHERE kind = 'mail' AND failures > 0");
     resume.execute(&mut *tx).await?;
-    let login = line.oauth.as_ref().map(|oauth| format!(", OAuth client {}", oauth.client_id)).unwrap_or_default();
+    let login =
+        line.oauth.as_ref().map(|oauth| format!(", OAuth client {}", oauth.client_id)).unwrap_or_default();
     let detail = &format!("port {}, {}, from {}{login}", line.port, word_of(&line.security), line.from);
     let event = AuditEvent { action: "relay.set", target: &line.host, detail, concerns: &CustomerScope::All };
     store.audit_in(&mut tx, event).await?;

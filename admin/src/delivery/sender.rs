@@ -75,7 +75,8 @@ pub(crate) async fn run(
             tokio::time::sleep(if polled.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
         }
     };
-    stop.run_until_cancelled(futures::future::join(polling, meter_requests::run(&sender.store, &sender.key))).await;
+    stop.run_until_cancelled(futures::future::join(polling, meter_requests::run(&sender.store, &sender.key)))
+        .await;
     drop(tokio::time::timeout(STOP_TIMEOUT, async { while turns.join_next().await.is_some() {} }).await);
     turns.shutdown().await;
     let release = release_leases(&sender.store, &sender.holder, None, now_ms());

@@ -8,7 +8,9 @@ use quire_web::{counted, grouped, grouped_signed};
 use crate::billing::report::UsageReport;
 use crate::billing::usage::UsageLine;
 use crate::database::AdminStoreError;
-use crate::delivery::destinations::{DeliveryTopic, DestinationLine, audit_destination_in, write_destination};
+use crate::delivery::destinations::{
+    DeliveryTopic, DestinationLine, audit_destination_in, write_destination,
+};
 use crate::delivery::has_relay;
 use crate::export::ExportFormat;
 use crate::model::ActionError;
@@ -19,8 +21,21 @@ const MAX_LISTED_MACHINES: u32 = 50;
 
 /// The columns of the attached file without a layout.
 pub(super) const STATEMENT_COLUMNS: &[&str] = &[
-    "site", "model", "serial", "equipment id", "location", "first day", "last day", "start total", "end total", "total",
-    "mono", "color", "unclassified", "adjusted", "unit",
+    "site",
+    "model",
+    "serial",
+    "equipment id",
+    "location",
+    "first day",
+    "last day",
+    "start total",
+    "end total",
+    "total",
+    "mono",
+    "color",
+    "unclassified",
+    "adjusted",
+    "unit",
 ];
 
 fn machine_text(line: &UsageLine) -> String {
@@ -38,8 +53,17 @@ fn machine_text(line: &UsageLine) -> String {
 pub(super) async fn statement_text(report: &UsageReport) -> Result<String, AdminStoreError> {
     let (sum, mut text) = (report.sums().await?.pop().unwrap_or_default(), String::new());
     let unclassified = sum.used.unclassified.filter(|pages| *pages != 0);
-    let counts = [("Pages", sum.used.total.or(Some(0))), ("Monochrome", sum.used.mono), ("Colour", sum.used.color), ("Unclassified", unclassified)];
-    text.extend(counts.into_iter().filter_map(|(label, pages)| Some(format!("{label}: {}\n", grouped_signed(&pages?)))));
+    let counts = [
+        ("Pages", sum.used.total.or(Some(0))),
+        ("Monochrome", sum.used.mono),
+        ("Colour", sum.used.color),
+        ("Unclassified", unclassified),
+    ];
+    text.extend(
+        counts
+            .into_iter()
+            .filter_map(|(label, pages)| Some(format!("{label}: {}\n", grouped_signed(&pages?)))),
+    );
     text.extend(sum.by_unit.sheets.map(|sheets| format!("Sheets: {}\n", grouped(&sheets))));
     text.push('\n');
     text.extend(report.page(None, MAX_LISTED_MACHINES).await?.iter().map(machine_text));
@@ -51,7 +75,9 @@ pub(super) async fn statement_text(report: &UsageReport) -> Result<String, Admin
 
 /// Whether the handle's user gets statements by mail.
 pub(crate) async fn is_subscribed(store: &AdminStore) -> Result<bool, AdminStoreError> {
-    let found = sqlx::query("SELECT d.id FROM destinations d JOIN users u ON u.key = d.subscriber WHERE u.email = $1");
+    let found = sqlx::query(
+        "SELECT d.id FROM destinations d JOIN users u ON u.key = d.subscriber WHERE u.email = $1",
+    );
     Ok(found.bind(store.actor()).fetch_optional(&store.read).await?.is_some())
 }
 
@@ -61,13 +87,21 @@ pub(crate) async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(
         return Ok(());
     }
     if wanted && store.is_unrestricted() {
-        return Err(ActionError::Invalid("this is for a customer's users: add a destination under Notifications".to_owned()));
+        return Err(ActionError::Invalid(
+            "this is for a customer's users: add a destination under Notifications".to_owned(),
+        ));
     }
     if wanted && !has_relay(store).await? {
-        return Err(ActionError::Conflict("this server cannot send mail yet: ask your dealer to set that up".to_owned()));
+        return Err(ActionError::Conflict(
+            "this server cannot send mail yet: ask your dealer to set that up".to_owned(),
+        ));
     }
-    let user: i64 = sqlx::query_scalar("SELECT key FROM users WHERE email = $1").bind(store.actor()).fetch_one(&store.read).await?;
-    let customers: Vec<String> = sqlx::query_scalar(store.scoped("SELECT name FROM customers")).fetch_all(&store.read).await?;
+    let user: i64 = sqlx::query_scalar("SELECT key FROM users WHERE email = $1")
+        .bind(store.actor())
+        .fetch_one(&store.read)
+        .await?;
+    let customers: Vec<String> =
+        sqlx::query_scalar(store.scoped("SELECT name FROM customers")).fetch_all(&store.read).await?;
     let line = DestinationLine {
         id: format!("statements-{user}"),
         name: format!("Statements for {}", store.actor()),

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quire_web::outgoing::chat::WebhookPayload;
-use quire_web::outgoing::oauth::ClientCredentials;
 use quire_web::outgoing::mail::{MailAttachment, OutgoingMail, SmtpRelay};
+use quire_web::outgoing::oauth::ClientCredentials;
 use quire_web::outgoing::{SendFailure, root_cause, webhook};
 use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Client, Url};
@@ -83,14 +83,19 @@ pub(super) async fn send_through_relay(
         timeout,
     };
     let sent = smtp.send(mail, attachment).await;
-    sent.map_err(|failure| failure.explained("the mail relay refused the mail: ", "the mail relay cannot be used: "))
+    sent.map_err(|failure| {
+        failure.explained("the mail relay refused the mail: ", "the mail relay cannot be used: ")
+    })
 }
 
 /// The relay's password or an access token; `None` without a login.
 async fn login_secret(key: &ServerJobKey, relay: &RelayLine) -> Result<Option<String>, SendFailure> {
     let stored = |what| decrypt(key, PASSWORD_CONTEXT, relay.password.as_deref(), what);
-    let Some(oauth) = &relay.oauth else { return relay.user.as_ref().map(|_| stored("password")).transpose() };
-    let url = Url::parse(&oauth.token_url).map_err(|error| SendFailure::Unreachable(format!("the token URL: {error}")))?;
+    let Some(oauth) = &relay.oauth else {
+        return relay.user.as_ref().map(|_| stored("password")).transpose();
+    };
+    let url = Url::parse(&oauth.token_url)
+        .map_err(|error| SendFailure::Unreachable(format!("the token URL: {error}")))?;
     let client = http_client(&url, true).await?;
     let credentials = ClientCredentials {
         token_url: &oauth.token_url,
@@ -102,18 +107,18 @@ async fn login_secret(key: &ServerJobKey, relay: &RelayLine) -> Result<Option<St
 }
 
 async fn http_client(url: &Url, allow_internal: bool) -> Result<Client, SendFailure> {
-        let mut client = webhook::client_builder();
-        if !allow_internal {
-            let addresses = webhook_url::public_addresses(url).await.map_err(SendFailure::Unreachable)?;
-            client = client.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
-        }
-        if webhook_url::is_loopback(url) {
-            client = client.no_proxy();
-        }
-        if url.scheme() == "http" {
-            // Saves loading the system's certificates.
-            client = client.tls_certs_only([]);
-        }
+    let mut client = webhook::client_builder();
+    if !allow_internal {
+        let addresses = webhook_url::public_addresses(url).await.map_err(SendFailure::Unreachable)?;
+        client = client.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
+    }
+    if webhook_url::is_loopback(url) {
+        client = client.no_proxy();
+    }
+    if url.scheme() == "http" {
+        // Saves loading the system's certificates.
+        client = client.tls_certs_only([]);
+    }
     client.build().map_err(|error| SendFailure::Unreachable(root_cause(&error)))
 }
 
@@ -167,7 +172,8 @@ impl WebhookTarget {
         } else {
             // The text of one alert begins with its subject, and every text ends with the signature of a mail.
             let text = message.text.rsplit_once("\n-- \n").map_or(message.text.as_str(), |(text, _)| text);
-            let text = text.split_once('\n').filter(|_| message.event == "alert").map_or(text, |(_, rest)| rest);
+            let text =
+                text.split_once('\n').filter(|_| message.event == "alert").map_or(text, |(_, rest)| rest);
             let chat = self.payload.chat_body(&message.subject, text, message.json["link"].as_str());
             let body = chat.unwrap_or(message.json).to_string();
             sign(body.as_bytes());
@@ -182,6 +188,8 @@ impl WebhookTarget {
             .header("webhook-id", &message.id)
             .header("webhook-timestamp", timestamp);
         let sent = webhook::post(request, &message.id).await;
-        sent.map_err(|failure| failure.explained("the receiver answered ", "the receiver cannot be reached: "))
+        sent.map_err(|failure| {
+            failure.explained("the receiver answered ", "the receiver cannot be reached: ")
+        })
     }
 }

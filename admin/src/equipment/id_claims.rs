@@ -18,11 +18,22 @@ pub(crate) struct EquipmentIdClaims<'a>(Vec<IdClaim<'a>>);
 impl<'a> EquipmentIdClaims<'a> {
     /// Takes the machine of each row, and each machine with its stored ID. A machine to which the file gives an ID gives up
     /// its stored one, so two machines can swap theirs.
-    pub(crate) fn new(rows: impl Iterator<Item = (&'a str, &'a SheetRow)>, stored: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+    pub(crate) fn new(
+        rows: impl Iterator<Item = (&'a str, &'a SheetRow)>,
+        stored: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> Self {
         let claim = |id: &str, machine, row| IdClaim { id: id.to_lowercase().into(), machine, row };
-        let mut claims: Vec<_> = rows.filter_map(|(machine, row)| Some(claim(row.value(SheetColumn::EquipmentId).ok()??, machine, Some(row)))).collect();
+        let mut claims: Vec<_> = rows
+            .filter_map(|(machine, row)| {
+                Some(claim(row.value(SheetColumn::EquipmentId).ok()??, machine, Some(row)))
+            })
+            .collect();
         let given: HashSet<&str> = claims.iter().map(|claim| claim.machine).collect();
-        claims.extend(stored.filter(|(machine, _)| !given.contains(machine)).map(|(machine, id)| claim(id, machine, None)));
+        claims.extend(
+            stored
+                .filter(|(machine, _)| !given.contains(machine))
+                .map(|(machine, id)| claim(id, machine, None)),
+        );
         claims.sort_by(|one, other| (&one.id, one.machine).cmp(&(&other.id, other.machine)));
         claims.dedup_by(|one, other| (&one.id, one.machine) == (&other.id, other.machine));
         EquipmentIdClaims(claims)
@@ -31,11 +42,18 @@ impl<'a> EquipmentIdClaims<'a> {
     /// Refuses an ID that another machine has or would get.
     pub(crate) fn check(&self, id: &str, machine: &str) -> Result<(), String> {
         let folded = id.to_lowercase();
-        let mut same = self.0[self.0.partition_point(|claim| *claim.id < *folded)..].iter().take_while(|claim| *claim.id == *folded);
+        let mut same = self.0[self.0.partition_point(|claim| *claim.id < *folded)..]
+            .iter()
+            .take_while(|claim| *claim.id == *folded);
         match same.find(|claim| claim.machine != machine) {
             None => Ok(()),
-            Some(IdClaim { row: Some(row), .. }) => Err(format!("the equipment ID `{id}` is given twice, also in {}: correct one", row.place())),
-            Some(other) => Err(format!("the equipment ID `{id}` belongs to the machine `{}`: remove it there first", other.machine.to_uppercase())),
+            Some(IdClaim { row: Some(row), .. }) => {
+                Err(format!("the equipment ID `{id}` is given twice, also in {}: correct one", row.place()))
+            }
+            Some(other) => Err(format!(
+                "the equipment ID `{id}` belongs to the machine `{}`: remove it there first",
+                other.machine.to_uppercase()
+            )),
         }
     }
 }

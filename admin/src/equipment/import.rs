@@ -74,7 +74,8 @@ impl EquipmentImport {
 
 /// Whether a cell names a device's site, with or without the customer that its full name may end with.
 fn is_at(line: &EquipmentLine, site: &str) -> bool {
-    same_name(&line.site, site) || line.site.match_indices(" (").any(|(at, _)| same_name(&line.site[..at], site))
+    same_name(&line.site, site)
+        || line.site.match_indices(" (").any(|(at, _)| same_name(&line.site[..at], site))
 }
 
 /// The devices in scope, as indices into `lines`, by what a row can name.
@@ -106,20 +107,27 @@ impl<'a> DeviceIndex<'a> {
 
     /// The one device that a row means.
     fn find(&self, row: &SheetRow) -> Result<usize, String> {
-        let (serial, device) = (row.value(SheetColumn::Serial)?.unwrap_or_default(), row.shown(SheetColumn::Device));
+        let (serial, device) =
+            (row.value(SheetColumn::Serial)?.unwrap_or_default(), row.shown(SheetColumn::Device));
         let (key, site) = (serial_key(serial), row.value(SheetColumn::Site)?);
         let mut found = if key.is_empty() {
             self.by_id.get(device).ok_or("the row has no serial number")?.clone()
         } else {
             let found = self.by_serial.get(&key);
-            check_identifier("serial number", serial, found.and_then(|found| self.lines[found[0]].serial.as_deref()))?;
+            check_identifier(
+                "serial number",
+                serial,
+                found.and_then(|found| self.lines[found[0]].serial.as_deref()),
+            )?;
             found.ok_or_else(|| self.why_unknown(serial))?.clone()
         };
         if let Some(site) = site {
             let own = &self.lines[found[0]].site;
             found.retain(|at| is_at(&self.lines[*at], site));
             if found.is_empty() {
-                return Err(format!("the site disagrees: the device is at `{own}`, not at `{site}`. Correct or empty the cell"));
+                return Err(format!(
+                    "the site disagrees: the device is at `{own}`, not at `{site}`. Correct or empty the cell"
+                ));
             }
         }
         let preferences: [&dyn Fn(&EquipmentLine) -> bool; 4] = [
@@ -163,9 +171,18 @@ impl<'a> DeviceIndex<'a> {
             return Err(problem.to_owned());
         }
         let at = self.find(row)?;
-        let checked = |id: &str| check_identifier("equipment ID", id, self.lines[at].equipment_id.as_deref()).and_then(|()| checked_id(id));
+        let checked = |id: &str| {
+            check_identifier("equipment ID", id, self.lines[at].equipment_id.as_deref())
+                .and_then(|()| checked_id(id))
+        };
         let managed = row.value(SheetColumn::Managed)?.map(parse_managed).transpose()?;
-        Ok((at, EquipmentEdit { managed, equipment_id: row.value(SheetColumn::EquipmentId)?.map(checked).transpose()? }))
+        Ok((
+            at,
+            EquipmentEdit {
+                managed,
+                equipment_id: row.value(SheetColumn::EquipmentId)?.map(checked).transpose()?,
+            },
+        ))
     }
 }
 
@@ -199,10 +216,17 @@ fn plan(rows: &[SheetRow], lines: &[EquipmentLine]) -> Vec<ImportedRow> {
         }
     }
     drop(index);
-    let keys: Vec<String> = lines.iter().map(|line| line.serial.as_deref().map_or_else(|| line.device.clone(), serial_key)).collect();
-    let given = by_device.iter().flat_map(|(at, edits)| edits.iter().map(|(n, _)| (keys[*at].as_str(), &rows[*n])));
+    let keys: Vec<String> = lines
+        .iter()
+        .map(|line| line.serial.as_deref().map_or_else(|| line.device.clone(), serial_key))
+        .collect();
+    let given =
+        by_device.iter().flat_map(|(at, edits)| edits.iter().map(|(n, _)| (keys[*at].as_str(), &rows[*n])));
     let current = keys.iter().zip(lines).filter(|(_, line)| !line.is_expired);
-    let claims = EquipmentIdClaims::new(given, current.filter_map(|(key, line)| Some((key.as_str(), line.equipment_id.as_deref()?))));
+    let claims = EquipmentIdClaims::new(
+        given,
+        current.filter_map(|(key, line)| Some((key.as_str(), line.equipment_id.as_deref()?))),
+    );
     for (at, edits) in by_device {
         match combine(edits.iter().map(|(_, edit)| edit)).map(|edit| edit.differences(&lines[at])) {
             Ok(edit) if edit.is_empty() => {}

@@ -59,7 +59,16 @@ pub struct EquipmentLine {
 impl EquipmentLine {
     /// A device for [`write_edits`], with no more than names it.
     pub(crate) fn target(site_key: i64, device: String, serial: String) -> Self {
-        EquipmentLine { site: String::new(), device, serial: Some(serial), model: None, managed: true, equipment_id: None, site_key, is_expired: false }
+        EquipmentLine {
+            site: String::new(),
+            device,
+            serial: Some(serial),
+            model: None,
+            managed: true,
+            equipment_id: None,
+            site_key,
+            is_expired: false,
+        }
     }
 }
 

@@ -15,10 +15,13 @@ pub fn read_sheet(file: &[u8]) -> Result<Spreadsheet, String> {
     let rules = SheetRules {
         // Here a user cannot assign columns, and these two may be the customer's own asset number and a room.
         recognize: |heading| {
-            let column = sheet::column_of(heading).filter(|it| matches!(it, Serial | Managed | EquipmentId | Site | Device));
+            let column = sheet::column_of(heading)
+                .filter(|it| matches!(it, Serial | Managed | EquipmentId | Site | Device));
             column.filter(|_| !matches!(fold_word(heading).as_str(), "assetid" | "standort"))
         },
-        is_header: |columns| columns.contains(&Serial) && (columns.contains(&Managed) || columns.contains(&EquipmentId)),
+        is_header: |columns| {
+            columns.contains(&Serial) && (columns.contains(&Managed) || columns.contains(&EquipmentId))
+        },
         needs: "a row with the heading `Serial number`, and with `Managed`, `Equipment ID` or both",
         assigned: &BTreeMap::new(),
     };
@@ -34,7 +37,8 @@ mod tests {
     /// Each row's number, serial number, managed flag and equipment ID.
     fn summary(file: &[u8]) -> Vec<String> {
         let line = |row: &sheet::SheetRow| {
-            let cells = [Serial, Managed, EquipmentId].map(|column| row.value(column).ok().flatten().unwrap_or_default());
+            let cells = [Serial, Managed, EquipmentId]
+                .map(|column| row.value(column).ok().flatten().unwrap_or_default());
             format!("{} {}", row.number, cells.join("|"))
         };
         read_sheet(file).unwrap().rows.iter().map(line).collect()

@@ -62,7 +62,11 @@ pub(super) struct DatePattern {
 
 impl DatePattern {
     pub(super) fn parse(text: &str) -> Result<Self, ActionError> {
-        let wrong = |why: &str| ActionError::Invalid(format!("the date pattern {why}: write it like DD.MM.YYYY or M/D/YY HH:mm:ss"));
+        let wrong = |why: &str| {
+            ActionError::Invalid(format!(
+                "the date pattern {why}: write it like DD.MM.YYYY or M/D/YY HH:mm:ss"
+            ))
+        };
         let (letters, mut pattern) = (text.chars().collect::<Vec<_>>(), DatePattern::default());
         if letters.len() > MAX_TEXT_CHARS {
             return Err(wrong("is too long"));
@@ -104,7 +108,8 @@ impl CellOptions {
     /// Drops empty texts, and checks the options against each other and the columns.
     pub(super) fn checked(mut self, columns: &[LayoutColumn]) -> Result<Self, ActionError> {
         let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
-        self.date_pattern = self.date_pattern.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+        self.date_pattern =
+            self.date_pattern.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
         self.date_pattern.as_deref().map(DatePattern::parse).transpose()?;
         if self.decimals > MAX_DECIMALS {
             return invalid(&format!("a number has 0 to {MAX_DECIMALS} decimals"));
@@ -113,10 +118,15 @@ impl CellOptions {
         self.meter_codes.retain(|_, code| !code.is_empty());
         for (meter, code) in &self.meter_codes {
             if !METERS.iter().any(|known| known.0 == meter) {
-                return invalid(&format!("the meter `{meter}` is not one of {}", METERS.map(|known| known.0).join(", ")));
+                return invalid(&format!(
+                    "the meter `{meter}` is not one of {}",
+                    METERS.map(|known| known.0).join(", ")
+                ));
             }
             if code.chars().count() > MAX_TEXT_CHARS || code.contains(char::is_control) {
-                return invalid(&format!("the code of `{meter}` is one line of at most {MAX_TEXT_CHARS} characters"));
+                return invalid(&format!(
+                    "the code of `{meter}` is one line of at most {MAX_TEXT_CHARS} characters"
+                ));
             }
             if self.meter_codes.values().filter(|other| *other == code).count() > 1 {
                 return invalid(&format!("two meters have the code `{code}`: give each its own"));
@@ -125,7 +135,9 @@ impl CellOptions {
         let has = |name: &str| columns.iter().any(|column| column.column == name);
         match (self.meter_codes.is_empty(), has("meter code"), has("meter value")) {
             (true, false, false) | (false, true, true) => Ok(self),
-            _ => invalid("one row for each meter needs the columns `meter code` and `meter value`, and a code for at least one meter"),
+            _ => invalid(
+                "one row for each meter needs the columns `meter code` and `meter value`, and a code for at least one meter",
+            ),
         }
     }
 
@@ -142,7 +154,8 @@ impl CellOptions {
         }
         let row = |meter: &str| {
             let code = self.meter_codes.get(meter)?;
-            let value = line["used"][meter].as_i64().filter(|value| *value != 0 || meter != "unclassified")?;
+            let value =
+                line["used"][meter].as_i64().filter(|value| *value != 0 || meter != "unclassified")?;
             let mut row = line.clone();
             row["meter_code"] = code.as_str().into();
             row["meter_value"] = value.into();

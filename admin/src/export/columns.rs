@@ -96,7 +96,9 @@ pub(super) fn checked(columns: &[LayoutColumn]) -> Result<Vec<LayoutColumn>, Act
         let header = if header.is_empty() { column.clone() } else { header.to_owned() };
         let value = given.value.trim().to_owned();
         if value.is_empty() == (source == CellSource::Constant) {
-            return Err(wrong("the column `constant` needs a text, and no other column can have one".to_owned()));
+            return Err(wrong(
+                "the column `constant` needs a text, and no other column can have one".to_owned(),
+            ));
         }
         if value.chars().count() > MAX_HEADER_CHARS || value.contains(char::is_control) {
             return Err(wrong(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters")));

@@ -20,19 +20,41 @@ const LONGEST_MAX_AGE_DAYS: u16 = 365;
 
 /// The columns of a feed without a layout.
 pub(crate) const FEED_COLUMNS: &[&str] = &[
-    "account number", "customer", "site", "equipment id", "serial", "model", "reading day", "total", "mono", "color",
-    "unclassified", "unit", "typed",
+    "account number",
+    "customer",
+    "site",
+    "equipment id",
+    "serial",
+    "model",
+    "reading day",
+    "total",
+    "mono",
+    "color",
+    "unclassified",
+    "unit",
+    "typed",
 ];
 
 /// The keys of a usage line that describe a period. Their columns stay empty.
-const PERIOD_KEYS: [&str; 10] =
-    ["from", "to", "start", "by_unit", "mono_sheets", "resets", "silent", "adjusted", "billing_meters", "unclassified_reason"];
+const PERIOD_KEYS: [&str; 10] = [
+    "from",
+    "to",
+    "start",
+    "by_unit",
+    "mono_sheets",
+    "resets",
+    "silent",
+    "adjusted",
+    "billing_meters",
+    "unclassified_reason",
+];
 
 /// Parses the age limit; an empty text is the default.
 pub(crate) fn parse_max_age(days: &str) -> Result<u16, ActionError> {
     let days = if days.trim().is_empty() { Some(DEFAULT_MAX_AGE_DAYS) } else { days.trim().parse().ok() };
-    days.filter(|days| (1..=LONGEST_MAX_AGE_DAYS).contains(days))
-        .ok_or_else(|| ActionError::Invalid(format!("the age limit of readings is 1 to {LONGEST_MAX_AGE_DAYS} days")))
+    days.filter(|days| (1..=LONGEST_MAX_AGE_DAYS).contains(days)).ok_or_else(|| {
+        ActionError::Invalid(format!("the age limit of readings is 1 to {LONGEST_MAX_AGE_DAYS} days"))
+    })
 }
 
 fn lifetime_json(line: &UsageLine) -> Value {
@@ -48,7 +70,12 @@ fn lifetime_json(line: &UsageLine) -> Value {
 }
 
 /// Writes the feed of the customers in scope.
-pub(crate) async fn export_feed(store: &AdminStore, style: ExportStyle, max_age_days: u16, now: Millis) -> anyhow::Result<ExportFile> {
+pub(crate) async fn export_feed(
+    store: &AdminStore,
+    style: ExportStyle,
+    max_age_days: u16,
+    now: Millis,
+) -> anyhow::Result<ExportFile> {
     let instant = Period { from: now, to: Millis(now.0 + 1) };
     let query = UsageQuery { managed: ManagedFilter::Yes, ..UsageQuery::new(UsagePeriod::Exact(instant)) };
     let report = usage_report(store, &query, instant.to).await?;

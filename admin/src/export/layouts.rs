@@ -142,7 +142,13 @@ pub(crate) async fn export_style(
         None => LayoutLine::default(),
     };
     let delimiter = delimiter.unwrap_or(layout.delimiter);
-    Ok(ExportStyle { format, columns: layout.columns, cells: layout.cells, delimiter, byte_order_mark: false })
+    Ok(ExportStyle {
+        format,
+        columns: layout.columns,
+        cells: layout.cells,
+        delimiter,
+        byte_order_mark: false,
+    })
 }
 
 /// Adds a layout, or changes the one with the id or name `existing`.

@@ -65,7 +65,8 @@ struct AccountNumbers {
 
 impl AccountNumbers {
     async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
-        let customers = store.scoped("SELECT name, account_number FROM customers WHERE account_number IS NOT NULL");
+        let customers =
+            store.scoped("SELECT name, account_number FROM customers WHERE account_number IS NOT NULL");
         let customers: Vec<(String, String)> = sqlx::query_as(customers).fetch_all(&store.read).await?;
         let sites = store.scoped(
             "SELECT s.key, c.name, s.account_number FROM sites s JOIN customers c ON c.key = s.customer

@@ -61,7 +61,10 @@ impl CellReader {
         self.sources.iter().zip(&self.constants).map(move |((source, path), constant)| {
             let value = match source {
                 CellSource::Constant => constant,
-                _ => path.iter().try_fold(line, |value, step| value.get(step)).filter(|value| !value.is_null())?,
+                _ => path
+                    .iter()
+                    .try_fold(line, |value, step| value.get(step))
+                    .filter(|value| !value.is_null())?,
             };
             Some(match source {
                 CellSource::Value(_) | CellSource::Empty | CellSource::Constant => Cell::Value(value),
@@ -116,7 +119,8 @@ fn write_csv(
         .from_writer(file);
     out.write_record(style.columns.iter().map(|column| csv_text(&column.header).into_owned()))?;
     let fraction = style.cells.fraction();
-    let in_pattern = |at: DateTime| reader.dates.as_ref().map(|dates| at.strftime(&dates.strftime).to_string());
+    let in_pattern =
+        |at: DateTime| reader.dates.as_ref().map(|dates| at.strftime(&dates.strftime).to_string());
     for (line, zone) in lines {
         for content in reader.cells(&line, &zone) {
             let text = match content {
@@ -141,8 +145,9 @@ fn fill_workbook(
     lines: impl Iterator<Item = (Value, TimeZone)>,
     lines_per_sheet: u32,
 ) -> anyhow::Result<()> {
-    let [time_format, day_format] = ["yyyy-mm-dd hh:mm", "yyyy-mm-dd"]
-        .map(|usual| Format::new().set_num_format(reader.dates.as_ref().map_or(usual, |dates| dates.excel.as_str())));
+    let [time_format, day_format] = ["yyyy-mm-dd hh:mm", "yyyy-mm-dd"].map(|usual| {
+        Format::new().set_num_format(reader.dates.as_ref().map_or(usual, |dates| dates.excel.as_str()))
+    });
     let serial = |at: DateTime| at.duration_since(EXCEL_EPOCH).as_secs() as f64 / 86_400.0;
     let mut lines = lines.peekable();
     for number in 1.. {

@@ -12,11 +12,11 @@ use quire_proto::store::Tally;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, int, uint};
 use crate::fleet::events::{self, DeviceEvent};
 use crate::fleet::silence;
 use crate::model::device::{decode_reading, host_and_sort_key};
+use crate::model::packed_reading::unpack;
 use crate::model::period::local;
 use crate::model::{ActionError, DeviceLine, choice, format_time, tally};
 use crate::store::device_query::DeviceQuery;
@@ -253,7 +253,8 @@ async fn device_samples(
     let chosen = chosen.chain(times.iter().take(RECENT_READINGS)).chain(times.last());
     // No reading has key 0. It keeps the list from being empty.
     let keys = chosen.fold("0".to_owned(), |list, time| list + &format!(",{}", time.1));
-    let sql = format!("SELECT at_ms, key, address, reading, tally FROM packed_readings WHERE key IN ({keys})");
+    let sql =
+        format!("SELECT at_ms, key, address, reading, tally FROM packed_readings WHERE key IN ({keys})");
     let rows = sqlx::query_as(sqlx::AssertSqlSafe(sql)).persistent(false);
     let mut rows: Vec<SampleRow> = rows.fetch_all(&store.read).await?;
     rows.sort_by_key(|row| (row.at_ms, row.key));

@@ -44,7 +44,13 @@ struct DeviceRow {
 
 impl DeviceRow {
     fn opening(&self) -> Option<OpeningMeter> {
-        Some(OpeningMeter { day: self.day.as_ref()?.parse().ok()?, at_ms: self.at_ms?, total: self.total?, mono: self.mono, color: self.color })
+        Some(OpeningMeter {
+            day: self.day.as_ref()?.parse().ok()?,
+            at_ms: self.at_ms?,
+            total: self.total?,
+            mono: self.mono,
+            color: self.color,
+        })
     }
 }
 
@@ -83,9 +89,13 @@ pub(super) struct KnownMachines {
 
 impl KnownMachines {
     pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
-        let (mut rows, mut devices) = (sqlx::query_as::<_, DeviceRow>(store.scoped(DEVICES_SQL)).fetch(&store.read), Vec::new());
+        let (mut rows, mut devices) =
+            (sqlx::query_as::<_, DeviceRow>(store.scoped(DEVICES_SQL)).fetch(&store.read), Vec::new());
         while let Some(row) = rows.try_next().await? {
-            let has_pages = row.billed.as_deref().is_some_and(|billed| tally::decode(billed).stands.iter().any(|stand| stand.used > 0));
+            let has_pages = row
+                .billed
+                .as_deref()
+                .is_some_and(|billed| tally::decode(billed).stands.iter().any(|stand| stand.used > 0));
             devices.push(KnownDevice {
                 opening: row.opening(),
                 key: row.serial.as_deref().map(serial_key).unwrap_or_default(),
@@ -100,11 +110,15 @@ impl KnownMachines {
         }
         drop(rows);
         devices.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        let imported = store.scoped("SELECT i.serial_key, i.site, i.address FROM imported_machines i JOIN sites s ON s.key = i.site");
-        let mut imported: Vec<(String, i64, Option<String>)> = sqlx::query_as(imported).fetch(&store.read).try_collect().await?;
+        let imported = store.scoped(
+            "SELECT i.serial_key, i.site, i.address FROM imported_machines i JOIN sites s ON s.key = i.site",
+        );
+        let mut imported: Vec<(String, i64, Option<String>)> =
+            sqlx::query_as(imported).fetch(&store.read).try_collect().await?;
         imported.sort_unstable();
         let typed = store.scoped("SELECT t.site, t.device, t.day FROM typed_meters t JOIN sites s ON s.key = t.site WHERE t.opening = 0 AND t.locked = 0");
-        let typed_days = sqlx::query_as::<_, (i64, String, String)>(typed).fetch(&store.read).try_collect().await?;
+        let typed_days =
+            sqlx::query_as::<_, (i64, String, String)>(typed).fetch(&store.read).try_collect().await?;
         Ok(KnownMachines { devices, imported, typed_days })
     }
 

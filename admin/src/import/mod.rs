@@ -37,8 +37,15 @@ use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
 /// The columns of [`FleetImportRow`] in tables and CSV.
-pub(crate) const ROW_COLUMNS: &[Column] =
-    &[("SHEET", "sheet"), ("ROW", "row"), ("CUSTOMER", "customer"), ("SITE", "site"), ("SERIAL", "serial"), ("CHANGE", "change"), ("NOT USED BECAUSE", "problem")];
+pub(crate) const ROW_COLUMNS: &[Column] = &[
+    ("SHEET", "sheet"),
+    ("ROW", "row"),
+    ("CUSTOMER", "customer"),
+    ("SITE", "site"),
+    ("SERIAL", "serial"),
+    ("CHANGE", "change"),
+    ("NOT USED BECAUSE", "problem"),
+];
 
 /// How to read a date such as 01/06/2026.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
@@ -112,7 +119,8 @@ fn shared_text<S: serde::Serializer>(text: &str, out: S) -> Result<S::Ok, S::Err
 impl FleetImport {
     /// The counts in two sentences.
     pub(crate) fn summary(&self) -> String {
-        let [changed, unchanged, not_used] = [self.changed, self.unchanged, self.not_used].map(|rows| counted(&rows, "row"));
+        let [changed, unchanged, not_used] =
+            [self.changed, self.unchanged, self.not_used].map(|rows| counted(&rows, "row"));
         format!(
             "{} {}, {}, {} and {}. {changed} with a change, {unchanged} without, {not_used} not used.",
             if self.applied { "Added" } else { "Would add" },
@@ -125,12 +133,17 @@ impl FleetImport {
 }
 
 /// Reads a file, with the columns that the user has assigned to headings.
-pub(crate) fn read_fleet(file: &[u8], assigned: &BTreeMap<String, SheetColumn>) -> Result<Spreadsheet, SheetRefusal> {
+pub(crate) fn read_fleet(
+    file: &[u8],
+    assigned: &BTreeMap<String, SheetColumn>,
+) -> Result<Spreadsheet, SheetRefusal> {
     use SheetColumn::{Customer, Device, Serial, Site};
     let key = |heading: &str| normalize_name(heading).to_lowercase();
     let rules = SheetRules {
         recognize: |heading| sheet::column_of(heading).filter(|column| *column != Device),
-        is_header: |columns| columns.len() > 1 && columns.iter().any(|column| matches!(column, Customer | Site | Serial)),
+        is_header: |columns| {
+            columns.len() > 1 && columns.iter().any(|column| matches!(column, Customer | Site | Serial))
+        },
         needs: "a row with the heading `Customer`, `Site` or `Serial Number`, and one more known heading",
         assigned: &assigned.iter().map(|(heading, column)| (key(heading), *column)).collect(),
     };
@@ -141,9 +154,13 @@ pub(crate) fn read_fleet(file: &[u8], assigned: &BTreeMap<String, SheetColumn>) 
         }
         outcome => outcome?,
     };
-    let is_missing = |heading: &str| !sheet.headings.iter().any(|own| own.heading.to_lowercase() == key(heading));
+    let is_missing =
+        |heading: &str| !sheet.headings.iter().any(|own| own.heading.to_lowercase() == key(heading));
     match assigned.keys().find(|heading| is_missing(heading)) {
-        Some(heading) => Err(SheetRefusal { why: format!("the file has no heading `{heading}`: check its spelling"), headings: sheet.headings }),
+        Some(heading) => Err(SheetRefusal {
+            why: format!("the file has no heading `{heading}`: check its spelling"),
+            headings: sheet.headings,
+        }),
         None => Ok(sheet),
     }
 }
@@ -162,14 +179,18 @@ pub(crate) async fn import_fleet(
         // Between the plan and its commit, no period becomes final, no device is adopted and no other import runs.
         let tx = tx.insert(store.begin_account_change().await?);
         lock_billing(tx).await?;
-        let sites: Vec<i64> = sqlx::query_scalar(store.scoped("SELECT key FROM sites ORDER BY key")).fetch_all(&mut **tx).await?;
+        let sites: Vec<i64> = sqlx::query_scalar(store.scoped("SELECT key FROM sites ORDER BY key"))
+            .fetch_all(&mut **tx)
+            .await?;
         for site in sites {
             lock_site(tx, site).await?;
         }
     }
     let (places, known) = (ImportPlaces::load(store).await?, KnownMachines::load(store).await?);
     let planning = tokio::task::spawn_blocking(move || plan::plan(sheet, places, &known, date_order, now));
-    let mut plan = planning.await.map_err(|_| ActionError::Conflict("the import was interrupted, and nothing is saved".to_owned()))?;
+    let mut plan = planning
+        .await
+        .map_err(|_| ActionError::Conflict("the import was interrupted, and nothing is saved".to_owned()))?;
     if let Some(mut tx) = tx {
         Box::pin(write::write(store, &mut tx, &mut plan, now)).await?;
         tx.commit().await?;

@@ -32,19 +32,37 @@ fn network_of(address: IpAddr) -> Option<IpNet> {
 }
 
 /// The networks of a site's imported addresses that it neither searches nor has refused.
-pub(crate) async fn proposed_networks(store: &AdminStore, site: i64) -> Result<Vec<ProposedNetwork>, AdminStoreError> {
-    let addresses = sqlx::query_scalar("SELECT address FROM imported_machines WHERE site = $1 AND address IS NOT NULL");
+pub(crate) async fn proposed_networks(
+    store: &AdminStore,
+    site: i64,
+) -> Result<Vec<ProposedNetwork>, AdminStoreError> {
+    let addresses =
+        sqlx::query_scalar("SELECT address FROM imported_machines WHERE site = $1 AND address IS NOT NULL");
     let addresses: Vec<String> = addresses.bind(site).fetch_all(&store.read).await?;
     if addresses.is_empty() {
         return Ok(Vec::new());
     }
-    let reported = site_status(store, site).await?.and_then(|status| status.report).map(|report| report.networks).unwrap_or_default();
+    let reported = site_status(store, site)
+        .await?
+        .and_then(|status| status.report)
+        .map(|report| report.networks)
+        .unwrap_or_default();
     let parse = |text: &str| text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
-    let decided: Vec<IpNet> = reported.iter().filter(|line| line.state != "proposed").filter_map(|line| parse(&line.network)).collect();
+    let decided: Vec<IpNet> = reported
+        .iter()
+        .filter(|line| line.state != "proposed")
+        .filter_map(|line| parse(&line.network))
+        .collect();
     let addresses = addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
     let mut networks = BTreeMap::<IpNet, u64>::new();
-    for network in addresses.filter(|address| !decided.iter().any(|network| network.contains(address))).filter_map(network_of) {
+    for network in addresses
+        .filter(|address| !decided.iter().any(|network| network.contains(address)))
+        .filter_map(network_of)
+    {
         *networks.entry(network).or_default() += 1;
     }
-    Ok(networks.into_iter().map(|(network, machines)| ProposedNetwork { network: network.to_string(), machines }).collect())
+    Ok(networks
+        .into_iter()
+        .map(|(network, machines)| ProposedNetwork { network: network.to_string(), machines })
+        .collect())
 }

@@ -49,7 +49,11 @@ impl PlaceDraft {
 
     fn new(what: &str, name: &str) -> Result<Self, String> {
         let name = checked_name(what, name).map_err(|error| error.to_string())?;
-        Ok(PlaceDraft { index: None, place: ImportPlace { name, ..ImportPlace::default() }, changes: vec![format!("new {what}")] })
+        Ok(PlaceDraft {
+            index: None,
+            place: ImportPlace { name, ..ImportPlace::default() },
+            changes: vec![format!("new {what}")],
+        })
     }
 
     /// Takes the values that a row gives. Contacts are added; other values must agree with those of earlier rows.
@@ -66,8 +70,14 @@ impl PlaceDraft {
         for ((what, own, value), first) in fields.into_iter().zip(given_in) {
             let Some(value) = value else { continue };
             match first {
-                Some(first) if own.as_deref().is_some_and(|own| own != value && fold_word(own) != fold_word(&value)) => {
-                    return Err(format!("the row disagrees with {first} on the {what} of `{name}`: correct one"));
+                Some(first)
+                    if own
+                        .as_deref()
+                        .is_some_and(|own| own != value && fold_word(own) != fold_word(&value)) =>
+                {
+                    return Err(format!(
+                        "the row disagrees with {first} on the {what} of `{name}`: correct one"
+                    ));
                 }
                 Some(_) => continue,
                 None => *first = Some(row.to_owned()),
@@ -78,9 +88,18 @@ impl PlaceDraft {
             }
         }
         for contact in given.contacts {
-            let covers = |own: &Option<String>, given: &Option<String>| given.as_ref().is_none_or(|given| own.as_ref().is_some_and(|own| same_name(own, given)));
-            if !details.contacts.iter().any(|own| covers(&own.name, &contact.name) && covers(&own.email, &contact.email) && covers(&own.phone, &contact.phone)) {
-                let parts: Vec<&str> = [&contact.name, &contact.email, &contact.phone].into_iter().filter_map(Option::as_deref).collect();
+            let covers = |own: &Option<String>, given: &Option<String>| {
+                given.as_ref().is_none_or(|given| own.as_ref().is_some_and(|own| same_name(own, given)))
+            };
+            if !details.contacts.iter().any(|own| {
+                covers(&own.name, &contact.name)
+                    && covers(&own.email, &contact.email)
+                    && covers(&own.phone, &contact.phone)
+            }) {
+                let parts: Vec<&str> = [&contact.name, &contact.email, &contact.phone]
+                    .into_iter()
+                    .filter_map(Option::as_deref)
+                    .collect();
                 self.changes.push(format!("contact {}", parts.join(", ")));
                 details.contacts.push(contact);
             }
@@ -124,8 +143,16 @@ impl ImportPlaces {
     pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
         let (mut details, mut customers) = (store.details(DetailsOwner::Customer, None).await?, Vec::new());
         for line in store.customers().await? {
-            let (details, is_closed) = (details.remove(&line.key).unwrap_or_default(), line.ends_at.is_some());
-            customers.push(ImportPlace { key: Some(line.key), name: line.name, is_closed, zone: Some(line.zone), details, ..ImportPlace::default() });
+            let (details, is_closed) =
+                (details.remove(&line.key).unwrap_or_default(), line.ends_at.is_some());
+            customers.push(ImportPlace {
+                key: Some(line.key),
+                name: line.name,
+                is_closed,
+                zone: Some(line.zone),
+                details,
+                ..ImportPlace::default()
+            });
         }
         let mut all = ImportPlaces {
             customer_names: customers.iter().map(|it| fold_case(&it.name)).zip(0..).collect(),
@@ -139,17 +166,27 @@ impl ImportPlaces {
         };
         let mut details = store.details(DetailsOwner::Site, None).await?;
         let rows = store.scoped("SELECT key, customer, folded, coalesce(short_name, name), revoked_at_ms FROM sites ORDER BY key DESC");
-        let rows: Vec<(i64, i64, String, String, Option<i64>)> = sqlx::query_as(rows).fetch_all(&store.read).await?;
+        let rows: Vec<(i64, i64, String, String, Option<i64>)> =
+            sqlx::query_as(rows).fetch_all(&store.read).await?;
         for (key, owner, folded, name, revoked) in rows {
             let Some(customer) = all.customers.iter().position(|it| it.key == Some(owner)) else { continue };
             let index = all.site_named(customer, &folded).unwrap_or(all.sites.len());
             all.registrations.insert(key, index);
             if index == all.sites.len() {
-                for name in Some(fold_case(&name)).filter(|short| *short != folded).into_iter().chain([folded]) {
+                for name in
+                    Some(fold_case(&name)).filter(|short| *short != folded).into_iter().chain([folded])
+                {
                     all.site_names.entry(name).or_default().push(index);
                 }
                 let details = details.remove(&key).unwrap_or_default();
-                all.sites.push(ImportPlace { key: Some(key), name, customer, is_closed: revoked.is_some(), details, ..ImportPlace::default() });
+                all.sites.push(ImportPlace {
+                    key: Some(key),
+                    name,
+                    customer,
+                    is_closed: revoked.is_some(),
+                    details,
+                    ..ImportPlace::default()
+                });
             }
         }
         Ok(all)
@@ -183,7 +220,9 @@ impl ImportPlaces {
             return match self.customer_names.get(&fold_case(name)) {
                 Some(index) => Ok(PlaceDraft::of(&self.customers, *index)),
                 None if self.may_add_customers => PlaceDraft::new("customer", name),
-                None => Err(format!("you have no customer `{name}`, and only an admin of all customers can add one")),
+                None => Err(format!(
+                    "you have no customer `{name}`, and only an admin of all customers can add one"
+                )),
             };
         }
         let named = rows.value(SheetColumn::Site)?.map_or(&[][..], |name| self.sites_named(name));
@@ -194,7 +233,12 @@ impl ImportPlaces {
     }
 
     /// The site of a machine whose row names none: where it is, the customer's only site, or a new one with the customer's name.
-    fn implied_site(&self, rows: RowGroup<'_>, customer: &PlaceDraft, current: Option<usize>) -> Result<PlaceDraft, String> {
+    fn implied_site(
+        &self,
+        rows: RowGroup<'_>,
+        customer: &PlaceDraft,
+        current: Option<usize>,
+    ) -> Result<PlaceDraft, String> {
         let is_own = |site: &usize| Some(self.sites[*site].customer) == customer.index;
         if let Some(site) = current.filter(is_own) {
             return Ok(PlaceDraft::of(&self.sites, site));
@@ -218,33 +262,53 @@ impl ImportPlaces {
     }
 
     /// The place of some rows, with their details. `current` is the site at which their machine is known.
-    pub(super) fn draft(&self, rows: RowGroup<'_>, is_machine: bool, current: Option<usize>) -> Result<RowPlace, String> {
+    pub(super) fn draft(
+        &self,
+        rows: RowGroup<'_>,
+        is_machine: bool,
+        current: Option<usize>,
+    ) -> Result<RowPlace, String> {
         let (mut customer, named) = (self.find_customer(rows, current)?, rows.value(SheetColumn::Site)?);
         if customer.place.is_closed {
-            return Err(format!("the contract of `{}` is ended: resume it on the customer's page first", customer.place.name));
+            return Err(format!(
+                "the contract of `{}` is ended: resume it on the customer's page first",
+                customer.place.name
+            ));
         }
         let site_account = rows.value(SheetColumn::SiteAccountNumber)?;
         let mut site = match named {
             Some(name) => Some(self.named_site(&customer, name)?),
-            None if is_machine || site_account.is_some() => Some(self.implied_site(rows, &customer, current)?),
+            None if is_machine || site_account.is_some() => {
+                Some(self.implied_site(rows, &customer, current)?)
+            }
             None => None,
         };
         if self.added >= MAX_NEW_PLACES && site.as_ref().unwrap_or(&customer).index.is_none() {
-            return Err(format!("one import adds at most {MAX_NEW_PLACES} customers and sites: check the columns, or import the file again"));
+            return Err(format!(
+                "one import adds at most {MAX_NEW_PLACES} customers and sites: check the columns, or import the file again"
+            ));
         }
         let (mut details, row) = (rows.details()?, rows.0[0].place());
         if let Some(site) = &mut site {
             if site.place.is_closed {
                 return Err(format!("the site `{}` is revoked: add it again first", site.place.name));
             }
-            site.merge(site_account, if named.is_some() { std::mem::take(&mut details) } else { AccountDetails::default() }, &row)?;
+            site.merge(
+                site_account,
+                if named.is_some() { std::mem::take(&mut details) } else { AccountDetails::default() },
+                &row,
+            )?;
         }
         customer.merge(rows.value(SheetColumn::AccountNumber)?, details, &row)?;
         Ok(RowPlace { customer, site })
     }
 
     /// Keeps a draft, and adds its changes to `changes`. Returns the index of its site.
-    pub(super) fn keep(&mut self, RowPlace { customer, site }: RowPlace, changes: &mut Vec<String>) -> Option<usize> {
+    pub(super) fn keep(
+        &mut self,
+        RowPlace { customer, site }: RowPlace,
+        changes: &mut Vec<String>,
+    ) -> Option<usize> {
         if customer.index.is_none() {
             self.customer_names.insert(fold_case(&customer.place.name), self.customers.len());
             self.added += 1;
@@ -263,14 +327,22 @@ impl ImportPlaces {
         let (mut owners, mut notes) = (HashMap::<&str, &ImportPlace>::new(), Vec::new());
         let mut names = HashMap::new();
         for customer in &self.customers {
-            if let Some(other) = names.insert(fold_word(&customer.name), &customer.name).filter(|_| customer.key.is_none()) {
-                notes.push(format!("`{other}` and `{}` are nearly the same name: are they one customer?", customer.name));
+            if let Some(other) =
+                names.insert(fold_word(&customer.name), &customer.name).filter(|_| customer.key.is_none())
+            {
+                notes.push(format!(
+                    "`{other}` and `{}` are nearly the same name: are they one customer?",
+                    customer.name
+                ));
             }
             if let Some(number) = &customer.details.account_number
                 && let Some(other) = owners.insert(number, customer)
                 && (customer.has_new_details || other.has_new_details)
             {
-                notes.push(format!("`{}` and `{}` both have the account number `{number}`: are they one customer?", other.name, customer.name));
+                notes.push(format!(
+                    "`{}` and `{}` both have the account number `{number}`: are they one customer?",
+                    other.name, customer.name
+                ));
             }
         }
         notes

@@ -80,14 +80,19 @@ impl<'a> Planner<'a> {
 
     /// Plans the rows with one serial number, or a row without one. Returns the changes in words.
     fn add(&mut self, key: &str, rows: RowGroup<'_>) -> Result<Vec<String>, String> {
-        use SheetColumn::{Color, EquipmentId, IpAddress, Make, Managed, MeterDate, Model, Mono, Serial, Total};
+        use SheetColumn::{
+            Color, EquipmentId, IpAddress, Make, Managed, MeterDate, Model, Mono, Serial, Total,
+        };
         rows.check()?;
         if let Some(serial) = rows.value(Serial)?.filter(|_| !key.is_empty()) {
             return self.add_machine(key, serial, rows);
         }
-        let of_machine = [Serial, Make, Model, EquipmentId, IpAddress, Managed, MeterDate, Total, Mono, Color];
+        let of_machine =
+            [Serial, Make, Model, EquipmentId, IpAddress, Managed, MeterDate, Total, Mono, Color];
         // A single cell among machines is a subtitle or a footer.
-        if of_machine.into_iter().any(|column| rows.value(column) != Ok(None)) || rows.has(Serial) && rows.0[0].filled() < 2 {
+        if of_machine.into_iter().any(|column| rows.value(column) != Ok(None))
+            || rows.has(Serial) && rows.0[0].filled() < 2
+        {
             return Err("the row has no serial number".to_owned());
         }
         let (place, mut changes) = (self.places.draft(rows, false, None)?, Vec::new());
@@ -96,8 +101,14 @@ impl<'a> Planner<'a> {
     }
 
     /// The device that a row means among those with its serial number; `None` if there are none.
-    fn device_at(&self, site: Option<usize>, same: &[&'a KnownDevice]) -> Result<Option<&'a KnownDevice>, String> {
-        let Some(current) = same.first().and_then(|it| self.places.site_of(it.registration)) else { return Ok(None) };
+    fn device_at(
+        &self,
+        site: Option<usize>,
+        same: &[&'a KnownDevice],
+    ) -> Result<Option<&'a KnownDevice>, String> {
+        let Some(current) = same.first().and_then(|it| self.places.site_of(it.registration)) else {
+            return Ok(None);
+        };
         let mut here = same.iter().copied().filter(|it| self.places.site_of(it.registration) == site);
         match (here.next(), here.next()) {
             (None, _) => Err(format!("the site disagrees: Quire has this machine at {}. Correct the row, or record the move on the machine's page", self.places.describe(current))),
@@ -109,8 +120,15 @@ impl<'a> Planner<'a> {
     }
 
     /// Refuses a new opening meter that would bill pages twice, or drop some.
-    fn check_meter(&self, meter: &OpeningMeter, device: &KnownDevice, same: &[&KnownDevice]) -> Result<(), String> {
-        let customer = |it: &KnownDevice| self.places.site_of(it.registration).map(|site| self.places.sites[site].customer);
+    fn check_meter(
+        &self,
+        meter: &OpeningMeter,
+        device: &KnownDevice,
+        same: &[&KnownDevice],
+    ) -> Result<(), String> {
+        let customer = |it: &KnownDevice| {
+            self.places.site_of(it.registration).map(|site| self.places.sites[site].customer)
+        };
         if same.iter().any(|it| it.is_billed && customer(it) == customer(device)) {
             return Err("Quire has begun to bill this machine, so its opening meter cannot change: empty the meter cells, and adjust the bill if needed".to_owned());
         }
@@ -118,7 +136,9 @@ impl<'a> Planner<'a> {
             return Err(format!("the machine has a typed meter of {}: remove that first", meter.day));
         }
         match device.opening.filter(|stored| stored.day > meter.day) {
-            Some(stored) => Err(format!("the machine has a later opening meter, {stored}: to go back, remove that under Typed meters")),
+            Some(stored) => Err(format!(
+                "the machine has a later opening meter, {stored}: to go back, remove that under Typed meters"
+            )),
             None => Ok(()),
         }
     }
@@ -128,10 +148,17 @@ impl<'a> Planner<'a> {
         same.sort_by_key(|it| (it.is_away, Reverse(it.registration)));
         if same.is_empty() {
             RowGroup::check_new_serial(serial)?;
-            check_identifier("serial number", serial, as_number(serial).and_then(|number| self.padded.get(number).copied()))?;
+            check_identifier(
+                "serial number",
+                serial,
+                as_number(serial).and_then(|number| self.padded.get(number).copied()),
+            )?;
         }
         let site_of = |it: &&KnownDevice| self.places.site_of(it.registration);
-        let current = same.first().and_then(site_of).filter(|site| same.iter().all(|it| it.is_away || site_of(it) == Some(*site)));
+        let current = same
+            .first()
+            .and_then(site_of)
+            .filter(|site| same.iter().all(|it| it.is_away || site_of(it) == Some(*site)));
         let place = self.places.draft(rows, true, current)?;
         let device = self.device_at(place.site.as_ref().and_then(|site| site.index), &same)?;
 
@@ -139,23 +166,41 @@ impl<'a> Planner<'a> {
         let equipment_id = rows.equipment_id(stored_id)?.filter(|id| Some(id.as_str()) != stored_id);
         equipment_id.iter().try_for_each(|id| self.claims.check(id, key))?;
         let managed = rows.managed()?.filter(|managed| *managed != device.is_none_or(|it| it.managed));
-        let title = rows.title()?.filter(|title| device.is_none_or(|it| it.is_manual() && it.model.as_ref() != Some(title)));
-        let (given, has_earlier) = rows.meter(&MeterDates { order: self.date_order, zone: self.places.zone(&place), now: self.now })?;
-        let meter = given.filter(|meter| !same.iter().any(|it| it.opening.is_some_and(|stored| stored.is_same(meter))));
+        let title = rows
+            .title()?
+            .filter(|title| device.is_none_or(|it| it.is_manual() && it.model.as_ref() != Some(title)));
+        let (given, has_earlier) = rows.meter(&MeterDates {
+            order: self.date_order,
+            zone: self.places.zone(&place),
+            now: self.now,
+        })?;
+        let meter = given
+            .filter(|meter| !same.iter().any(|it| it.opening.is_some_and(|stored| stored.is_same(meter))));
         if let Some((meter, device)) = meter.as_ref().zip(device) {
             self.check_meter(meter, device, &same)?;
         }
         let address = rows.value(SheetColumn::IpAddress)?.map(str::parse::<IpAddr>);
         let listed = place.site.as_ref().and_then(|site| self.known.imported_address(key, site.place.key?));
 
-        let is_off = |it: OpeningMeter| it.mono.zip(it.color).is_some_and(|(mono, color)| (mono + color - it.total).abs() > SUM_TOLERANCE);
+        let is_off = |it: OpeningMeter| {
+            it.mono.zip(it.color).is_some_and(|(mono, color)| (mono + color - it.total).abs() > SUM_TOLERANCE)
+        };
         for (applies, what) in [
             (matches!(address, Some(Err(_))), "the IP address is not valid, and is left out"),
             (has_earlier, "there are several meters, and only the latest is used"),
-            (given.is_none() && device.is_none(), "there is no meter, so the first bill starts at Quire's first reading"),
-            (meter.is_some_and(|it| it.total == 0), "the meter is 0, so the first bill has all pages ever printed"),
+            (
+                given.is_none() && device.is_none(),
+                "there is no meter, so the first bill starts at Quire's first reading",
+            ),
+            (
+                meter.is_some_and(|it| it.total == 0),
+                "the meter is 0, so the first bill has all pages ever printed",
+            ),
             (meter.is_some_and(is_off), "monochrome and colour do not add up to the total"),
-            (meter.is_some() && device.is_some_and(|it| it.opening.is_some()), "the opening meter is replaced, and Quire bills no page before the new one"),
+            (
+                meter.is_some() && device.is_some_and(|it| it.opening.is_some()),
+                "the opening meter is replaced, and Quire bills no page before the new one",
+            ),
         ] {
             if applies {
                 self.remark(rows, what);
@@ -182,12 +227,19 @@ impl PlannedMachine {
     fn changes(&self, before: Option<&KnownDevice>, was_imported: bool) -> Vec<String> {
         let was = |old: Option<String>| old.map(|old| format!(" (was {old})")).unwrap_or_default();
         let changes = [
-            before.map_or(Some("new machine"), |_| (!was_imported).then_some("known machine")).map(str::to_owned),
+            before
+                .map_or(Some("new machine"), |_| (!was_imported).then_some("known machine"))
+                .map(str::to_owned),
             self.title.as_deref().map(str::to_owned),
-            self.edit.equipment_id.as_ref().map(|id| format!("equipment ID {id}{}", was(before.and_then(|it| it.equipment_id.clone())))),
+            self.edit
+                .equipment_id
+                .as_ref()
+                .map(|id| format!("equipment ID {id}{}", was(before.and_then(|it| it.equipment_id.clone())))),
             self.edit.managed.map(|is| if is { "managed" } else { "not managed" }.to_owned()),
             self.address.map(|address| format!("at {address}")),
-            self.meter.map(|meter| format!("opening meter {meter}{}", was(before.and_then(|it| Some(it.opening?.to_string()))))),
+            self.meter.map(|meter| {
+                format!("opening meter {meter}{}", was(before.and_then(|it| Some(it.opening?.to_string()))))
+            }),
         ];
         changes.into_iter().flatten().collect()
     }
@@ -200,7 +252,8 @@ type RowOutcome = Option<Result<String, String>>;
 /// the others refer to them.
 fn groups<'o>(rows: &[SheetRow], keys: &[String], order: &'o mut [usize]) -> Vec<&'o [usize]> {
     order.sort_by_key(|n| &keys[*n]);
-    let mut groups: Vec<&[usize]> = order.chunk_by(|one, other| !keys[*one].is_empty() && keys[*one] == keys[*other]).collect();
+    let mut groups: Vec<&[usize]> =
+        order.chunk_by(|one, other| !keys[*one].is_empty() && keys[*one] == keys[*other]).collect();
     groups.sort_by_cached_key(|group| {
         let lacks = |column| group.iter().all(|n| rows[*n].value(column) == Ok(None));
         (lacks(SheetColumn::Customer), !keys[group[0]].is_empty() && lacks(SheetColumn::Site), group[0])
@@ -208,15 +261,49 @@ fn groups<'o>(rows: &[SheetRow], keys: &[String], order: &'o mut [usize]) -> Vec
     groups
 }
 
-pub(super) fn plan(sheet: Spreadsheet, places: ImportPlaces, known: &KnownMachines, date_order: Option<ImportDateOrder>, now: Millis) -> ImportPlan {
+pub(super) fn plan(
+    sheet: Spreadsheet,
+    places: ImportPlaces,
+    known: &KnownMachines,
+    date_order: Option<ImportDateOrder>,
+    now: Millis,
+) -> ImportPlan {
     let Spreadsheet { rows, headings, mut notes } = sheet;
-    let keys: Vec<String> = rows.iter().map(|row| row.value(SheetColumn::Serial).ok().flatten().map(serial_key).unwrap_or_default()).collect();
-    let is_current = |it: &&KnownDevice| !it.is_away && places.site_of(it.registration).is_some_and(|site| places.sites[site].key == Some(it.registration));
+    let keys: Vec<String> = rows
+        .iter()
+        .map(|row| row.value(SheetColumn::Serial).ok().flatten().map(serial_key).unwrap_or_default())
+        .collect();
+    let is_current = |it: &&KnownDevice| {
+        !it.is_away
+            && places
+                .site_of(it.registration)
+                .is_some_and(|site| places.sites[site].key == Some(it.registration))
+    };
     let stored = known.devices.iter().filter(is_current);
-    let stored = stored.filter_map(|it| Some((if it.key.is_empty() { &it.id } else { &it.key }.as_str(), it.equipment_id.as_deref()?)));
-    let claims = EquipmentIdClaims::new(keys.iter().map(String::as_str).zip(&rows).filter(|it| !it.0.is_empty()), stored);
-    let padded = known.devices.iter().filter(|it| it.key.starts_with('0')).filter_map(|it| Some((as_number(&it.key)?, it.key.as_str()))).collect();
-    let mut planner = Planner { places, known, claims, padded, date_order, now, machines: Vec::with_capacity(rows.len()), texts: SharedTexts::default(), remarks: BTreeMap::new() };
+    let stored = stored.filter_map(|it| {
+        Some((if it.key.is_empty() { &it.id } else { &it.key }.as_str(), it.equipment_id.as_deref()?))
+    });
+    let claims = EquipmentIdClaims::new(
+        keys.iter().map(String::as_str).zip(&rows).filter(|it| !it.0.is_empty()),
+        stored,
+    );
+    let padded = known
+        .devices
+        .iter()
+        .filter(|it| it.key.starts_with('0'))
+        .filter_map(|it| Some((as_number(&it.key)?, it.key.as_str())))
+        .collect();
+    let mut planner = Planner {
+        places,
+        known,
+        claims,
+        padded,
+        date_order,
+        now,
+        machines: Vec::with_capacity(rows.len()),
+        texts: SharedTexts::default(),
+        remarks: BTreeMap::new(),
+    };
     let mut outcomes: Vec<RowOutcome> = vec![None; rows.len()];
     for group in groups(&rows, &keys, &mut (0..rows.len()).collect::<Vec<_>>()) {
         match planner.add(&keys[group[0]], RowGroup(&group.iter().map(|n| &rows[*n]).collect::<Vec<_>>())) {
@@ -255,9 +342,19 @@ impl FleetImport {
         };
         *count += 1;
         if change.is_some() || problem.is_some() {
-            let [sheet, customer, site] = [row.sheet(), row.shown(SheetColumn::Customer), row.shown(SheetColumn::Site)].map(|text| texts.get(text));
+            let [sheet, customer, site] =
+                [row.sheet(), row.shown(SheetColumn::Customer), row.shown(SheetColumn::Site)]
+                    .map(|text| texts.get(text));
             let serial = row.shown(SheetColumn::Serial).to_owned();
-            self.rows.push(FleetImportRow { sheet, row: row.number, customer, site, serial, change, problem });
+            self.rows.push(FleetImportRow {
+                sheet,
+                row: row.number,
+                customer,
+                site,
+                serial,
+                change,
+                problem,
+            });
         }
     }
 }

@@ -25,12 +25,23 @@ const MAX_PAGES_PER_DAY: u64 = 1_000;
 
 /// The columns of [`ImportComparison`] in tables and CSV.
 pub(crate) const REPORT_COLUMNS: &[Column] = &[
-    ("CUSTOMER", "customer"), ("SITE", "site"), ("SERIAL", "serial"), ("EQUIPMENT ID", "equipment_id"), ("ADDRESS", "address"), ("STATE", "state"),
-    ("IMPORTED TOTAL", "imported_total"), ("IMPORTED DATE", "imported_date"), ("READ TOTAL", "read_total"), ("READ AT", "read_at"), ("DETAIL", "detail"),
+    ("CUSTOMER", "customer"),
+    ("SITE", "site"),
+    ("SERIAL", "serial"),
+    ("EQUIPMENT ID", "equipment_id"),
+    ("ADDRESS", "address"),
+    ("STATE", "state"),
+    ("IMPORTED TOTAL", "imported_total"),
+    ("IMPORTED DATE", "imported_date"),
+    ("READ TOTAL", "read_total"),
+    ("READ AT", "read_at"),
+    ("DETAIL", "detail"),
 ];
 
 /// What became of a machine, the most urgent first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, clap::ValueEnum,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportFinding {
     /// Its meters are lower than the imported ones, or implausibly higher
@@ -106,7 +117,9 @@ fn difference(opening: &OpeningMeter, found: &FoundDevice) -> Option<String> {
         let (imported, read) = (uint(imported?), read?);
         let way = if read < imported { "lower" } else { "higher" };
         let differs = read.abs_diff(imported) > most || read < imported && found.at_ms >= opening.at_ms;
-        differs.then(|| format!("the {name} meter is {} {way} than the imported one", grouped(&read.abs_diff(imported))))
+        differs.then(|| {
+            format!("the {name} meter is {} {way} than the imported one", grouped(&read.abs_diff(imported)))
+        })
     })
 }
 
@@ -116,11 +129,20 @@ async fn found_devices(store: &AdminStore) -> Result<HashMap<String, Vec<FoundDe
         "SELECT d.site, d.id, d.serial, d.metered_at_ms, d.tally FROM devices d JOIN sites s ON s.key = d.site
          WHERE d.expired_at_ms = 0 AND {CURRENT_SITES_SQL}"
     ));
-    let mut rows = sqlx::query_as::<_, (i64, String, Option<String>, i64, Option<Vec<u8>>)>(sql).fetch(&store.read);
+    let mut rows =
+        sqlx::query_as::<_, (i64, String, Option<String>, i64, Option<Vec<u8>>)>(sql).fetch(&store.read);
     let mut found = HashMap::<String, Vec<FoundDevice>>::new();
     while let Some((site, id, serial, at_ms, latest)) = rows.try_next().await? {
-        let same = found.entry(serial.as_deref().map(serial_key).unwrap_or_default()).or_insert_with(|| Vec::with_capacity(1));
-        same.push(FoundDevice { site, id, serial, at_ms, counts: counts_of(&tally::decode(&latest.unwrap_or_default())) });
+        let same = found
+            .entry(serial.as_deref().map(serial_key).unwrap_or_default())
+            .or_insert_with(|| Vec::with_capacity(1));
+        same.push(FoundDevice {
+            site,
+            id,
+            serial,
+            at_ms,
+            counts: counts_of(&tally::decode(&latest.unwrap_or_default())),
+        });
     }
     Ok(found)
 }
@@ -132,37 +154,53 @@ async fn found_devices(store: &AdminStore) -> Result<HashMap<String, Vec<FoundDe
 pub async fn compare_import(store: &AdminStore) -> Result<Vec<ImportComparison>, AdminStoreError> {
     try_refresh_machines(store).await;
     let (known, found) = (KnownMachines::load(store).await?, found_devices(store).await?);
-    let sites = store.scoped("SELECT s.key, c.name, s.name FROM sites s JOIN customers c ON c.key = s.customer");
+    let sites =
+        store.scoped("SELECT s.key, c.name, s.name FROM sites s JOIN customers c ON c.key = s.customer");
     let sites: Vec<(i64, String, String)> = sqlx::query_as(sites).fetch_all(&store.read).await?;
-    let sites: HashMap<i64, (String, String)> = sites.into_iter().map(|(key, customer, site)| (key, (customer, site))).collect();
+    let sites: HashMap<i64, (String, String)> =
+        sites.into_iter().map(|(key, customer, site)| (key, (customer, site))).collect();
     let line = |site: i64, state, read: Option<&FoundDevice>| {
         let (customer, site) = sites.get(&site).cloned().unwrap_or_default();
         ImportComparison {
-            customer, site, state,
+            customer,
+            site,
+            state,
             device: read.map(|it| it.id.clone()),
             serial: read.and_then(|it| it.serial.clone()),
             read_total: read.and_then(|it| it.counts[0]),
             read_at: read.map(|it| format_time(it.at_ms)),
-            equipment_id: None, address: None, imported_total: None, imported_date: None, detail: None,
+            equipment_id: None,
+            address: None,
+            imported_total: None,
+            imported_date: None,
+            detail: None,
         }
     };
     let imported = store.scoped(
         "SELECT i.site, i.serial_key, i.serial, i.address, s.enrolled_at_ms FROM imported_machines i
          JOIN sites s ON s.key = i.site WHERE s.revoked_at_ms IS NULL",
     );
-    let mut imported = sqlx::query_as::<_, (i64, String, String, Option<String>, Option<i64>)>(imported).fetch(&store.read);
+    let mut imported =
+        sqlx::query_as::<_, (i64, String, String, Option<String>, Option<i64>)>(imported).fetch(&store.read);
     let (mut lines, mut keys, mut with_imports) = (Vec::new(), HashSet::new(), HashSet::new());
     while let Some((site, key, serial, address, enrolled)) = imported.try_next().await? {
         let read = found.get(&key).and_then(|same| same.iter().max_by_key(|it| (it.site == site, it.at_ms)));
         let own = || known.with_key(&key).iter().filter(|it| sites.get(&it.registration) == sites.get(&site));
-        let (device, opening) = (own().max_by_key(|it| (!it.is_away, it.registration)), own().find_map(|it| it.opening));
-        let (state, detail) = match (read, opening.zip(read).and_then(|(opening, read)| difference(&opening, read))) {
-            (None, _) if enrolled.is_none() => (ImportFinding::Waiting, None),
-            (None, _) => (ImportFinding::NotFound, None),
-            (_, Some(how)) => (ImportFinding::MeterDiffers, Some(how)),
-            (Some(read), None) if read.site == site => (ImportFinding::Found, None),
-            (Some(read), None) => (ImportFinding::OtherSite, sites.get(&read.site).map(|(customer, site)| format!("`{site}` of `{customer}` reports it"))),
-        };
+        let (device, opening) =
+            (own().max_by_key(|it| (!it.is_away, it.registration)), own().find_map(|it| it.opening));
+        let (state, detail) =
+            match (read, opening.zip(read).and_then(|(opening, read)| difference(&opening, read))) {
+                (None, _) if enrolled.is_none() => (ImportFinding::Waiting, None),
+                (None, _) => (ImportFinding::NotFound, None),
+                (_, Some(how)) => (ImportFinding::MeterDiffers, Some(how)),
+                (Some(read), None) if read.site == site => (ImportFinding::Found, None),
+                (Some(read), None) => (
+                    ImportFinding::OtherSite,
+                    sites
+                        .get(&read.site)
+                        .map(|(customer, site)| format!("`{site}` of `{customer}` reports it")),
+                ),
+            };
         lines.push(ImportComparison {
             device: device.map(|it| it.id.clone()),
             serial: Some(serial),
@@ -177,7 +215,19 @@ pub async fn compare_import(store: &AdminStore) -> Result<Vec<ImportComparison>,
         keys.extend(read.map(|_| key));
     }
     let others = found.iter().filter(|(key, _)| !keys.contains(*key)).flat_map(|(_, same)| same);
-    lines.extend(others.filter(|it| with_imports.contains(&it.site)).map(|it| line(it.site, ImportFinding::NotImported, Some(it))));
-    lines.sort_unstable_by(|a, b| (a.state, &a.customer, &a.site, &a.serial, &a.device).cmp(&(b.state, &b.customer, &b.site, &b.serial, &b.device)));
+    lines.extend(
+        others
+            .filter(|it| with_imports.contains(&it.site))
+            .map(|it| line(it.site, ImportFinding::NotImported, Some(it))),
+    );
+    lines.sort_unstable_by(|a, b| {
+        (a.state, &a.customer, &a.site, &a.serial, &a.device).cmp(&(
+            b.state,
+            &b.customer,
+            &b.site,
+            &b.serial,
+            &b.device,
+        ))
+    });
     Ok(lines)
 }

@@ -79,7 +79,9 @@ impl<'a> RowGroup<'a> {
             let (first, known) = *found.get_or_insert((row, value));
             if column != SheetColumn::Serial && !same_name(known, value) {
                 let (one, other, what) = (first.place(), row.place(), column.noun());
-                return Err(format!("{one} and {other} have the same serial number, and disagree in the {what} column: keep one"));
+                return Err(format!(
+                    "{one} and {other} have the same serial number, and disagree in the {what} column: keep one"
+                ));
             }
         }
         Ok(found.map(|found| found.1))
@@ -106,7 +108,11 @@ impl<'a> RowGroup<'a> {
     /// Make and model.
     pub(super) fn title(self) -> Result<Option<String>, String> {
         let (make, model) = (self.joined(&[SheetColumn::Make])?, self.joined(&[SheetColumn::Model])?);
-        let title = if model.to_lowercase().starts_with(&make.to_lowercase()) { model } else { format!("{make} {model}").trim().to_owned() };
+        let title = if model.to_lowercase().starts_with(&make.to_lowercase()) {
+            model
+        } else {
+            format!("{make} {model}").trim().to_owned()
+        };
         if title.chars().count() > 128 || title.contains(char::is_control) {
             return Err("make and model have at most 128 printable characters".to_owned());
         }
@@ -131,10 +137,23 @@ impl<'a> RowGroup<'a> {
             return Err("the address is an IP address: assign its column to `IP address`".to_owned());
         }
         // Countries that name a state put the postal code last.
-        let town = self.joined(if self.value(Region)?.is_some() { &[City, Region, PostalCode] } else { &[PostalCode, City] })?;
-        let lines: Vec<String> = [street, town, self.joined(&[Country])?].into_iter().filter(|line| !line.is_empty()).collect();
-        let contacts = vec![ContactPerson { name: owned(Contact)?, email: owned(Email)?, phone: owned(Phone)? }];
-        AccountDetails { account_number: None, address: Some(lines.join("\n")), contacts, notes: owned(Notes)? }.checked().map_err(|error| error.to_string())
+        let town = self.joined(if self.value(Region)?.is_some() {
+            &[City, Region, PostalCode]
+        } else {
+            &[PostalCode, City]
+        })?;
+        let lines: Vec<String> =
+            [street, town, self.joined(&[Country])?].into_iter().filter(|line| !line.is_empty()).collect();
+        let contacts =
+            vec![ContactPerson { name: owned(Contact)?, email: owned(Email)?, phone: owned(Phone)? }];
+        AccountDetails {
+            account_number: None,
+            address: Some(lines.join("\n")),
+            contacts,
+            notes: owned(Notes)?,
+        }
+        .checked()
+        .map_err(|error| error.to_string())
     }
 
     /// The latest meter, and whether the rows have earlier ones.
@@ -144,8 +163,13 @@ impl<'a> RowGroup<'a> {
             meters.extend(meter_of(row, dates).map_err(|why| self.at(row, why))?.map(|meter| (meter, row)));
         }
         let Some((latest, row)) = meters.iter().max_by_key(|it| it.0.at_ms) else { return Ok((None, false)) };
-        if let Some((_, other)) = meters.iter().find(|it| it.0.at_ms == latest.at_ms && !it.0.is_same(latest)) {
-            return Err(format!("{} and {} give the machine different meters for one time: keep one", other.place(), row.place()));
+        if let Some((_, other)) = meters.iter().find(|it| it.0.at_ms == latest.at_ms && !it.0.is_same(latest))
+        {
+            return Err(format!(
+                "{} and {} give the machine different meters for one time: keep one",
+                other.place(),
+                row.place()
+            ));
         }
         Ok((Some(*latest), meters.iter().any(|it| !it.0.is_same(latest))))
     }
@@ -162,22 +186,35 @@ impl MeterDates<'_> {
     /// A date that ends with its year as year-month-day, if the user has chosen an order.
     fn reordered(&self, text: &str) -> Option<String> {
         let (order, (day, time)) = (self.order?, text.split_once(' ').unwrap_or((text, "")));
-        let parts: Vec<u16> = day.trim_end_matches(',').split(['/', '-', '.']).map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let parts: Vec<u16> = day
+            .trim_end_matches(',')
+            .split(['/', '-', '.'])
+            .map(|part| part.parse().ok())
+            .collect::<Option<_>>()?;
         let [first @ ..=31, second, year] = parts[..] else { return None };
-        let (month, day) = if order == ImportDateOrder::MonthFirst { (first, second) } else { (second, first) };
+        let (month, day) =
+            if order == ImportDateOrder::MonthFirst { (first, second) } else { (second, first) };
         Some(format!("{}-{month:02}-{day:02} {time}", if year < 100 { year + 2000 } else { year }))
     }
 
     /// The day and the time. A day alone means its noon, as for typed meters.
     fn parse(&self, text: &str) -> Result<(Date, Millis), String> {
         let at = match parse_date(self.reordered(text).as_deref().unwrap_or(text)) {
-            Ok(DateInput::Local(local)) if local.time() == Time::midnight() => Millis(period::midnight(local.date(), self.zone).0 + DAY_MS / 2),
+            Ok(DateInput::Local(local)) if local.time() == Time::midnight() => {
+                Millis(period::midnight(local.date(), self.zone).0 + DAY_MS / 2)
+            }
             Ok(exact @ (DateInput::Local(_) | DateInput::Instant(_))) => exact.start(self.zone, self.now),
-            _ => return Err(format!("the meter date `{text}` is not a clear day: write it as in 2026-06-01, or choose the date order")),
+            _ => {
+                return Err(format!(
+                    "the meter date `{text}` is not a clear day: write it as in 2026-06-01, or choose the date order"
+                ));
+            }
         };
         let day = period::local(at, self.zone).date();
         if day > period::local(self.now, self.zone).date() || day.year() < FIRST_YEAR {
-            return Err(format!("the meter date `{text}` is in the future or before {FIRST_YEAR}: correct it"));
+            return Err(format!(
+                "the meter date `{text}` is in the future or before {FIRST_YEAR}: correct it"
+            ));
         }
         Ok((day, at.min(self.now)))
     }
@@ -194,8 +231,13 @@ fn meter_of(row: &SheetRow, dates: &MeterDates<'_>) -> Result<Option<OpeningMete
         (None, None, None) => return Ok(None),
         (Some(total), ..) => total,
         (None, Some(mono), Some(color)) => mono + color,
-        (None, ..) => return Err("the meter is incomplete: enter the total, or both monochrome and colour".to_owned()),
+        (None, ..) => {
+            return Err("the meter is incomplete: enter the total, or both monochrome and colour".to_owned());
+        }
     };
-    let (day, at) = dates.parse(row.value(SheetColumn::MeterDate)?.ok_or("the meter has no date: enter it in a column `Meter Date`")?)?;
+    let (day, at) = dates.parse(
+        row.value(SheetColumn::MeterDate)?
+            .ok_or("the meter has no date: enter it in a column `Meter Date`")?,
+    )?;
     Ok(Some(OpeningMeter { day, at_ms: at.0.cast_signed(), total, mono, color }))
 }

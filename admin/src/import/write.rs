@@ -37,7 +37,10 @@ async fn insert_all<T: Sync>(
     // The rest is written singly, so that the connection caches two statements for a table.
     let (whole, rest) = rows.split_at(rows.len() - rows.len() % ROWS_PER_STATEMENT);
     for rows in whole.chunks(ROWS_PER_STATEMENT).chain(rest.chunks(1)) {
-        let sql = format!("INSERT INTO {into} VALUES {} {on_conflict}", value_rows(rows.len(), 0, into.split(',').count()));
+        let sql = format!(
+            "INSERT INTO {into} VALUES {} {on_conflict}",
+            value_rows(rows.len(), 0, into.split(',').count())
+        );
         let insert = rows.iter().fold(sqlx::query(AssertSqlSafe(sql)), &bind);
         insert.execute(&mut **tx).await?;
     }
@@ -45,7 +48,12 @@ async fn insert_all<T: Sync>(
 }
 
 /// The caller holds the billing lock and those of the sites.
-pub(super) async fn write(store: &AdminStore, tx: &mut Transaction<'_, Any>, plan: &mut ImportPlan, now: Millis) -> Result<(), ActionError> {
+pub(super) async fn write(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    plan: &mut ImportPlan,
+    now: Millis,
+) -> Result<(), ActionError> {
     let mut customers = Vec::new();
     for customer in &plan.places.customers {
         let key = match customer.key {
@@ -55,7 +63,17 @@ pub(super) async fn write(store: &AdminStore, tx: &mut Transaction<'_, Any>, pla
         if customer.has_new_details {
             DetailsOwner::Customer.write(tx, key, &customer.details).await?;
             let concerns = &CustomerScope::one(key);
-            store.audit_in(tx, AuditEvent { action: "customer.details", target: &customer.name, detail: "imported", concerns }).await?;
+            store
+                .audit_in(
+                    tx,
+                    AuditEvent {
+                        action: "customer.details",
+                        target: &customer.name,
+                        detail: "imported",
+                        concerns,
+                    },
+                )
+                .await?;
         }
         customers.push((key, customer.name.as_str()));
     }
@@ -64,7 +82,9 @@ pub(super) async fn write(store: &AdminStore, tx: &mut Transaction<'_, Any>, pla
     for (index, site) in plan.places.sites.iter().enumerate() {
         let key = match site.key {
             Some(key) => key,
-            None => sites::add_site_without_code(store, tx, &site.name, customers[site.customer], now).await?,
+            None => {
+                sites::add_site_without_code(store, tx, &site.name, customers[site.customer], now).await?
+            }
         };
         if site.has_new_details {
             DetailsOwner::Site.write(tx, key, &site.details).await?;
@@ -80,12 +100,21 @@ pub(super) async fn write(store: &AdminStore, tx: &mut Transaction<'_, Any>, pla
     Ok(())
 }
 
-async fn write_machines(store: &AdminStore, tx: &mut Transaction<'_, Any>, site: i64, machines: &[PlannedMachine], now: Millis) -> Result<(), AdminStoreError> {
+async fn write_machines(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    machines: &[PlannedMachine],
+    now: Millis,
+) -> Result<(), AdminStoreError> {
     let mut lines = Vec::new();
     for machine in machines {
         let (registration, id) = match machine.device.clone() {
             Some(device) => device,
-            None => (site, format!("{MANUAL_ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?)),
+            None => (
+                site,
+                format!("{MANUAL_ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?),
+            ),
         };
         lines.push(EquipmentLine::target(registration, id, machine.serial.clone()));
     }
@@ -99,9 +128,17 @@ async fn write_machines(store: &AdminStore, tx: &mut Transaction<'_, Any>, site:
             clear_opening(tx, line).await?;
         }
     }
-    let into = ("manual_devices (site, id, serial, folded, model)", "ON CONFLICT (site, id) DO UPDATE SET model = excluded.model");
+    let into = (
+        "manual_devices (site, id, serial, folded, model)",
+        "ON CONFLICT (site, id) DO UPDATE SET model = excluded.model",
+    );
     insert_all(tx, into, &manual, |insert, (machine, line)| {
-        insert.bind(line.site_key).bind(line.device.clone()).bind(machine.serial.clone()).bind(fold_case(&machine.serial)).bind(machine.title.as_deref().map(str::to_owned))
+        insert
+            .bind(line.site_key)
+            .bind(line.device.clone())
+            .bind(machine.serial.clone())
+            .bind(fold_case(&machine.serial))
+            .bind(machine.title.as_deref().map(str::to_owned))
     })
     .await?;
     write_edits(store, tx, &edits, "equipment.import").await?;
@@ -111,8 +148,19 @@ async fn write_machines(store: &AdminStore, tx: &mut Transaction<'_, Any>, site:
     );
     let (by, now_ms) = (format!("import by {}", strip_nul(store.actor())), int(now.0)?);
     insert_all(tx, into, &meters, |insert, (meter, line)| {
-        let insert = insert.bind(line.site_key).bind(line.device.clone()).bind(meter.day.to_string()).bind(meter.at_ms);
-        insert.bind(meter.total).bind(meter.mono).bind(meter.color).bind(by.clone()).bind(now_ms).bind(0_i64).bind(1_i64)
+        let insert = insert
+            .bind(line.site_key)
+            .bind(line.device.clone())
+            .bind(meter.day.to_string())
+            .bind(meter.at_ms);
+        insert
+            .bind(meter.total)
+            .bind(meter.mono)
+            .bind(meter.color)
+            .bind(by.clone())
+            .bind(now_ms)
+            .bind(0_i64)
+            .bind(1_i64)
     })
     .await?;
     let into = (
@@ -120,7 +168,11 @@ async fn write_machines(store: &AdminStore, tx: &mut Transaction<'_, Any>, site:
         "ON CONFLICT (site, serial_key) DO UPDATE SET address = coalesce(excluded.address, imported_machines.address)",
     );
     insert_all(tx, into, machines, |insert, machine| {
-        insert.bind(site).bind(serial_key(&machine.serial)).bind(machine.serial.clone()).bind(machine.address.map(|it| it.to_string()))
+        insert
+            .bind(site)
+            .bind(serial_key(&machine.serial))
+            .bind(machine.serial.clone())
+            .bind(machine.address.map(|it| it.to_string()))
     })
     .await?;
     let mut detail = counted(&(machines.len() as u64), "machine");
@@ -132,7 +184,10 @@ async fn write_machines(store: &AdminStore, tx: &mut Transaction<'_, Any>, site:
 
 /// Removes a device's opening meter, and the end of its last bill. The plan has checked that its bills had no pages.
 async fn clear_opening(tx: &mut Transaction<'_, Any>, line: &EquipmentLine) -> Result<(), sqlx::Error> {
-    for statement in ["DELETE FROM typed_meters WHERE site = $1 AND device = $2 AND opening = 1", "DELETE FROM billed WHERE site = $1 AND device = $2"] {
+    for statement in [
+        "DELETE FROM typed_meters WHERE site = $1 AND device = $2 AND opening = 1",
+        "DELETE FROM billed WHERE site = $1 AND device = $2",
+    ] {
         sqlx::query(statement).bind(line.site_key).bind(&line.device).execute(&mut **tx).await?;
     }
     mark_stale(tx, line.site_key, &line.device, 0).await

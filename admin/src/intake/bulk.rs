@@ -9,11 +9,11 @@ use quire_proto::id::Millis;
 use quire_proto::store::{ReadingRow, Tally};
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
-use crate::store::reading_bases::put_bases;
 use crate::database::{int, uint, union_all, value_rows};
 use crate::intake::device::{DeviceUpdate, SiteReading, put_devices};
 use crate::intake::{history, identity, month_ends};
 use crate::model::{LinkError, tally};
+use crate::store::reading_bases::put_bases;
 
 /// Rows in one statement. More gain nothing, because SQLite looks up each named parameter in a list.
 pub(super) const GROUP_SIZE: usize = 16;
@@ -86,7 +86,8 @@ pub(super) async fn add_readings(
     let mut insert =
         sqlx::query(AssertSqlSafe(sql)).bind(target.cluster_id).bind(target.site).bind(int(target.now.0)?);
     let whole: Vec<&[u8]> = readings.iter().map(|(_, row, _)| row.reading.as_ref()).collect();
-    for ((seq, row, tally), (values, base)) in readings.iter().zip(put_bases(tx, target.site, &whole).await?) {
+    for ((seq, row, tally), (values, base)) in readings.iter().zip(put_bases(tx, target.site, &whole).await?)
+    {
         insert = insert
             .bind(&row.id)
             .bind(int(*seq)?)
@@ -141,7 +142,9 @@ fn advance(known: &[StoredDevice], fact: &SiteReading, now: Millis) -> Option<Ad
         None => (None, Vec::new(), true),
         Some(device) => {
             let last = tally::decode(device.tally.as_deref()?);
-            if at_ms <= uint(device.metered_at_ms).max(last.at_ms) || identity::is_other_agent(&device.reading, fact) {
+            if at_ms <= uint(device.metered_at_ms).max(last.at_ms)
+                || identity::is_other_agent(&device.reading, fact)
+            {
                 return None;
             }
             (Some(last), tally::decode_meters(&device.meters), device.expired_at_ms > 0)

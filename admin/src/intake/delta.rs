@@ -6,12 +6,12 @@ use quire_proto::delta::{self, MAX_BASE_BYTES, MAX_DELTA_ENTRIES};
 use quire_proto::store::ReadingRow;
 use quire_proto::upstream::DeltaBatch;
 
-use crate::model::packed_reading::unpack;
 use crate::database::{int, uint, union_all};
 use crate::intake::bulk::GROUP_SIZE;
 use crate::intake::entry::MAX_TEXT_BYTES;
 use crate::model::LinkError;
 use crate::model::error::malformed;
+use crate::model::packed_reading::unpack;
 use crate::store::AdminStore;
 
 /// The query cuts a packed reading off here. A condition on its length would make the view assemble it twice.

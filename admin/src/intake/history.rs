@@ -15,11 +15,11 @@ use quire_proto::id::Millis;
 use quire_proto::reading::Reading;
 use sqlx::{Any, Transaction};
 
-use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, int, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::identity;
 use crate::model::LinkError;
+use crate::model::packed_reading::unpack;
 use crate::model::period::{self, DAY_MS, Period};
 use crate::store::AdminStore;
 use crate::store::sites::lock_cluster;

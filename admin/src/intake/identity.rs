@@ -15,7 +15,6 @@ use quire_proto::reading::Status;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::model::packed_reading::unpack;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::merges;
 use crate::billing::typed_meters::metered_device;
@@ -24,6 +23,7 @@ use crate::intake::device::{SiteReading, put_device};
 use crate::intake::tallies;
 use crate::model::device::host_and_sort_key;
 use crate::model::error::malformed;
+use crate::model::packed_reading::unpack;
 use crate::model::{ActionError, LinkError, tally};
 use crate::privacy::faces;
 use crate::store::AdminStore;

@@ -4,12 +4,12 @@ use quire_proto::id::Millis;
 use quire_proto::store::{ReadingRow, Tally};
 use sqlx::{Any, Transaction};
 
-use crate::model::packed_reading::unpack;
 use crate::database::{int, uint};
 use crate::intake::bulk::{self, IntakeTarget, StoredDevice};
 use crate::intake::device::{SiteReading, put_device};
 use crate::intake::entry::BatchEntry;
 use crate::intake::{history, identity, month_ends, tallies};
+use crate::model::packed_reading::unpack;
 use crate::model::{LinkError, tally};
 use crate::privacy::faces;
 

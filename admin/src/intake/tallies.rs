@@ -7,11 +7,11 @@ use quire_proto::convert;
 use quire_proto::store::{Meter, Tally};
 use sqlx::{Any, Transaction};
 
-use crate::model::packed_reading::unpack;
 use crate::database::{int, strip_nul, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::month_ends;
 use crate::model::LinkError;
+use crate::model::packed_reading::unpack;
 use crate::model::tally::{advance, interpolate};
 use crate::store::tallies::neighbours;
 

@@ -52,7 +52,9 @@ impl PendingJob {
     /// The job as this site is to get it, or the reason why it cannot.
     fn into_wire(self, site: &JobAvailability, server_key: &ServerJobKey) -> Result<Job, String> {
         if self.lapsed != 0 {
-            return Err("cancelled, because its creator no longer has access to the site: send it again".to_owned());
+            return Err(
+                "cancelled, because its creator no longer has access to the site: send it again".to_owned()
+            );
         }
         let kind = JobKind::from_row(&self.kind, self.argument, self.options.as_deref())
             .ok_or("this Web Admin does not know the job: a later release created it")?;

@@ -241,7 +241,11 @@ impl JobKind {
             JobKind::Settings(update) => job::What::SettingsToml(update.text),
             JobKind::Script(source) => job::What::ScriptSource(source),
             JobKind::Address(url) => job::What::Address(url),
-            JobKind::Update(version) => job::What::Update(UpdateJob { cancel: version.is_none(), version: version.unwrap_or_default(), manifests: Vec::new() }),
+            JobKind::Update(version) => job::What::Update(UpdateJob {
+                cancel: version.is_none(),
+                version: version.unwrap_or_default(),
+                manifests: Vec::new(),
+            }),
             JobKind::Bundle => job::What::Bundle(true),
             JobKind::ServiceMode(on) => job::What::ServiceMode(on),
             JobKind::Segment(SegmentChoice { segment, zone, decision, confirm_large }) => {

@@ -8,10 +8,10 @@ use serde::Serialize;
 use sqlx::{Any, AnyPool, Transaction};
 use utoipa::ToSchema;
 
-use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::JobKind;
 use crate::model::error::malformed;
+use crate::model::packed_reading::unpack;
 use crate::model::{LinkError, format_time};
 use crate::secret;
 use crate::store::AdminStore;

@@ -11,8 +11,17 @@ use crate::secret;
 use crate::store::AdminStore;
 
 /// Adds a job that updates a site to `version`, or without one cancels its update. Returns its id.
-pub(crate) async fn queue_update(store: &AdminStore, tx: &mut Transaction<'_, Any>, site: i64, version: Option<&str>, now: Millis) -> Result<String, AdminStoreError> {
-    let (id, kind) = (secret::random_word(16).map_err(AdminStoreError::Random)?, JobKind::Update(version.map(str::to_owned)));
+pub(crate) async fn queue_update(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    version: Option<&str>,
+    now: Millis,
+) -> Result<String, AdminStoreError> {
+    let (id, kind) = (
+        secret::random_word(16).map_err(AdminStoreError::Random)?,
+        JobKind::Update(version.map(str::to_owned)),
+    );
     sqlx::query(
         "INSERT INTO jobs (id, site, kind, argument, state, created_at_ms, created_by)
          SELECT $1, key, $2, $3, 'pending', $4, $5 FROM sites WHERE key = $6 AND revoked_at_ms IS NULL",
@@ -30,7 +39,13 @@ pub(crate) async fn queue_update(store: &AdminStore, tx: &mut Transaction<'_, An
 }
 
 /// Cancels an update job that the site has not seen, or else tells the site to cancel the update.
-pub(crate) async fn withdraw_update(store: &AdminStore, tx: &mut Transaction<'_, Any>, site: i64, id: &str, now: Millis) -> Result<(), AdminStoreError> {
+pub(crate) async fn withdraw_update(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    id: &str,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
     let cancel = sqlx::query(
         "UPDATE jobs SET state = 'failed', detail = 'cancelled by the roll-out', closed_at_ms = $1
          WHERE id = $2 AND closed_at_ms IS NULL AND sent_at_ms IS NULL",
@@ -45,10 +60,17 @@ pub(crate) async fn withdraw_update(store: &AdminStore, tx: &mut Transaction<'_,
 pub(super) async fn attach_manifests(store: &AdminStore, jobs: &mut [Job]) -> Result<(), AdminStoreError> {
     for job in jobs {
         let Some(job::What::Update(update)) = &mut job.what else { continue };
-        let rows = sqlx::query_as("SELECT platform, manifest, signature FROM releases WHERE version = $1 ORDER BY platform");
-        let rows: Vec<(String, Vec<u8>, Vec<u8>)> = rows.bind(&update.version).fetch_all(&store.streams).await?;
+        let rows = sqlx::query_as(
+            "SELECT platform, manifest, signature FROM releases WHERE version = $1 ORDER BY platform",
+        );
+        let rows: Vec<(String, Vec<u8>, Vec<u8>)> =
+            rows.bind(&update.version).fetch_all(&store.streams).await?;
         for (platform, manifest, signature) in rows {
-            update.manifests.push(JobManifest { platform, manifest: manifest.into(), signature: signature.into() });
+            update.manifests.push(JobManifest {
+                platform,
+                manifest: manifest.into(),
+                signature: signature.into(),
+            });
         }
     }
     Ok(())

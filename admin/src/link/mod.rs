@@ -29,8 +29,8 @@ use std::time::Duration;
 use prost::bytes::Bytes;
 use quire_proto::WIRE_VERSION;
 use quire_proto::upstream::{
-    Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, ReleaseChunk, ReleaseRequest, Resend, SignRequest,
-    Signed, ToSite, from_site, link_server, to_site,
+    Batch, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused, ReleaseChunk,
+    ReleaseRequest, Resend, SignRequest, Signed, ToSite, from_site, link_server, to_site,
 };
 use tokio::sync::{Notify, OnceCell, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;

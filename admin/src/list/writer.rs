@@ -114,7 +114,10 @@ pub(crate) fn cell(value: &Value) -> String {
 /// Replaces control characters, so that a device's text cannot steer the terminal, and joins lines.
 fn sanitize_cell(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    quire_proto::text::strip_bidi(&lines.join("; ")).chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    quire_proto::text::strip_bidi(&lines.join("; "))
+        .chars()
+        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
+        .collect()
 }
 
 /// True when the reader of stdout went away, as `head` does: no failure of ours.

@@ -116,8 +116,10 @@ mod tests {
     #[test]
     fn readings_that_differ_in_values_share_their_base() {
         let [one, other] = [(9, "Ready"), (70_000, "Sleep")].map(|(total, display)| {
-            let mut reading = quire_proto::reading::Reading { display: Some(display.to_owned()), ..Default::default() };
-            (reading.counters.total, reading.facts.model) = (Some(total), Some("A model with a long name".to_owned()));
+            let mut reading =
+                quire_proto::reading::Reading { display: Some(display.to_owned()), ..Default::default() };
+            (reading.counters.total, reading.facts.model) =
+                (Some(total), Some("A model with a long name".to_owned()));
             pack(&quire_proto::convert::encode(&reading))
         });
         assert_eq!((one.base, other.values.len()), (other.base, 12));

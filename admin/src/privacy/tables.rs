@@ -11,12 +11,12 @@ use quire_proto::convert;
 use quire_proto::store::{AlertNews, OutboxEntry, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::store::reading_bases::{delete_unused_bases, rewrite_reading};
-use crate::model::packed_reading::unpack;
 use crate::data_dir::bundle_file_name;
 use crate::database::{AdminStoreError, search_text, strip_nul};
 use crate::model::device::{device_search_text, host_and_sort_key};
+use crate::model::packed_reading::unpack;
 use crate::privacy::{faces, jobs};
+use crate::store::reading_bases::{delete_unused_bases, rewrite_reading};
 use crate::{alerts, supplies};
 
 /// Rows that one transaction examines.

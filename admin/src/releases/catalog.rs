@@ -94,10 +94,17 @@ fn is_expired(manifest: &ReleaseManifest, now: Millis) -> bool {
 }
 
 /// The manifests of one version or of all, newest first.
-pub(crate) async fn stored_releases(store: &AdminStore, version: Option<&str>, now: Millis) -> Result<Vec<StoredRelease>, AdminStoreError> {
-    let rows = sqlx::query_as("SELECT manifest, signature, added_at_ms FROM releases WHERE $1 IS NULL OR version = $1 ORDER BY platform");
+pub(crate) async fn stored_releases(
+    store: &AdminStore,
+    version: Option<&str>,
+    now: Millis,
+) -> Result<Vec<StoredRelease>, AdminStoreError> {
+    let rows = sqlx::query_as(
+        "SELECT manifest, signature, added_at_ms FROM releases WHERE $1 IS NULL OR version = $1 ORDER BY platform",
+    );
     let rows: Vec<(Vec<u8>, Vec<u8>, i64)> = rows.bind(version.map(strip_nul)).fetch_all(&store.read).await?;
-    let is_there = |file: &ReleaseFile| file_path(&store.dir, file).metadata().is_ok_and(|it| it.len() == file.length);
+    let is_there =
+        |file: &ReleaseFile| file_path(&store.dir, file).metadata().is_ok_and(|it| it.len() == file.length);
     let parse = |(manifest, signature, added_at_ms)| {
         let manifest = SignedManifest { manifest, signature }.parse().ok()?;
         let has_files = manifest.files().all(is_there);
@@ -109,12 +116,21 @@ pub(crate) async fn stored_releases(store: &AdminStore, version: Option<&str>, n
 }
 
 /// All releases, newest first.
-pub(crate) async fn release_lines(store: &AdminStore, now: Millis) -> Result<Vec<ReleaseLine>, AdminStoreError> {
+pub(crate) async fn release_lines(
+    store: &AdminStore,
+    now: Millis,
+) -> Result<Vec<ReleaseLine>, AdminStoreError> {
     Ok(stored_releases(store, None, now).await?.iter().map(StoredRelease::line).collect())
 }
 
 /// Writes an audit entry about a release or its roll-out.
-pub(super) async fn audit(store: &AdminStore, tx: &mut Transaction<'_, Any>, action: &str, version: &str, detail: &str) -> Result<(), AdminStoreError> {
+pub(super) async fn audit(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    action: &str,
+    version: &str,
+    detail: &str,
+) -> Result<(), AdminStoreError> {
     store.audit_in(tx, AuditEvent { action, target: version, detail, concerns: &CustomerScope::All }).await
 }
 
@@ -123,19 +139,30 @@ pub(super) async fn audit(store: &AdminStore, tx: &mut Transaction<'_, Any>, act
 ///
 /// # Errors
 /// For a manifest or file that is damaged, expired or differs from the stored one, and when the disk or the store fails.
-pub async fn add_release(store: &AdminStore, directory: &Path, now: Millis) -> anyhow::Result<Vec<ReleaseManifest>> {
+pub async fn add_release(
+    store: &AdminStore,
+    directory: &Path,
+    now: Millis,
+) -> anyhow::Result<Vec<ReleaseManifest>> {
     let releases = read_directory(directory)?;
     for DirectoryRelease { manifest, .. } in &releases {
         let ReleaseManifest { version, platform, expires, .. } = manifest;
-        ensure!(!is_expired(manifest, now), "release {version} for {platform} expired at {expires}: get a new manifest from its publisher");
+        ensure!(
+            !is_expired(manifest, now),
+            "release {version} for {platform} expired at {expires}: get a new manifest from its publisher"
+        );
         let known = stored_releases(store, Some(&version.to_string()), now).await?;
         ensure!(
-            known.iter().all(|known| known.manifest.platform != *platform || known.manifest.files().eq(manifest.files())),
+            known
+                .iter()
+                .all(|known| known.manifest.platform != *platform
+                    || known.manifest.files().eq(manifest.files())),
             "release {version} for {platform} is stored with other files: give the new build its own version, or run `release remove {version}` first"
         );
     }
     for file in releases.iter().flat_map(|release| release.manifest.files()) {
-        copy_file(directory, &store.dir, file).with_context(|| format!("copy {} to {}", file.name, store.dir.join(FOLDER).display()))?;
+        copy_file(directory, &store.dir, file)
+            .with_context(|| format!("copy {} to {}", file.name, store.dir.join(FOLDER).display()))?;
     }
     let mut tx = store.begin().await?;
     for DirectoryRelease { signed, manifest } in &releases {
@@ -151,7 +178,14 @@ pub async fn add_release(store: &AdminStore, directory: &Path, now: Millis) -> a
         .bind(int(now.0)?)
         .execute(&mut *tx)
         .await?;
-        audit(store, &mut tx, "release.add", &version, &format!("{}, signed by {}", manifest.platform, manifest.publisher)).await?;
+        audit(
+            store,
+            &mut tx,
+            "release.add",
+            &version,
+            &format!("{}, signed by {}", manifest.platform, manifest.publisher),
+        )
+        .await?;
     }
     tx.commit().await?;
     store.notify_changed();
@@ -188,7 +222,8 @@ pub(crate) async fn remove_release(store: &AdminStore, version: &str, now: Milli
     let kept = stored_releases(store, None, now).await?;
     for file in removed.iter().flat_map(|release| release.manifest.files()) {
         let path = file_path(&store.dir, file);
-        if path.exists() && kept.iter().flat_map(|it| it.manifest.files()).all(|it| it.sha256 != file.sha256) {
+        if path.exists() && kept.iter().flat_map(|it| it.manifest.files()).all(|it| it.sha256 != file.sha256)
+        {
             fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
         }
     }
@@ -196,12 +231,21 @@ pub(crate) async fn remove_release(store: &AdminStore, version: &str, now: Milli
 }
 
 /// Answers a site's request for a part of a release's program.
-pub(crate) async fn read_chunk(store: &AdminStore, request: &ReleaseRequest) -> Result<ReleaseChunk, AdminStoreError> {
+pub(crate) async fn read_chunk(
+    store: &AdminStore,
+    request: &ReleaseRequest,
+) -> Result<ReleaseChunk, AdminStoreError> {
     let (offset, length) = (request.offset, request.length.min(MAX_CHUNK_BYTES));
     let refuse = |why: &str| Ok(ReleaseChunk { offset, error: why.to_owned(), ..ReleaseChunk::default() });
     let row = sqlx::query_as("SELECT manifest, signature FROM releases WHERE version = $1 AND platform = $2");
-    let row: Option<(Vec<u8>, Vec<u8>)> = row.bind(strip_nul(&request.version)).bind(strip_nul(&request.platform)).fetch_optional(&store.streams).await?;
-    let Some(manifest) = row.and_then(|(manifest, signature)| SignedManifest { manifest, signature }.parse().ok()) else {
+    let row: Option<(Vec<u8>, Vec<u8>)> = row
+        .bind(strip_nul(&request.version))
+        .bind(strip_nul(&request.platform))
+        .fetch_optional(&store.streams)
+        .await?;
+    let Some(manifest) =
+        row.and_then(|(manifest, signature)| SignedManifest { manifest, signature }.parse().ok())
+    else {
         return refuse("the Web Admin does not have this release");
     };
     if offset >= manifest.program.length {

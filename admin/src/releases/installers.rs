@@ -29,7 +29,10 @@ impl OfferedInstaller {
 
 /// The releases that may be installed, best first: a release whose roll-out is unfinished comes last, and one that stopped
 /// its roll-out is left out.
-pub(crate) async fn installable(store: &AdminStore, now: Millis) -> Result<Vec<StoredRelease>, AdminStoreError> {
+pub(crate) async fn installable(
+    store: &AdminStore,
+    now: Millis,
+) -> Result<Vec<StoredRelease>, AdminStoreError> {
     let unfinished = sqlx::query_as(
         "SELECT version, stopped_by FROM rollouts
          WHERE state <> 'done' AND number IN (SELECT max(number) FROM rollouts GROUP BY version)",
@@ -46,10 +49,17 @@ pub(crate) async fn installable(store: &AdminStore, now: Millis) -> Result<Vec<S
 }
 
 /// The best package for each system. The files are served below `downloads`.
-pub(crate) async fn offered_installers(store: &AdminStore, downloads: &str, connect: &EnrollmentString, now: Millis) -> Result<Vec<OfferedInstaller>, ActionError> {
+pub(crate) async fn offered_installers(
+    store: &AdminStore,
+    downloads: &str,
+    connect: &EnrollmentString,
+    now: Millis,
+) -> Result<Vec<OfferedInstaller>, ActionError> {
     // The URL can come from a request's Host header.
     if !downloads.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_[]".contains(&byte)) {
-        return Err(ActionError::Invalid("the Web Admin's address is not a plain URL: start it with --console-url".to_owned()));
+        return Err(ActionError::Invalid(
+            "the Web Admin's address is not a plain URL: start it with --console-url".to_owned(),
+        ));
     }
     let releases = installable(store, now).await?;
     let offer = |(platform, is_windows): (&str, bool)| {
@@ -58,7 +68,14 @@ pub(crate) async fn offered_installers(store: &AdminStore, downloads: &str, conn
         let url = format!("{downloads}/{}", file.name);
         let write = if is_windows { powershell_command } else { shell_command };
         let command = write(&url, &file.sha256, publisher, connect);
-        Some(OfferedInstaller { is_windows, version: manifest.version.clone(), publisher, file, url, command })
+        Some(OfferedInstaller {
+            is_windows,
+            version: manifest.version.clone(),
+            publisher,
+            file,
+            url,
+            command,
+        })
     };
     Ok([("x86_64-linux", false), ("x86_64-windows", true)].into_iter().filter_map(offer).collect())
 }
@@ -68,7 +85,9 @@ fn shell_command(url: &str, sha256: &str, key: PublisherKey, connect: &Enrollmen
     let steps: [&str; 8] = [
         r#"s=$([ "$(id -u)" = 0 ] || echo sudo)"#,
         r#"d=$(mktemp -d) && trap 'rm -rf "$d"' EXIT && chmod 755 "$d" && cd "$d""#,
-        &format!(r#"u='{url}' && if command -v curl >/dev/null; then curl -fsSo quire.deb "$u"; else wget -O quire.deb "$u"; fi"#),
+        &format!(
+            r#"u='{url}' && if command -v curl >/dev/null; then curl -fsSo quire.deb "$u"; else wget -O quire.deb "$u"; fi"#
+        ),
         &format!("echo '{sha256} *quire.deb' | sha256sum -c"),
         "$s apt-get install -y ./quire.deb",
         &format!("$s quire-updater enable --key {key}"),
@@ -86,9 +105,13 @@ fn powershell_command(url: &str, sha256: &str, key: PublisherKey, connect: &Enro
         $m = Join-Path $d quire.msi; $c = Join-Path $d connect.txt";
     let steps: [&str; 6] = [
         &format!("Invoke-WebRequest -UseBasicParsing '{url}' -OutFile $m"),
-        &format!("if ((Get-FileHash $m).Hash -ne '{sha256}') {{ throw 'The download has a wrong checksum.' }}"),
+        &format!(
+            "if ((Get-FileHash $m).Hash -ne '{sha256}') {{ throw 'The download has a wrong checksum.' }}"
+        ),
         &format!("Set-Content $c '{connect}'"),
-        &format!(r#"$p = Start-Process msiexec -Wait -PassThru -ArgumentList "/i `"$m`" /qn /norestart PUBLISHER={key} ENROLL=`"@$c`"""#),
+        &format!(
+            r#"$p = Start-Process msiexec -Wait -PassThru -ArgumentList "/i `"$m`" /qn /norestart PUBLISHER={key} ENROLL=`"@$c`"""#
+        ),
         r#"if ($p.ExitCode -notin 0,3010) { throw "Installation failed ($($p.ExitCode)). Run PowerShell as administrator, and see $env:ProgramData\Quire\logs" }"#,
         "'Quire is installed.'",
     ];

@@ -46,12 +46,18 @@ impl WorkbookScan {
             let name = part.name().map_err(not_a_workbook)?.to_lowercase();
             let mut part = part.take(left);
             if !scan.add_part(&name, &mut part) {
-                return Err("the workbook has too many texts or formats, or too large a cell: save the sheet as CSV".to_owned());
+                return Err(
+                    "the workbook has too many texts or formats, or too large a cell: save the sheet as CSV"
+                        .to_owned(),
+                );
             }
             io::copy(&mut part, &mut io::sink()).map_err(not_a_workbook)?;
             left = part.limit();
             if left == 0 {
-                return Err(format!("the workbook unpacks to more than {} MB: save the sheet as CSV", MAX_UNPACKED_BYTES >> 20));
+                return Err(format!(
+                    "the workbook unpacks to more than {} MB: save the sheet as CSV",
+                    MAX_UNPACKED_BYTES >> 20
+                ));
             }
         }
         Ok(scan)
@@ -85,17 +91,21 @@ impl WorkbookScan {
                     open_tags.push(bytes);
                     let local = tag.local_name();
                     let local: &str = local.as_ref();
-                    self.held_bytes += bytes + match local {
-                        "si" => STRING_BYTES,
-                        // A format has a copy of its font's name and of its number format.
-                        "xf" => FORMAT_BYTES + 2 * longest_name,
-                        "sheet" | "definedName" | "Relationship" | "mergeCell" | "font" | "fill" | "border" | "numFmt" => ELEMENT_BYTES + bytes,
-                        _ => 0,
-                    };
+                    self.held_bytes += bytes
+                        + match local {
+                            "si" => STRING_BYTES,
+                            // A format has a copy of its font's name and of its number format.
+                            "xf" => FORMAT_BYTES + 2 * longest_name,
+                            "sheet" | "definedName" | "Relationship" | "mergeCell" | "font" | "fill"
+                            | "border" | "numFmt" => ELEMENT_BYTES + bytes,
+                            _ => 0,
+                        };
                     match local {
                         "c" => is_text_cell = tag.contains("t=\"str\""),
                         "f" => lacks_result = !is_text_cell,
-                        _ if is_styles && !matches!(local, "styleSheet" | "xf") => longest_name = bytes.max(longest_name),
+                        _ if is_styles && !matches!(local, "styleSheet" | "xf") => {
+                            longest_name = bytes.max(longest_name)
+                        }
                         _ => {}
                     }
                     if item.is_empty() && matches!(local, "si" | "is" | "v" | "f" | "definedName") {

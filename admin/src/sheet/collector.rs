@@ -7,7 +7,10 @@ use quire_proto::input::{fold_word, normalize_name};
 use quire_web::grouped;
 
 use crate::sheet::headings::is_second_choice;
-use crate::sheet::{MAX_SHEET_BYTES, SheetColumn, SheetHeading, SheetRefusal, SheetRow, SheetRules, SheetTable, Spreadsheet, mark, of_sheet, place};
+use crate::sheet::{
+    MAX_SHEET_BYTES, SheetColumn, SheetHeading, SheetRefusal, SheetRow, SheetRules, SheetTable, Spreadsheet,
+    mark, of_sheet, place,
+};
 
 /// Limit on the rows that have a value.
 const MAX_ROWS: u64 = 200_000;
@@ -21,8 +24,10 @@ const MAX_TITLE_ROWS: usize = 50;
 const MAX_NOTES_BYTES: usize = 8_000;
 const MAX_CELL_BYTES: usize = 800;
 
-const TOO_WIDE: &str = "the row has more cells than the header: put quotes around text that contains the delimiter";
-const UNKNOWN_TABLE: &str = "the row is in a further table, whose header is not understood: correct its headings";
+const TOO_WIDE: &str =
+    "the row has more cells than the header: put quotes around text that contains the delimiter";
+const UNKNOWN_TABLE: &str =
+    "the row is in a further table, whose header is not understood: correct its headings";
 
 /// The marked cells of a row that are not empty, by their index.
 pub(super) type RowCells = BTreeMap<usize, String>;
@@ -95,7 +100,14 @@ pub(super) struct RowCollector<'a> {
 
 impl<'a> RowCollector<'a> {
     pub(super) fn new(rules: &'a SheetRules<'a>) -> Self {
-        RowCollector { rules, has_header: false, file: Spreadsheet::default(), sheet: OpenSheet::default(), incomplete_header: None, bytes: 0 }
+        RowCollector {
+            rules,
+            has_header: false,
+            file: Spreadsheet::default(),
+            sheet: OpenSheet::default(),
+            incomplete_header: None,
+            bytes: 0,
+        }
     }
 
     pub(super) fn begin_sheet(&mut self, name: String) {
@@ -109,7 +121,9 @@ impl<'a> RowCollector<'a> {
 
     pub(super) fn note(&mut self, note: String) -> Result<(), String> {
         if self.file.notes.len() >= MAX_NOTES {
-            return Err(format!("the file has more than {MAX_NOTES} columns and sheets that are not used: remove them"));
+            return Err(format!(
+                "the file has more than {MAX_NOTES} columns and sheets that are not used: remove them"
+            ));
         }
         if !self.file.notes.contains(&note) {
             self.file.notes.push(note);
@@ -119,16 +133,24 @@ impl<'a> RowCollector<'a> {
 
     /// Names a sheet without a header, and offers its widest row for assignment.
     pub(super) fn end_sheet(&mut self) -> Result<(), String> {
-        let OpenSheet { name, table: None, widest: (number, cells), .. } = std::mem::take(&mut self.sheet) else { return Ok(()) };
+        let OpenSheet { name, table: None, widest: (number, cells), .. } = std::mem::take(&mut self.sheet)
+        else {
+            return Ok(());
+        };
         for cell in cells.values() {
             let column = self.column(cell);
             self.add_heading(excerpt(cell), column)?;
             if column == SheetColumn::Serial {
                 let (place, heading) = (place(&name, number), excerpt(cell));
-                self.incomplete_header = Some(format!("{place} has the heading `{heading}`, but nothing to import"));
+                self.incomplete_header =
+                    Some(format!("{place} has the heading `{heading}`, but nothing to import"));
             }
         }
-        let why = if cells.is_empty() { "it is empty".to_owned() } else { format!("it lacks {}", self.rules.needs) };
+        let why = if cells.is_empty() {
+            "it is empty".to_owned()
+        } else {
+            format!("it lacks {}", self.rules.needs)
+        };
         self.note(format!("the sheet `{name}` is not used: {why}"))
     }
 
@@ -137,12 +159,15 @@ impl<'a> RowCollector<'a> {
             Err(why) => why,
             Ok(()) if !self.has_header => {
                 let what = self.incomplete_header.as_deref().unwrap_or("no header was found");
-                let unknown = self.file.headings.iter().filter(|it| it.column == SheetColumn::Unused).take(20);
+                let unknown =
+                    self.file.headings.iter().filter(|it| it.column == SheetColumn::Unused).take(20);
                 let unknown: Vec<String> = unknown.map(|it| format!("`{}`", it.heading)).collect();
                 let intro = if unknown.is_empty() { "" } else { ". Not understood: " };
                 format!("{what}: the file needs {}{intro}{}", self.rules.needs, unknown.join(", "))
             }
-            Ok(()) if self.file.rows.is_empty() => "the file has no rows below its header: add one row for each device".to_owned(),
+            Ok(()) if self.file.rows.is_empty() => {
+                "the file has no rows below its header: add one row for each device".to_owned()
+            }
             Ok(()) => return Ok(self.file),
         };
         Err(SheetRefusal { why, headings: self.file.headings })
@@ -155,7 +180,9 @@ impl<'a> RowCollector<'a> {
 
     /// The column that a cell would name as a heading.
     fn column(&self, cell: &str) -> SheetColumn {
-        self.assigned(cell).or_else(|| (self.rules.recognize)(cell.strip_prefix(mark::TEXT)?)).unwrap_or(SheetColumn::Unused)
+        self.assigned(cell)
+            .or_else(|| (self.rules.recognize)(cell.strip_prefix(mark::TEXT)?))
+            .unwrap_or(SheetColumn::Unused)
     }
 
     fn add_heading(&mut self, heading: String, column: SheetColumn) -> Result<usize, String> {
@@ -182,7 +209,8 @@ impl<'a> RowCollector<'a> {
         let previous = std::mem::replace(&mut self.sheet.last_row, number);
         let after_gap = self.sheet.after_gap || number.saturating_sub(previous) > 1;
         self.sheet.after_gap = after_gap && cells.len() == 1;
-        let named: Vec<SheetColumn> = cells.values().map(|cell| self.column(cell)).filter(|it| *it != SheetColumn::Unused).collect();
+        let named: Vec<SheetColumn> =
+            cells.values().map(|cell| self.column(cell)).filter(|it| *it != SheetColumn::Unused).collect();
         // Below a header, `Managed` and `Company` may be values.
         let is_sure = named.contains(&SheetColumn::Serial);
         let is_wordy = || !cells.values().any(|cell| cell.bytes().any(|byte| byte.is_ascii_digit()));
@@ -190,7 +218,10 @@ impl<'a> RowCollector<'a> {
         match &self.sheet.table {
             None if is_header => {
                 if self.sheet.titles > 0 {
-                    self.note(format!("the text above the header in {} is not used", place(&self.sheet.name, number)))?;
+                    self.note(format!(
+                        "the text above the header in {} is not used",
+                        place(&self.sheet.name, number)
+                    ))?;
                 }
                 self.open_table(number, cells, width, None)
             }
@@ -201,9 +232,17 @@ impl<'a> RowCollector<'a> {
                 }
                 Ok(())
             }
-            Some(_) if is_header && (is_sure || after_gap || is_wordy()) => self.open_table(number, cells, width, None),
-            Some(open) if (is_sure || after_gap && open.is_foreign(cells, &named)) && is_wordy() || is_sure && after_gap => {
-                self.note(format!("{} seems to begin a further table, whose header is not understood", place(&self.sheet.name, number)))?;
+            Some(_) if is_header && (is_sure || after_gap || is_wordy()) => {
+                self.open_table(number, cells, width, None)
+            }
+            Some(open)
+                if (is_sure || after_gap && open.is_foreign(cells, &named)) && is_wordy()
+                    || is_sure && after_gap =>
+            {
+                self.note(format!(
+                    "{} seems to begin a further table, whose header is not understood",
+                    place(&self.sheet.name, number)
+                ))?;
                 self.open_table(number, cells, width, Some(UNKNOWN_TABLE))?;
                 // It is counted, because it may be an unusual row of the table above.
                 if is_sure { Ok(()) } else { self.add_row(number, cells) }
@@ -212,29 +251,49 @@ impl<'a> RowCollector<'a> {
         }
     }
 
-    fn open_table(&mut self, number: u32, cells: &RowCells, width: usize, problem: Option<&'static str>) -> Result<(), String> {
+    fn open_table(
+        &mut self,
+        number: u32,
+        cells: &RowCells,
+        width: usize,
+        problem: Option<&'static str>,
+    ) -> Result<(), String> {
         self.has_header = true;
         let rank = |cell: &str| (self.assigned(cell).is_some(), !is_second_choice(&excerpt(cell)));
-        let named: Vec<_> = cells.iter().map(|(index, cell)| (*index, excerpt(cell), self.column(cell), rank(cell))).collect();
+        let named: Vec<_> = cells
+            .iter()
+            .map(|(index, cell)| (*index, excerpt(cell), self.column(cell), rank(cell)))
+            .collect();
         let has_machines = named.iter().any(|it| it.2 == SheetColumn::Serial);
-        let (mut used, mut columns, mut headings, mut twice) = (Vec::new(), Vec::new(), BTreeMap::new(), None);
+        let (mut used, mut columns, mut headings, mut twice) =
+            (Vec::new(), Vec::new(), BTreeMap::new(), None);
         for (index, heading, column, rank) in &named {
             let mut rivals = named.iter().filter(|other| other.0 != *index && other.2 == *column);
             // Beside serial numbers, plain "Notes" are about the machine.
             let is_unused = *column == SheetColumn::Unused
                 || rivals.clone().any(|other| other.3 > *rank)
                 || has_machines && !rank.0 && fold_word(heading) == "notes";
-            headings.insert(*index, Some(self.add_heading(heading.clone(), if is_unused { SheetColumn::Unused } else { *column })?));
+            headings.insert(
+                *index,
+                Some(
+                    self.add_heading(heading.clone(), if is_unused { SheetColumn::Unused } else { *column })?,
+                ),
+            );
             if is_unused {
                 self.note(format!("the column `{heading}`{} is not used", of_sheet(&self.sheet.name)))?;
                 continue;
             }
-            twice = twice.or(rivals.find(|other| other.3 == *rank && *column != SheetColumn::Device).map(|other| (heading, &other.1)));
+            twice = twice.or(rivals
+                .find(|other| other.3 == *rank && *column != SheetColumn::Device)
+                .map(|other| (heading, &other.1)));
             used.push(*index);
             columns.push(*column);
         }
         if let Some((one, other)) = twice {
-            return Err(format!("{}: the headings `{one}` and `{other}` mean the same: remove or rename one", place(&self.sheet.name, number)));
+            return Err(format!(
+                "{}: the headings `{one}` and `{other}` mean the same: remove or rename one",
+                place(&self.sheet.name, number)
+            ));
         }
         let table = Arc::new(SheetTable { sheet: self.sheet.name.clone(), columns });
         self.sheet.table = Some(OpenTable { table, used, headings, width, problem });
@@ -247,7 +306,9 @@ impl<'a> RowCollector<'a> {
         for (index, cell) in cells {
             match open.headings.get(index) {
                 _ if *index >= open.width => problem = problem.or(Some(TOO_WIDE)),
-                Some(Some(at)) if self.file.headings[*at].example.is_empty() => self.file.headings[*at].example = excerpt(cell),
+                Some(Some(at)) if self.file.headings[*at].example.is_empty() => {
+                    self.file.headings[*at].example = excerpt(cell)
+                }
                 Some(_) => {}
                 None => unnamed.push(*index),
             }
@@ -263,7 +324,11 @@ impl<'a> RowCollector<'a> {
             return Err(format!("the file has more than {} MB of text: split it", MAX_SHEET_BYTES >> 20));
         }
         for index in unnamed {
-            self.note(format!("column {}{} is not used: it has no heading", letters(index), of_sheet(&self.sheet.name)))?;
+            self.note(format!(
+                "column {}{} is not used: it has no heading",
+                letters(index),
+                of_sheet(&self.sheet.name)
+            ))?;
         }
         Ok(())
     }

@@ -37,7 +37,10 @@ pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), 
     };
     // Fixed-width exports pad their texts with NUL.
     let text = decode_text(&file.iter().copied().filter(|byte| *byte != 0).collect::<Vec<u8>>());
-    if matches!(error, BadText::Binary(_)) && text.is_ok_and(|text| read_text(&text, collector).is_ok()) && collector.has_header {
+    if matches!(error, BadText::Binary(_))
+        && text.is_ok_and(|text| read_text(&text, collector).is_ok())
+        && collector.has_header
+    {
         return Ok(());
     }
     collector.file.headings.clear();
@@ -47,7 +50,9 @@ pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), 
 fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     let declared = match first.trim_matches('"').as_bytes().split_at_checked(4) {
-        Some((key, [delimiter, ..])) if key.eq_ignore_ascii_case(b"sep=") && delimiter.is_ascii() => Some(*delimiter),
+        Some((key, [delimiter, ..])) if key.eq_ignore_ascii_case(b"sep=") && delimiter.is_ascii() => {
+            Some(*delimiter)
+        }
         _ => None,
     };
     // A spreadsheet does not show the `sep=` line, so it has no row number.
@@ -68,7 +73,11 @@ fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
 }
 
 fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Result<(), String> {
-    let mut reader = csv::ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(text.as_bytes().take(0));
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(delimiter)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(text.as_bytes().take(0));
     let (mut record, mut number) = (csv::ByteRecord::new(), 0_u32);
     while !collector.gave_up() {
         let start = reader.position().byte() as usize;
@@ -76,17 +85,27 @@ fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Res
         let skipped = text.bytes().skip(start).take_while(|byte| *byte == b'\n').count() as u32;
         number += 1 + skipped;
         reader.get_mut().set_limit(MAX_ROW_BYTES + u64::from(skipped));
-        if !reader.read_byte_record(&mut record).map_err(|error| format!("this is not a CSV file: {error}"))? {
+        if !reader
+            .read_byte_record(&mut record)
+            .map_err(|error| format!("this is not a CSV file: {error}"))?
+        {
             break;
         }
         let raw = text.get(start..reader.position().byte() as usize).unwrap_or_default();
         if collector.has_header && raw.trim().contains('\n') && raw.matches('"').count() % 2 == 1 {
-            return Err(format!("row {number}: a quote is not closed, and hides the rows below: close or remove it"));
+            return Err(format!(
+                "row {number}: a quote is not closed, and hides the rows below: close or remove it"
+            ));
         }
         if reader.get_ref().limit() == 0 {
-            return Err(format!("row {number} is longer than {} KB: is this the right file?", MAX_ROW_BYTES >> 10));
+            return Err(format!(
+                "row {number} is longer than {} KB: is this the right file?",
+                MAX_ROW_BYTES >> 10
+            ));
         }
-        let cell = |(index, bytes): (usize, &[u8])| Some((index, text_cell(&unguarded(&String::from_utf8_lossy(bytes)))?));
+        let cell = |(index, bytes): (usize, &[u8])| {
+            Some((index, text_cell(&unguarded(&String::from_utf8_lossy(bytes)))?))
+        };
         collector.push(number, &record.iter().enumerate().filter_map(cell).collect(), record.len())?;
     }
     collector.end_sheet()

@@ -85,14 +85,17 @@ const ACCOUNT_WORDS: [&str; 4] = ["account", "acct", "customer", "kunden"];
 
 /// The column that a heading names. A remark in brackets, as in `Managed (yes/no)`, is ignored.
 pub(crate) fn column_of(heading: &str) -> Option<SheetColumn> {
-    let heading = heading.split(['(', '[']).next().filter(|text| !text.bytes().any(|byte| byte.is_ascii_digit()))?;
+    let heading =
+        heading.split(['(', '[']).next().filter(|text| !text.bytes().any(|byte| byte.is_ascii_digit()))?;
     let word = fold_word(&heading.replace('#', "no"));
     let stem = NUMBER_WORDS.iter().find_map(|ending| word.strip_suffix(ending));
     let managed = ["yesno", "yn"].iter().find_map(|ending| word.strip_suffix(ending)).unwrap_or(&word);
     Some(match word.as_str() {
-        "customer" | "customername" | "entity" | "entityname" | "client" | "clientname" | "company" | "companyname" | "kunde" | "kundenname" => SheetColumn::Customer,
+        "customer" | "customername" | "entity" | "entityname" | "client" | "clientname" | "company"
+        | "companyname" | "kunde" | "kundenname" => SheetColumn::Customer,
         "site" | "sitename" | "standort" => SheetColumn::Site,
-        "address" | "street" | "streetaddress" | "postaladdress" | "deliveryaddress" | "adresse" | "anschrift" | "straße" | "strasse" => SheetColumn::Address,
+        "address" | "street" | "streetaddress" | "postaladdress" | "deliveryaddress" | "adresse"
+        | "anschrift" | "straße" | "strasse" => SheetColumn::Address,
         "postalcode" | "postcode" | "zip" | "zipcode" | "plz" => SheetColumn::PostalCode,
         "city" | "town" | "ort" => SheetColumn::City,
         "province" | "stateprovince" => SheetColumn::Region,
@@ -105,9 +108,15 @@ pub(crate) fn column_of(heading: &str) -> Option<SheetColumn> {
         "model" | "modelname" | "modell" => SheetColumn::Model,
         "assetid" => SheetColumn::EquipmentId,
         "ip" | "ipaddress" | "ipadresse" => SheetColumn::IpAddress,
-        "latestmetertimestamp" | "metertimestamp" | "meterdate" | "lastmeterdate" | "readingdate" | "ablesedatum" => SheetColumn::MeterDate,
+        "latestmetertimestamp"
+        | "metertimestamp"
+        | "meterdate"
+        | "lastmeterdate"
+        | "readingdate"
+        | "ablesedatum" => SheetColumn::MeterDate,
         "total" | "totalmeter" | "totalpages" | "gesamt" => SheetColumn::Total,
-        "totalblack" | "totalmono" | "mono" | "monochrome" | "monometer" | "monochromemeter" | "blackmeter" => SheetColumn::Mono,
+        "totalblack" | "totalmono" | "mono" | "monochrome" | "monometer" | "monochromemeter"
+        | "blackmeter" => SheetColumn::Mono,
         "totalcolor" | "totalcolour" | "colormeter" | "colourmeter" => SheetColumn::Color,
         "id" | "device" | "deviceid" => SheetColumn::Device,
         _ if SERIAL_WORDS.contains(&stem.unwrap_or(&word)) => SheetColumn::Serial,
@@ -122,7 +131,10 @@ pub(crate) fn column_of(heading: &str) -> Option<SheetColumn> {
 
 /// Whether a heading gives way to another one for the same column.
 pub(super) fn is_second_choice(heading: &str) -> bool {
-    matches!(fold_word(heading).as_str(), "entity" | "entityname" | "assetid" | "customerid" | "device" | "id")
+    matches!(
+        fold_word(heading).as_str(),
+        "entity" | "entityname" | "assetid" | "customerid" | "device" | "id"
+    )
 }
 
 #[cfg(test)]

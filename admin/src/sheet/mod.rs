@@ -163,7 +163,9 @@ pub(crate) fn read(file: &[u8], rules: &SheetRules<'_>) -> Result<Spreadsheet, S
     let outcome = match file {
         _ if file.len() > MAX_SHEET_BYTES => Err(too_large()),
         [b'P', b'K', 3, 4, ..] => workbook::read(file, &mut collector),
-        [0xd0, 0xcf, 0x11, 0xe0, ..] => Err("this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned()),
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => {
+            Err("this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned())
+        }
         _ => delimited::read(file, &mut collector),
     };
     let mut sheet = collector.finish(outcome)?;

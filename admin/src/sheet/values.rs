@@ -21,7 +21,9 @@ fn is_digits(text: &str) -> bool {
 
 /// Whether a text is a formula's error in any language, such as `#N/A`, `#NV` or `#DIV/0!`. `#1042` is not.
 pub(super) fn is_error(text: &str) -> bool {
-    let is_code = |rest: &str| rest.ends_with(['!', '?']) || !rest.contains(|c: char| c.is_ascii_digit() || c.is_lowercase());
+    let is_code = |rest: &str| {
+        rest.ends_with(['!', '?']) || !rest.contains(|c: char| c.is_ascii_digit() || c.is_lowercase())
+    };
     text.strip_prefix('#').is_some_and(is_code) || text.strip_prefix("Err:").is_some_and(is_digits)
 }
 
@@ -39,7 +41,9 @@ pub(crate) fn without_zero_decimals(text: &str) -> Option<&str> {
 pub(super) fn is_grouped(text: &str) -> bool {
     let separators = [' ', ',', '.', '\'', '’'];
     text.split_once(separators).is_some_and(|(first, rest)| {
-        first.len() <= 3 && is_digits(first) && rest.split(separators).all(|group| group.len() == 3 && is_digits(group))
+        first.len() <= 3
+            && is_digits(first)
+            && rest.split(separators).all(|group| group.len() == 3 && is_digits(group))
     })
 }
 
@@ -51,11 +55,15 @@ fn is_date(text: &str) -> bool {
     let is_day = |part: &str| is_short(part) && matches!(part.parse::<u8>(), Ok(1..=31));
     let is_year = |part: &str| part.len() == 4 && matches!(part.parse::<u16>(), Ok(1900..=2099));
     // Spreadsheets do not write months in capitals, and `MAR-01` is a plausible ID.
-    let is_month = |part: &str| part.contains(char::is_lowercase) && MONTHS.split(' ').any(|month| month == fold_word(part));
+    let is_month = |part: &str| {
+        part.contains(char::is_lowercase) && MONTHS.split(' ').any(|month| month == fold_word(part))
+    };
     match parts[..] {
         [one, other] => is_short(one) && is_month(other) || is_short(other) && is_month(one),
         [day, month, year] if is_day(day) && is_month(month) => is_short(year) || is_year(year),
-        [first, second, third] => is_day(second) && (is_day(first) && is_year(third) || is_year(first) && is_day(third)),
+        [first, second, third] => {
+            is_day(second) && (is_day(first) && is_year(third) || is_year(first) && is_day(third))
+        }
         _ => false,
     }
 }
@@ -63,7 +71,8 @@ fn is_date(text: &str) -> bool {
 /// Refuses an identifier that a spreadsheet has turned into a number or a date, unless it is the `stored` one.
 pub(crate) fn check_identifier(what: &str, text: &str, stored: Option<&str>) -> Result<(), String> {
     let stored = stored.unwrap_or_default();
-    let is_scientific = (text.contains("E+") || text.contains("e+")) && text.replace(',', ".").parse::<f64>().is_ok();
+    let is_scientific =
+        (text.contains("E+") || text.contains("e+")) && text.replace(',', ".").parse::<f64>().is_ok();
     if text == stored {
         Ok(())
     } else if is_scientific || without_zero_decimals(text).is_some_and(is_digits) {

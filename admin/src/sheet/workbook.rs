@@ -66,9 +66,15 @@ impl MergedCells {
     }
 }
 
-fn read_sheet(workbook: &mut Xlsx<Cursor<&[u8]>>, name: &str, collector: &mut RowCollector<'_>, started: Instant) -> Result<(), String> {
+fn read_sheet(
+    workbook: &mut Xlsx<Cursor<&[u8]>>,
+    name: &str,
+    collector: &mut RowCollector<'_>,
+    started: Instant,
+) -> Result<(), String> {
     let ranges = workbook.merge_cells_by_sheet_name(name).map_err(not_a_workbook)?;
-    let last_rows = ranges.into_iter().filter(|it| it.start.0 < it.end.0).map(|it| (it.start, it.end.0)).collect();
+    let last_rows =
+        ranges.into_iter().filter(|it| it.start.0 < it.end.0).map(|it| (it.start, it.end.0)).collect();
     let mut merged = MergedCells { last_rows, open: BTreeMap::new() };
     // Cell by cell: a range would allocate the whole rectangle up to the last cell.
     let mut reader = workbook.worksheet_cells_reader(name).map_err(not_a_workbook)?;
@@ -84,7 +90,10 @@ fn read_sheet(workbook: &mut Xlsx<Cursor<&[u8]>>, name: &str, collector: &mut Ro
         }
         let Some((cell, style)) = next else { break };
         row = cell.get_position().0;
-        cells.extend(marked(cell.get_value(), reader.styles().get(style)).map(|value| (cell.get_position().1 as usize, value)));
+        cells.extend(
+            marked(cell.get_value(), reader.styles().get(style))
+                .map(|value| (cell.get_position().1 as usize, value)),
+        );
         check_width(&cells)?;
     }
     Ok(())
@@ -102,7 +111,9 @@ fn marked(value: &DataRef<'_>, style: Option<&Style>) -> Option<String> {
         DataRef::String(text) => return text_cell(text),
         DataRef::SharedString(text) => return text_cell(text),
         DataRef::Int(number) => (mark::TEXT, format!("{number:0width$}", width = padded_width(style))),
-        DataRef::Float(number) if number.abs() >= FIRST_ROUNDED_NUMBER => (mark::DAMAGED, "a number that was rounded to 15 digits".to_owned()),
+        DataRef::Float(number) if number.abs() >= FIRST_ROUNDED_NUMBER => {
+            (mark::DAMAGED, "a number that was rounded to 15 digits".to_owned())
+        }
         DataRef::Float(number) if number.fract() != 0.0 => (mark::FRACTION, number.to_string()),
         DataRef::Float(number) => (mark::TEXT, format!("{number:0width$}", width = padded_width(style))),
         DataRef::Bool(value) => (mark::TEXT, value.to_string()),
@@ -112,7 +123,9 @@ fn marked(value: &DataRef<'_>, style: Option<&Style>) -> Option<String> {
         }
         DataRef::DateTimeIso(text) => (mark::DATE, excerpt(&text_cell(text)?)),
         DataRef::DateTime(_) | DataRef::DurationIso(_) => (mark::DAMAGED, "a time".to_owned()),
-        DataRef::Error(error) => (mark::DAMAGED, format!("the error {}", excerpt(&text_cell(&error.to_string())?))),
+        DataRef::Error(error) => {
+            (mark::DAMAGED, format!("the error {}", excerpt(&text_cell(&error.to_string())?)))
+        }
     };
     Some(format!("{kind}{text}"))
 }

@@ -199,7 +199,8 @@ pub(super) async fn register_as(
         "UPDATE sites SET code_made_by = code_made_by WHERE key = $1 AND code_sha256 = $2 AND code_expires_ms >= $3 AND {}",
         code_holds_sql()
     );
-    let valid = sqlx::query(sqlx::AssertSqlSafe(valid)).bind(site.key).bind(&site.code_sha256).bind(int(now.0)?);
+    let valid =
+        sqlx::query(sqlx::AssertSqlSafe(valid)).bind(site.key).bind(&site.code_sha256).bind(int(now.0)?);
     if valid.execute(&mut *tx).await?.rows_affected() == 0 {
         return Err(RegisterError::Expired);
     }

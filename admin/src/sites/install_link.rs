@@ -55,7 +55,12 @@ pub(crate) fn downloads_url(console_url: &str, code: &str) -> String {
 }
 
 /// Creates a site's link, in place of its earlier link or connection string. A revoked site is added again.
-pub(crate) async fn create(store: &AdminStore, name: &str, new: &NewInstallLink, now: Millis) -> Result<SiteCode, ActionError> {
+pub(crate) async fn create(
+    store: &AdminStore,
+    name: &str,
+    new: &NewInstallLink,
+    now: Millis,
+) -> Result<SiteCode, ActionError> {
     let (mut site, days) = (store.site(name, now).await?, new.days.unwrap_or(DEFAULT_DAYS));
     if !(1..=MAX_DAYS).contains(&days) {
         return Err(ActionError::Invalid(format!("an install link is valid for 1 to {MAX_DAYS} days")));
@@ -70,8 +75,19 @@ pub(crate) async fn create(store: &AdminStore, name: &str, new: &NewInstallLink,
         "UPDATE sites SET code_sha256 = $1, code_expires_ms = $2, request_sha256 = NULL
          WHERE key = $3 AND cluster_id IS NULL AND revoked_at_ms IS NULL",
     );
-    if renew.bind(code_hash(&code)).bind(int(expires_at.0)?).bind(site.key).execute(&mut *tx).await?.rows_affected() == 0 {
-        return Err(ActionError::Conflict(format!("`{}` is connected already: to replace its installation, revoke the site first", site.name)));
+    if renew
+        .bind(code_hash(&code))
+        .bind(int(expires_at.0)?)
+        .bind(site.key)
+        .execute(&mut *tx)
+        .await?
+        .rows_affected()
+        == 0
+    {
+        return Err(ActionError::Conflict(format!(
+            "`{}` is connected already: to replace its installation, revoke the site first",
+            site.name
+        )));
     }
     store.record_code_grantor(&mut tx, site.key).await?;
     let link = sqlx::query(
@@ -80,7 +96,14 @@ pub(crate) async fn create(store: &AdminStore, name: &str, new: &NewInstallLink,
     );
     link.bind(site.key).bind(code_hash(&code)).execute(&mut *tx).await?;
     let recipient = new.recipient().map(|address| format!(", for {address}")).unwrap_or_default();
-    store.audit_site_in(&mut tx, site.key, "install-link.create", &format!("until {}{recipient}", expires_at.rfc3339())).await?;
+    store
+        .audit_site_in(
+            &mut tx,
+            site.key,
+            "install-link.create",
+            &format!("until {}{recipient}", expires_at.rfc3339()),
+        )
+        .await?;
     tx.commit().await?;
     store.notify_changed();
     Ok(SiteCode { site: site.name, customer: site.customer, code, expires_at })
@@ -113,22 +136,35 @@ fn valid_links_sql(condition: &str) -> String {
 }
 
 /// The site's name and the expiry of the valid link with this hash. `store` must be unrestricted.
-pub(crate) async fn find(store: &AdminStore, hash: &[u8], now: Millis) -> Result<Option<(String, Millis)>, AdminStoreError> {
-    let condition = format!("l.code_sha256 = $2 AND {}", holds_sql("s.code_made_by", AdminRole::Admin, "s.customer"));
+pub(crate) async fn find(
+    store: &AdminStore,
+    hash: &[u8],
+    now: Millis,
+) -> Result<Option<(String, Millis)>, AdminStoreError> {
+    let condition =
+        format!("l.code_sha256 = $2 AND {}", holds_sql("s.code_made_by", AdminRole::Admin, "s.customer"));
     let row = sqlx::query_as(store.scoped(valid_links_sql(&condition))).bind(int(now.0)?).bind(hash);
     let row: Option<(String, i64)> = row.fetch_optional(&store.read).await?;
     Ok(row.map(|(site, expires_ms)| (site, Millis(uint(expires_ms)))))
 }
 
 /// Until when a site's link is valid, if it has one.
-pub(crate) async fn valid_until(store: &AdminStore, site: i64, now: Millis) -> Result<Option<Millis>, AdminStoreError> {
+pub(crate) async fn valid_until(
+    store: &AdminStore,
+    site: i64,
+    now: Millis,
+) -> Result<Option<Millis>, AdminStoreError> {
     let row = sqlx::query_as(store.scoped(valid_links_sql("s.key = $2"))).bind(int(now.0)?).bind(site);
     let row: Option<(String, i64)> = row.fetch_optional(&store.read).await?;
     Ok(row.map(|(_, expires_ms)| Millis(uint(expires_ms))))
 }
 
 /// The subject and text of the mail to the customer's IT.
-pub(crate) async fn invitation(store: &AdminStore, link: &SiteCode, url: &str) -> Result<(String, String), AdminStoreError> {
+pub(crate) async fn invitation(
+    store: &AdminStore,
+    link: &SiteCode,
+    url: &str,
+) -> Result<(String, String), AdminStoreError> {
     let company = store.dealer().await?.company.unwrap_or_else(|| "Your printer dealer".to_owned());
     let (site, until) = (&link.site, quire_web::exact(&link.expires_at.rfc3339()));
     let text = format!(

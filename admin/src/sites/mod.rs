@@ -56,13 +56,28 @@ fn name_taken(name: &str) -> String {
 
 /// Names the registrations of a site of the customer `from` for the customer `to`, and returns the full name. A site that
 /// moves loses its former customer's name.
-async fn rename(tx: &mut Transaction<'_, Any>, site: &SiteLine, (from, to): (i64, &CustomerLine), new_name: &str) -> Result<String, ActionError> {
+async fn rename(
+    tx: &mut Transaction<'_, Any>,
+    site: &SiteLine,
+    (from, to): (i64, &CustomerLine),
+    new_name: &str,
+) -> Result<String, ActionError> {
     let short = sqlx::query_scalar("SELECT coalesce(short_name, name) FROM sites WHERE key = $1");
     let short: String = short.bind(site.key).fetch_one(&mut **tx).await?;
     let wanted = if new_name == site.name { &short } else { new_name };
-    let SiteName { full, short } = choose_name(tx, wanted, (to.key, &to.name), NamePurpose::Change(&site.folded)).await?;
-    let update = sqlx::query("UPDATE sites SET name = $1, folded = $2, short_name = $3 WHERE folded = $4 AND customer = $5");
-    update.bind(&full).bind(fold_case(&full)).bind(short).bind(&site.folded).bind(from).execute(&mut **tx).await?;
+    let SiteName { full, short } =
+        choose_name(tx, wanted, (to.key, &to.name), NamePurpose::Change(&site.folded)).await?;
+    let update = sqlx::query(
+        "UPDATE sites SET name = $1, folded = $2, short_name = $3 WHERE folded = $4 AND customer = $5",
+    );
+    update
+        .bind(&full)
+        .bind(fold_case(&full))
+        .bind(short)
+        .bind(&site.folded)
+        .bind(from)
+        .execute(&mut **tx)
+        .await?;
     Ok(full)
 }
 
@@ -84,7 +99,13 @@ async fn inherit_details(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(),
 
 /// Adds a site to a customer, given by key and name, and returns its key. Its code's hash is empty, so no cluster can enrol
 /// until a code is made.
-pub(crate) async fn add_site_without_code(store: &AdminStore, tx: &mut Transaction<'_, Any>, name: &str, customer: (i64, &str), now: Millis) -> Result<i64, ActionError> {
+pub(crate) async fn add_site_without_code(
+    store: &AdminStore,
+    tx: &mut Transaction<'_, Any>,
+    name: &str,
+    customer: (i64, &str),
+    now: Millis,
+) -> Result<i64, ActionError> {
     let SiteName { full, short } = choose_name(tx, name, customer, NamePurpose::Import).await?;
     let insert = sqlx::query_scalar(
         "INSERT INTO sites (id, name, folded, short_name, created_at_ms, code_sha256, code_expires_ms, customer)
@@ -175,7 +196,8 @@ pub(crate) async fn add_site_to(
     let (code, expires_at) = (random_word(CODE_CHARS)?, Millis(now.0.saturating_add(CODE_TTL_MS)));
     let mut tx = store.begin_account_change().await?;
     require_contract(&mut tx, customer.key).await?;
-    let SiteName { full: site, short } = choose_name(&mut tx, &site, (customer.key, &customer.name), NamePurpose::Add).await?;
+    let SiteName { full: site, short } =
+        choose_name(&mut tx, &site, (customer.key, &customer.name), NamePurpose::Add).await?;
     let key: i64 = sqlx::query_scalar(
         "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer, short_name)
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8) RETURNING key",

@@ -36,17 +36,27 @@ fn qualified(name: &str, customer: &str, attempt: usize) -> String {
 }
 
 /// The name under which a customer, given by key and name, can have a site. The caller holds the lock on accounts.
-pub(super) async fn choose_name(db: &mut AnyConnection, name: &str, (key, customer): (i64, &str), purpose: NamePurpose<'_>) -> Result<SiteName, ActionError> {
+pub(super) async fn choose_name(
+    db: &mut AnyConnection,
+    name: &str,
+    (key, customer): (i64, &str),
+    purpose: NamePurpose<'_>,
+) -> Result<SiteName, ActionError> {
     let (folded, own) = (fold_case(name), if let NamePurpose::Change(own) = purpose { own } else { "" });
     let siblings = sqlx::query_as(
         "SELECT name, short_name, revoked_at_ms FROM sites
          WHERE customer = $1 AND folded <> $2 AND (folded = $3 OR short_name IS NOT NULL) ORDER BY key DESC",
     );
-    let siblings: Vec<(String, Option<String>, Option<i64>)> = siblings.bind(key).bind(own).bind(&folded).fetch_all(&mut *db).await?;
+    let siblings: Vec<(String, Option<String>, Option<i64>)> =
+        siblings.bind(key).bind(own).bind(&folded).fetch_all(&mut *db).await?;
     let mut first = SiteName { full: name.to_owned(), short: None };
-    match siblings.into_iter().find(|it| fold_case(&it.0) == folded || it.1.as_deref().is_some_and(|short| fold_case(short) == folded)) {
+    match siblings.into_iter().find(|it| {
+        fold_case(&it.0) == folded || it.1.as_deref().is_some_and(|short| fold_case(short) == folded)
+    }) {
         // Listings would join a renamed site with a revoked one.
-        Some((full, _, revoked)) if revoked.is_none() || !own.is_empty() => return Err(ActionError::Conflict(name_taken(&full))),
+        Some((full, _, revoked)) if revoked.is_none() || !own.is_empty() => {
+            return Err(ActionError::Conflict(name_taken(&full)));
+        }
         Some((full, short @ Some(_), _)) => first = SiteName { full, short },
         _ => {}
     }
@@ -54,9 +64,16 @@ pub(super) async fn choose_name(db: &mut AnyConnection, name: &str, (key, custom
         if attempt > 0 {
             first = SiteName { full: qualified(name, customer, attempt), short: Some(name.to_owned()) };
         }
-        let others = sqlx::query_scalar("SELECT count(*) FROM sites WHERE folded = $1 AND folded <> $2 AND (revoked_at_ms IS NULL OR $3 = 0)");
+        let others = sqlx::query_scalar(
+            "SELECT count(*) FROM sites WHERE folded = $1 AND folded <> $2 AND (revoked_at_ms IS NULL OR $3 = 0)",
+        );
         let may_reuse = attempt == 0 && matches!(purpose, NamePurpose::Add);
-        let others: i64 = others.bind(fold_case(&first.full)).bind(own).bind(i64::from(may_reuse)).fetch_one(&mut *db).await?;
+        let others: i64 = others
+            .bind(fold_case(&first.full))
+            .bind(own)
+            .bind(i64::from(may_reuse))
+            .fetch_one(&mut *db)
+            .await?;
         if others == 0 {
             return Ok(first);
         }

@@ -115,9 +115,14 @@ async fn came_back(
     let removed = sqlx::query_as("SELECT fingerprint, at_ms FROM removals WHERE kept = 0");
     let removed: HashMap<i64, i64> = removed.fetch_all(&store.read).await?.into_iter().collect();
     let (users, tokens) = (store.users().await?, store.api_tokens(now).await?);
-    let enabled = users.iter().filter(|user| !user.is_disabled() && !removed.contains_key(&Removal::User(user).fingerprint()));
+    let enabled = users
+        .iter()
+        .filter(|user| !user.is_disabled() && !removed.contains_key(&Removal::User(user).fingerprint()));
     let existing = (users.iter().map(|user| ("user", Removal::User(user), &user.email, user.email.clone())))
-        .chain(enabled.map(|user| ("disabled user", Removal::DisabledUser(user), &user.email, user.email.clone())))
+        .chain(
+            enabled
+                .map(|user| ("disabled user", Removal::DisabledUser(user), &user.email, user.email.clone())),
+        )
         .chain(tokens.iter().map(|token| ("token", Removal::Token(&token.id), &token.id, token.label())))
         .chain(sites.iter().map(|site| ("site", Removal::Site(&site.id), &site.id, site.name.clone())));
     let lines = existing.filter_map(|(kind, removal, id, name)| {

@@ -2,8 +2,9 @@
 
 use openidconnect::core::{CoreAuthPrompt, CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod};
 use openidconnect::{
-    AuthType, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet, EndpointSet, Nonce,
-    PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, TokenResponse as _,
+    AuthType, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
+    EndpointSet, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope,
+    TokenResponse as _,
 };
 use quire_web::outgoing::root_cause;
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,14 @@ use crate::store::accounts::identities::ProviderIdentity;
 /// Of a provider's error, in pages and the log.
 const MAX_ERROR_CHARS: usize = 300;
 
-type ProviderClient = CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
+type ProviderClient = CoreClient<
+    EndpointSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointMaybeSet,
+    EndpointMaybeSet,
+>;
 
 /// What the second step needs from the first.
 #[derive(Serialize, Deserialize)]
@@ -35,25 +43,36 @@ pub(crate) struct AuthorizationSecrets {
 impl AuthorizationSecrets {
     /// Whether a callback with this `state` answers this request, and the provider is still the same.
     pub(crate) fn is_answered_by(&self, provider: &SsoProvider, state: &str) -> bool {
-        secret::constant_time_eq(self.state.as_bytes(), state.as_bytes()) && self.issuer == provider.settings.issuer
+        secret::constant_time_eq(self.state.as_bytes(), state.as_bytes())
+            && self.issuer == provider.settings.issuer
     }
 }
 
 /// A refusal that quotes the provider's reason.
 pub(crate) fn provider_error(what: &str, why: &str) -> ActionError {
-    let why: String = why.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_ERROR_CHARS).collect();
+    let why: String =
+        why.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_ERROR_CHARS).collect();
     ActionError::Forbidden(format!("{what} ({}). Try again, or tell your admin", why.trim()))
 }
 
 impl SsoProvider {
-    async fn client(&self, secret: Option<&str>, console_url: &str) -> Result<(ProviderClient, ProviderHttp), ActionError> {
+    async fn client(
+        &self,
+        secret: Option<&str>,
+        console_url: &str,
+    ) -> Result<(ProviderClient, ProviderHttp), ActionError> {
         let DiscoveredProvider { metadata, http } = discover(&self.settings.issuer).await?;
-        let redirect = RedirectUrl::new(format!("{console_url}{CALLBACK_PATH}"))
-            .map_err(|_| ActionError::Invalid("the Web Admin's address is not a URL: set --console-url".to_owned()))?;
+        let redirect = RedirectUrl::new(format!("{console_url}{CALLBACK_PATH}")).map_err(|_| {
+            ActionError::Invalid("the Web Admin's address is not a URL: set --console-url".to_owned())
+        })?;
         // Providers disagree on the encoding of a secret in a Basic header.
         let methods = metadata.token_endpoint_auth_methods_supported();
-        let takes_body = methods.is_some_and(|methods| methods.contains(&CoreClientAuthMethod::ClientSecretPost));
-        let (id, secret) = (ClientId::new(self.settings.client_id.clone()), secret.map(|text| ClientSecret::new(text.to_owned())));
+        let takes_body =
+            methods.is_some_and(|methods| methods.contains(&CoreClientAuthMethod::ClientSecretPost));
+        let (id, secret) = (
+            ClientId::new(self.settings.client_id.clone()),
+            secret.map(|text| ClientSecret::new(text.to_owned())),
+        );
         let client = CoreClient::from_provider_metadata(metadata, id, secret)
             .set_redirect_uri(redirect)
             .set_auth_type(if takes_body { AuthType::RequestBody } else { AuthType::BasicAuth });
@@ -61,11 +80,18 @@ impl SsoProvider {
     }
 
     /// Returns the provider's URL to which the browser goes.
-    pub(crate) async fn begin_login(&self, console_url: &str) -> Result<(String, AuthorizationSecrets), ActionError> {
+    pub(crate) async fn begin_login(
+        &self,
+        console_url: &str,
+    ) -> Result<(String, AuthorizationSecrets), ActionError> {
         let (client, _) = self.client(None, console_url).await?;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let mut request = client
-            .authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, Nonce::new_random)
+            .authorize_url(
+                CoreAuthenticationFlow::AuthorizationCode,
+                CsrfToken::new_random,
+                Nonce::new_random,
+            )
             .add_scopes(["email", "profile"].map(|scope| Scope::new(scope.to_owned())))
             .set_pkce_challenge(challenge);
         // These two would take whichever account the browser is logged in to. Others may refuse the parameter.
@@ -84,24 +110,35 @@ impl SsoProvider {
     }
 
     /// Exchanges the code, and verifies the ID token's signature, issuer, audience, expiry and nonce.
-    pub(crate) async fn finish_login(&self, store: &AdminStore, secrets: AuthorizationSecrets, code: String) -> Result<ProviderIdentity, ActionError> {
+    pub(crate) async fn finish_login(
+        &self,
+        store: &AdminStore,
+        secrets: AuthorizationSecrets,
+        code: String,
+    ) -> Result<ProviderIdentity, ActionError> {
         let secret = self.client_secret(store)?;
         let (client, http) = self.client(Some(&secret), &secrets.console_url).await?;
         let invalid = |why: &str| provider_error("the provider's answer is not valid", why);
-        let request = client.exchange_code(AuthorizationCode::new(code)).map_err(|error| invalid(&error.to_string()))?;
+        let request = client
+            .exchange_code(AuthorizationCode::new(code))
+            .map_err(|error| invalid(&error.to_string()))?;
         let request = request.set_pkce_verifier(PkceCodeVerifier::new(secrets.verifier));
         let tokens = request.request_async(&http).await.map_err(|error| match error {
             RequestTokenError::ServerResponse(refusal) => provider_error(
                 "the provider refused the Web Admin, whose client secret may be wrong or expired",
                 &refusal.to_string().replace(&secret, "…"),
             ),
-            RequestTokenError::Request(error) => provider_error("the provider cannot be reached", &error.to_string()),
+            RequestTokenError::Request(error) => {
+                provider_error("the provider cannot be reached", &error.to_string())
+            }
             // The parser's own message can quote a token.
             RequestTokenError::Parse(error, _) => invalid(&format!("cannot parse {}", error.path())),
             RequestTokenError::Other(why) => invalid(&why),
         })?;
         let token = tokens.id_token().ok_or_else(|| invalid("no ID token"))?;
-        token.claims(&client.id_token_verifier(), &Nonce::new(secrets.nonce)).map_err(|error| invalid(&root_cause(&error)))?;
+        token
+            .claims(&client.id_token_verifier(), &Nonce::new(secrets.nonce))
+            .map_err(|error| invalid(&root_cause(&error)))?;
         read_identity(&self.settings, &token.to_string()).ok_or_else(|| invalid("no subject"))
     }
 }

@@ -63,7 +63,10 @@ impl ProviderHttp {
         response.headers_mut().clone_from(answer.headers());
         while let Some(chunk) = answer.chunk().await.map_err(failed)? {
             if response.body().len() + chunk.len() > MAX_RESPONSE_BYTES {
-                return Err(io::Error::other(format!("its answer is larger than {} KB", MAX_RESPONSE_BYTES >> 10)));
+                return Err(io::Error::other(format!(
+                    "its answer is larger than {} KB",
+                    MAX_RESPONSE_BYTES >> 10
+                )));
             }
             response.body_mut().extend_from_slice(&chunk);
         }
@@ -91,11 +94,14 @@ pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionE
     }
     let unusable = |error: &dyn std::error::Error| {
         let why = root_cause(error);
-        ActionError::Conflict(format!("the provider `{issuer}` cannot be used: {why}. Check the issuer URL, and that this server can reach it"))
+        ActionError::Conflict(format!(
+            "the provider `{issuer}` cannot be used: {why}. Check the issuer URL, and that this server can reach it"
+        ))
     };
     let url = IssuerUrl::new(issuer.to_owned()).map_err(|error| unusable(&error))?;
     let http = ProviderHttp::new(url.url()).map_err(|error| unusable(&error))?;
-    let metadata = CoreProviderMetadata::discover_async(url, &http).await.map_err(|error| unusable(&error))?;
+    let metadata =
+        CoreProviderMetadata::discover_async(url, &http).await.map_err(|error| unusable(&error))?;
     http.check_scheme(metadata.authorization_endpoint().url()).map_err(|error| unusable(&error))?;
     let provider = DiscoveredProvider { metadata, http };
     *DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), provider.clone()));

@@ -29,7 +29,11 @@ pub(crate) struct SsoSettings {
     #[arg(long, value_name = "ID")]
     pub(crate) client_id: String,
     /// Never returned. It may be left out while issuer and client ID stay the same.
-    #[arg(long, value_name = "@FILE", help = "A file that holds the client secret, or @- for standard input")]
+    #[arg(
+        long,
+        value_name = "@FILE",
+        help = "A file that holds the client secret, or @- for standard input"
+    )]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) client_secret: Option<String>,
     /// The claim of the ID token that decides the role at each login; without it, admins set roles
@@ -84,8 +88,12 @@ impl SsoSettings {
 
     /// Each role with the claim's value for it, the highest first.
     pub(super) fn role_values(&self) -> [(AdminRole, &str); 3] {
-        [(AdminRole::Admin, &self.admin_value), (AdminRole::Operator, &self.operator_value), (AdminRole::Viewer, &self.viewer_value)]
-            .map(|(role, value)| (role, value.as_deref().unwrap_or(role.word())))
+        [
+            (AdminRole::Admin, &self.admin_value),
+            (AdminRole::Operator, &self.operator_value),
+            (AdminRole::Viewer, &self.viewer_value),
+        ]
+        .map(|(role, value)| (role, value.as_deref().unwrap_or(role.word())))
     }
 
     fn checked(&self) -> Result<SsoSettings, ActionError> {
@@ -93,7 +101,8 @@ impl SsoSettings {
         let settings = SsoSettings {
             // Providers show the address of the discovery document more often than the issuer.
             issuer: issuer.trim_end_matches("/.well-known/openid-configuration").to_owned(),
-            client_id: checked_field("client ID", Some(&self.client_id))?.ok_or_else(|| invalid("enter the client ID"))?,
+            client_id: checked_field("client ID", Some(&self.client_id))?
+                .ok_or_else(|| invalid("enter the client ID"))?,
             client_secret: checked_field("client secret", self.client_secret.as_deref())?,
             role_claim: checked_field("role claim", self.role_claim.as_deref())?,
             admin_value: checked_field("value for admins", self.admin_value.as_deref())?,
@@ -106,13 +115,17 @@ impl SsoSettings {
         }
         let tenant = issuer.strip_prefix(ENTRA_PREFIX).and_then(|path| path.split('/').next());
         if matches!(tenant, Some("common" | "organizations" | "consumers")) {
-            return Err(invalid(&format!("the issuer URL must name your own tenant: {ENTRA_PREFIX}TENANT-ID/v2.0")));
+            return Err(invalid(&format!(
+                "the issuer URL must name your own tenant: {ENTRA_PREFIX}TENANT-ID/v2.0"
+            )));
         }
         if settings.is_google() && settings.role_claim.as_deref().is_some_and(|claim| claim != "hd") {
             return Err(invalid("Google sends no roles: leave the role claim empty, and invite the users"));
         }
         if settings.add_users && settings.role_claim.is_none() {
-            return Err(invalid("adding users at their first login needs a role claim: enter one, or invite the users"));
+            return Err(invalid(
+                "adding users at their first login needs a role claim: enter one, or invite the users",
+            ));
         }
         Ok(settings)
     }
@@ -136,7 +149,10 @@ impl SsoProvider {
     pub(super) fn client_secret(&self, store: &AdminStore) -> Result<String, ActionError> {
         let secret = AccountCipher::of(store)?.decrypt(SECRET_CONTEXT, &self.encrypted_secret);
         secret.and_then(|secret| String::from_utf8(secret).ok()).ok_or_else(|| {
-            ActionError::Conflict("the client secret was encrypted with another ca.pem: an admin must enter it again".to_owned())
+            ActionError::Conflict(
+                "the client secret was encrypted with another ca.pem: an admin must enter it again"
+                    .to_owned(),
+            )
         })
     }
 }
@@ -160,11 +176,14 @@ pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> 
     store.require_all_customers("set up single sign-on")?;
     let mut settings = settings.checked()?;
     if !store.has_admin().await? {
-        let why = "first add an admin of all customers with a password, who can log in when the provider fails";
+        let why =
+            "first add an admin of all customers with a password, who can log in when the provider fails";
         return Err(ActionError::Conflict(why.to_owned()));
     }
     // The stored secret is never sent to another provider.
-    let is_same = |stored: &SsoProvider| stored.settings.issuer == settings.issuer && stored.settings.client_id == settings.client_id;
+    let is_same = |stored: &SsoProvider| {
+        stored.settings.issuer == settings.issuer && stored.settings.client_id == settings.client_id
+    };
     let same = SsoProvider::load(store).await?.filter(is_same);
     let secret = match (settings.client_secret.take(), &same) {
         (Some(secret), _) => AccountCipher::of(store)?.encrypt(SECRET_CONTEXT, secret.as_bytes())?,
@@ -182,7 +201,12 @@ pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> 
     if same.is_none() {
         end_provider_sessions(&mut tx).await?;
     }
-    let event = AuditEvent { action: "sso.set", target: &settings.issuer, detail: &json, concerns: &CustomerScope::All };
+    let event = AuditEvent {
+        action: "sso.set",
+        target: &settings.issuer,
+        detail: &json,
+        concerns: &CustomerScope::All,
+    };
     store.audit_in(&mut tx, event).await?;
     Ok(tx.commit().await?)
 }
@@ -193,7 +217,12 @@ pub(crate) async fn remove_provider(store: &AdminStore) -> Result<(), ActionErro
     let mut tx = store.begin_account_change().await?;
     if sqlx::query("DELETE FROM sso_provider").execute(&mut *tx).await?.rows_affected() > 0 {
         end_provider_sessions(&mut tx).await?;
-        let event = AuditEvent { action: "sso.remove", target: "Web Admin", detail: "", concerns: &CustomerScope::All };
+        let event = AuditEvent {
+            action: "sso.remove",
+            target: "Web Admin",
+            detail: "",
+            concerns: &CustomerScope::All,
+        };
         store.audit_in(&mut tx, event).await?;
     }
     Ok(tx.commit().await?)

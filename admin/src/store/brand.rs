@@ -27,14 +27,19 @@ pub(crate) fn logo_type(image: &[u8]) -> Option<&'static str> {
 
 impl AdminStore {
     pub(crate) async fn brand(&self) -> Result<DealerBrand, AdminStoreError> {
-        let row = sqlx::query_as("SELECT coalesce(company, 'Quire'), (SELECT count(*) FROM dealer_logo) FROM console");
+        let row = sqlx::query_as(
+            "SELECT coalesce(company, 'Quire'), (SELECT count(*) FROM dealer_logo) FROM console",
+        );
         let (name, logos): (String, i64) = row.fetch_one(&self.read).await?;
         Ok(DealerBrand { name, has_logo: logos > 0 })
     }
 
     /// The author of an action as this handle may see it. A customer's viewer gets the dealer's name in place of an address.
     pub(crate) fn shown_author(&self, author: String) -> String {
-        self.customer_view.as_ref().filter(|_| author.contains('@')).map_or(author, |brand| brand.name.clone())
+        self.customer_view
+            .as_ref()
+            .filter(|_| author.contains('@'))
+            .map_or(author, |brand| brand.name.clone())
     }
 
     pub(crate) async fn logo(&self) -> Result<Option<Vec<u8>>, AdminStoreError> {
@@ -50,11 +55,20 @@ impl AdminStore {
                 let put = "INSERT INTO dealer_logo (one, image) VALUES (1, $1) ON CONFLICT (one) DO UPDATE SET image = excluded.image";
                 (sqlx::query(put).bind(image), "logo.set")
             }
-            Some(_) => return Err(ActionError::Invalid(format!("choose a PNG, JPEG or WebP image of at most {} KB", MAX_LOGO_BYTES >> 10))),
+            Some(_) => {
+                return Err(ActionError::Invalid(format!(
+                    "choose a PNG, JPEG or WebP image of at most {} KB",
+                    MAX_LOGO_BYTES >> 10
+                )));
+            }
         };
         let mut tx = self.begin().await?;
         change.execute(&mut *tx).await?;
-        self.audit_in(&mut tx, AuditEvent { action, target: "Logo", detail: "", concerns: &CustomerScope::All }).await?;
+        self.audit_in(
+            &mut tx,
+            AuditEvent { action, target: "Logo", detail: "", concerns: &CustomerScope::All },
+        )
+        .await?;
         Ok(tx.commit().await?)
     }
 }

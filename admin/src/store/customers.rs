@@ -99,18 +99,21 @@ impl AdminStore {
         )))
         .fetch_all(&self.read)
         .await?;
-        let line = |(key, name, created_ms, sites, devices, ends_ms, archived_ms, zone, account_number): Row| CustomerLine {
-            account_number,
-            ends_at: ends_ms.map(format_time),
-            archived: archived_ms.is_some(),
-            zone: zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or_else(|| self.zone()),
-            name,
-            sites: uint(sites),
-            devices: uint(devices),
-            default: key == DEFAULT_CUSTOMER,
-            created_at: format_time(created_ms),
-            key,
-        };
+        let line =
+            |(key, name, created_ms, sites, devices, ends_ms, archived_ms, zone, account_number): Row| {
+                CustomerLine {
+                    account_number,
+                    ends_at: ends_ms.map(format_time),
+                    archived: archived_ms.is_some(),
+                    zone: zone.and_then(|name| TimeZone::get(&name).ok()).unwrap_or_else(|| self.zone()),
+                    name,
+                    sites: uint(sites),
+                    devices: uint(devices),
+                    default: key == DEFAULT_CUSTOMER,
+                    created_at: format_time(created_ms),
+                    key,
+                }
+            };
         Ok(rows.into_iter().map(line).collect())
     }
 
@@ -133,7 +136,12 @@ impl AdminStore {
     }
 
     /// The writes of [`Self::add_customer`] for a checked name. Returns the key.
-    pub(crate) async fn insert_customer(&self, tx: &mut Transaction<'_, Any>, name: &str, now: Millis) -> Result<i64, ActionError> {
+    pub(crate) async fn insert_customer(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        name: &str,
+        now: Millis,
+    ) -> Result<i64, ActionError> {
         let insert = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
         let insert = sqlx::query_scalar(insert).bind(name).bind(fold_case(name)).bind(int(now.0)?);
         let key = insert.fetch_one(&mut **tx).await.map_err(name_taken(name))?;

@@ -28,7 +28,11 @@ impl AdminStore {
         let update = sqlx::query("UPDATE console SET company = $1, public_address = $2");
         update.bind(company).bind(public_host).execute(&mut *tx).await?;
         let detail = &format!("{public_host}, {}", self.zone().iana_name().unwrap_or("UTC"));
-        self.audit_in(&mut tx, AuditEvent { action: "company.set", target: company, detail, concerns: &CustomerScope::All }).await?;
+        self.audit_in(
+            &mut tx,
+            AuditEvent { action: "company.set", target: company, detail, concerns: &CustomerScope::All },
+        )
+        .await?;
         tx.commit().await?;
         self.notify_changed();
         Ok(())
@@ -48,7 +52,8 @@ impl AdminStore {
 
     /// Loads the stored time zone into this handle and all its clones.
     pub(crate) async fn reload_zone(&self) -> Result<(), sqlx::Error> {
-        let name: Option<String> = sqlx::query_scalar("SELECT time_zone FROM history").fetch_one(&self.streams).await?;
+        let name: Option<String> =
+            sqlx::query_scalar("SELECT time_zone FROM history").fetch_one(&self.streams).await?;
         self.zone.send_replace(name.and_then(|name| TimeZone::get(&name).ok()).unwrap_or(TimeZone::UTC));
         Ok(())
     }

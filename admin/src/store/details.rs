@@ -48,12 +48,27 @@ pub struct AccountDetails {
 }
 
 /// Trims a text and checks its size; `None` if it is empty.
-fn checked_text(what: &str, text: Option<String>, max_lines: usize, max_chars: usize) -> Result<Option<String>, ActionError> {
-    let lines: Vec<String> = text.unwrap_or_default().trim().lines().map(|line| normalize_name(&line.replace('\t', " "))).collect();
+fn checked_text(
+    what: &str,
+    text: Option<String>,
+    max_lines: usize,
+    max_chars: usize,
+) -> Result<Option<String>, ActionError> {
+    let lines: Vec<String> = text
+        .unwrap_or_default()
+        .trim()
+        .lines()
+        .map(|line| normalize_name(&line.replace('\t', " ")))
+        .collect();
     let text = lines.join("\n");
-    if lines.len() > max_lines || text.chars().count() > max_chars || lines.iter().any(|line| line.contains(char::is_control)) {
+    if lines.len() > max_lines
+        || text.chars().count() > max_chars
+        || lines.iter().any(|line| line.contains(char::is_control))
+    {
         let lines = if max_lines == 1 { "one line".to_owned() } else { format!("{max_lines} lines") };
-        return Err(ActionError::Invalid(format!("{what} can have at most {lines} and {max_chars} printable characters")));
+        return Err(ActionError::Invalid(format!(
+            "{what} can have at most {lines} and {max_chars} printable characters"
+        )));
     }
     Ok(Some(text).filter(|text| !text.is_empty()))
 }
@@ -62,7 +77,9 @@ impl ContactPerson {
     fn checked(self) -> Result<Self, ActionError> {
         let email = checked_text("an email address", self.email, 1, 254)?;
         if let Some(email) = email.as_ref().filter(|email| email.parse::<lettre::Address>().is_err()) {
-            return Err(ActionError::Invalid(format!("`{email}` is not an email address: write one address, such as name@example.com")));
+            return Err(ActionError::Invalid(format!(
+                "`{email}` is not an email address: write one address, such as name@example.com"
+            )));
         }
         let name = checked_text("a contact's name", self.name, 1, 100)?;
         Ok(ContactPerson { name, email, phone: checked_text("a phone number", self.phone, 1, 64)? })
@@ -72,10 +89,13 @@ impl ContactPerson {
 impl AccountDetails {
     /// Normalises the texts, drops empty contacts, and checks the limits.
     pub(crate) fn checked(self) -> Result<Self, ActionError> {
-        let mut contacts = self.contacts.into_iter().map(ContactPerson::checked).collect::<Result<Vec<_>, _>>()?;
+        let mut contacts =
+            self.contacts.into_iter().map(ContactPerson::checked).collect::<Result<Vec<_>, _>>()?;
         contacts.retain(|contact| *contact != ContactPerson::default());
         if contacts.len() > MAX_CONTACTS {
-            return Err(ActionError::Invalid(format!("a customer or a site can have at most {MAX_CONTACTS} contacts")));
+            return Err(ActionError::Invalid(format!(
+                "a customer or a site can have at most {MAX_CONTACTS} contacts"
+            )));
         }
         Ok(AccountDetails {
             account_number: checked_text("an account number", self.account_number, 1, 64)?,
@@ -102,20 +122,38 @@ impl DetailsOwner {
     }
 
     /// Replaces the details of a row with checked ones.
-    pub(crate) async fn write(self, tx: &mut Transaction<'_, Any>, key: i64, details: &AccountDetails) -> Result<(), sqlx::Error> {
+    pub(crate) async fn write(
+        self,
+        tx: &mut Transaction<'_, Any>,
+        key: i64,
+        details: &AccountDetails,
+    ) -> Result<(), sqlx::Error> {
         let contacts = serde_json::to_string(&details.contacts).ok().filter(|_| !details.contacts.is_empty());
-        let sql = format!("UPDATE {} SET account_number = $1, address = $2, contacts = $3, notes = $4 WHERE key = $5", self.table());
-        let update = sqlx::query(AssertSqlSafe(sql)).bind(details.account_number.clone()).bind(details.address.clone());
+        let sql = format!(
+            "UPDATE {} SET account_number = $1, address = $2, contacts = $3, notes = $4 WHERE key = $5",
+            self.table()
+        );
+        let update = sqlx::query(AssertSqlSafe(sql))
+            .bind(details.account_number.clone())
+            .bind(details.address.clone());
         update.bind(contacts).bind(details.notes.clone()).bind(key).execute(&mut **tx).await.map(drop)
     }
 }
 
 impl AdminStore {
     /// The details in scope by key: all, or those of one row.
-    pub(crate) async fn details(&self, owner: DetailsOwner, key: Option<i64>) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
+    pub(crate) async fn details(
+        &self,
+        owner: DetailsOwner,
+        key: Option<i64>,
+    ) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
         type Row = (i64, Option<String>, Option<String>, Option<String>, Option<String>);
-        let sql = format!("SELECT key, account_number, address, contacts, notes FROM {} WHERE $1 IN (0, key)", owner.table());
-        let rows: Vec<Row> = sqlx::query_as(self.scoped(sql)).bind(key.unwrap_or(0)).fetch_all(&self.read).await?;
+        let sql = format!(
+            "SELECT key, account_number, address, contacts, notes FROM {} WHERE $1 IN (0, key)",
+            owner.table()
+        );
+        let rows: Vec<Row> =
+            sqlx::query_as(self.scoped(sql)).bind(key.unwrap_or(0)).fetch_all(&self.read).await?;
         let entry = |(key, account_number, address, contacts, notes): Row| {
             let contacts = contacts.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
             (key, AccountDetails { account_number, address, contacts, notes })
@@ -131,7 +169,8 @@ impl AdminStore {
     pub async fn effective_site_details(&self) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
         let customers = self.details(DetailsOwner::Customer, None).await?;
         let mut sites = self.details(DetailsOwner::Site, None).await?;
-        let owners: Vec<(i64, i64)> = sqlx::query_as(self.scoped("SELECT key, customer FROM sites")).fetch_all(&self.read).await?;
+        let owners: Vec<(i64, i64)> =
+            sqlx::query_as(self.scoped("SELECT key, customer FROM sites")).fetch_all(&self.read).await?;
         let effective = |(key, customer): (i64, i64)| {
             let (site, customer) = (sites.remove(&key)?, customers.get(&customer)?.clone());
             let details = AccountDetails {
@@ -172,7 +211,11 @@ impl AdminStore {
         let mut tx = self.begin().await?;
         DetailsOwner::Customer.write(&mut tx, customer.key, &details).await?;
         let concerns = &CustomerScope::one(customer.key);
-        self.audit_in(&mut tx, AuditEvent { action: "customer.details", target: &customer.name, detail: "", concerns }).await?;
+        self.audit_in(
+            &mut tx,
+            AuditEvent { action: "customer.details", target: &customer.name, detail: "", concerns },
+        )
+        .await?;
         Ok(tx.commit().await?)
     }
 
@@ -180,7 +223,12 @@ impl AdminStore {
     ///
     /// # Errors
     /// [`ActionError`] for an unknown site and for invalid details.
-    pub async fn set_site_details(&self, name: &str, details: AccountDetails, now: Millis) -> Result<(), ActionError> {
+    pub async fn set_site_details(
+        &self,
+        name: &str,
+        details: AccountDetails,
+        now: Millis,
+    ) -> Result<(), ActionError> {
         let (key, details) = (self.site(name, now).await?.key, details.checked()?);
         let mut tx = self.begin().await?;
         DetailsOwner::Site.write(&mut tx, key, &details).await?;

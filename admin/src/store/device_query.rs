@@ -290,7 +290,10 @@ mod tests {
         ] {
             let steps = steps(&store, &query).await;
             assert!(steps.contains(step), "{query:?}: {steps}");
-            assert!(steps.contains("SEARCH d USING INDEX sqlite_autoindex_devices_1 (site=? AND id=?)"), "{query:?}: {steps}");
+            assert!(
+                steps.contains("SEARCH d USING INDEX sqlite_autoindex_devices_1 (site=? AND id=?)"),
+                "{query:?}: {steps}"
+            );
         }
 
         store.close().await;

@@ -5,11 +5,11 @@ use futures::TryStreamExt as _;
 use quire_proto::input::parse_date;
 use serde::Deserialize;
 
-use crate::model::packed_reading::unpack;
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, uint};
 use crate::list::ListPage;
 use crate::model::device::decode_reading;
+use crate::model::packed_reading::unpack;
 use crate::model::{ActionError, ReadingLine, format_time};
 use crate::store::{AdminStore, ListScope};
 

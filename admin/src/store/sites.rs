@@ -147,7 +147,8 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         readings: uint(row.reading_count),
         customer: row.customer,
     };
-    line.problems = line.find_problems(row.code_expires_ms.is_some_and(|expires_ms| uint(expires_ms) < now.0));
+    line.problems =
+        line.find_problems(row.code_expires_ms.is_some_and(|expires_ms| uint(expires_ms) < now.0));
     line
 }
 

@@ -87,7 +87,8 @@ impl SupplyHistory {
         }
         let stands = Tally::decode(tally).unwrap_or_default().stands;
         let used = |counter| from_option(stands.iter().find(|it| it.counter == counter).map(|it| it.used));
-        let packed = |slot: &u32| supplies.iter().find(|supply| supply.index == *slot).map_or(0, LevelSample::pack);
+        let packed =
+            |slot: &u32| supplies.iter().find(|supply| supply.index == *slot).map_or(0, LevelSample::pack);
         let row =
             [at_ms, used(TOTAL), used(COLOR)].into_iter().chain(self.slots.iter().map(packed)).collect();
         match self.rows.binary_search_by_key(&at_ms, |row| row[0]) {
@@ -126,8 +127,9 @@ impl SupplyHistory {
     pub(super) fn samples(&self, slot: u32, is_color: bool) -> Vec<LevelSample> {
         let Some(position) = self.slots.iter().position(|other| *other == slot) else { return Vec::new() };
         let pages_column = if is_color && self.rows.iter().all(|row| row[2] > 0) { 2 } else { 1 };
-        let sample = |row: &Vec<u64>| {
-            LevelSample { pages: row[pages_column].checked_sub(1), ..LevelSample::unpack(row[0], row[FIXED_COLUMNS + position]) }
+        let sample = |row: &Vec<u64>| LevelSample {
+            pages: row[pages_column].checked_sub(1),
+            ..LevelSample::unpack(row[0], row[FIXED_COLUMNS + position])
         };
         self.rows.iter().map(sample).collect()
     }
@@ -143,8 +145,7 @@ mod tests {
     fn hourly(hours: u64, level: impl Fn(u64) -> u32) -> SupplyHistory {
         let mut history = SupplyHistory::default();
         for hour in 0..hours {
-            let toner =
-                SupplyView { index: 7, percent: Some(level(hour)), ..SupplyView::default() };
+            let toner = SupplyView { index: 7, percent: Some(level(hour)), ..SupplyView::default() };
             history.add(hour * HOUR_MS, SuppliesOnly { supplies: vec![toner] }.encode_to_vec(), &[]);
             if hour % 24 == 23 {
                 history.thin_out(hour * HOUR_MS);

@@ -14,7 +14,8 @@ use crate::store::{AdminStore, ListScope};
 const MAX_PART_CHARS: usize = 64;
 
 /// The condition that the part number `n` is for the supply `p` of the device `d`.
-pub(super) const MODEL_PART_SQL: &str = "n.model = d.model AND n.slot = p.slot AND n.kind = p.kind AND n.color = coalesce(p.color, '')";
+pub(super) const MODEL_PART_SQL: &str =
+    "n.model = d.model AND n.slot = p.slot AND n.kind = p.kind AND n.color = coalesce(p.color, '')";
 
 /// One supply of a model.
 #[serde_with::skip_serializing_none]
@@ -65,31 +66,56 @@ pub(crate) async fn model_parts(scope: &ListScope) -> Result<Vec<ModelPartLine>,
 /// Sets or removes a part number. All customers share them.
 pub(crate) async fn set_model_part(store: &AdminStore, change: &ModelPartChange) -> Result<(), ActionError> {
     if !store.is_unrestricted() {
-        return Err(ActionError::Forbidden("all customers share the part numbers: ask a user with access to all customers".to_owned()));
+        return Err(ActionError::Forbidden(
+            "all customers share the part numbers: ask a user with access to all customers".to_owned(),
+        ));
     }
     let part = change.part_number.trim();
     if part.chars().count() > MAX_PART_CHARS || part.contains(char::is_control) {
-        return Err(ActionError::Invalid(format!("a part number is one line of at most {MAX_PART_CHARS} characters")));
+        return Err(ActionError::Invalid(format!(
+            "a part number is one line of at most {MAX_PART_CHARS} characters"
+        )));
     }
     let of_supply = |sql: &'static str| {
-        sqlx::query(sql).bind(strip_nul(&change.model)).bind(i64::from(change.index)).bind(strip_nul(&change.kind)).bind(strip_nul(&change.color))
+        sqlx::query(sql)
+            .bind(strip_nul(&change.model))
+            .bind(i64::from(change.index))
+            .bind(strip_nul(&change.kind))
+            .bind(strip_nul(&change.color))
     };
     let known = "SELECT p.slot FROM devices d JOIN supplies p ON p.site = d.site AND p.device = d.id
         WHERE d.model = $1 AND p.slot = $2 AND p.kind = $3 AND coalesce(p.color, '') = $4 LIMIT 1";
     if of_supply(known).fetch_optional(&store.read).await?.is_none() {
-        return Err(ActionError::NotFound(format!("no device of the model `{}` has a supply of this index, kind and colour", change.model)));
+        return Err(ActionError::NotFound(format!(
+            "no device of the model `{}` has a supply of this index, kind and colour",
+            change.model
+        )));
     }
     let write = match part {
-        "" => of_supply("DELETE FROM model_parts WHERE model = $1 AND slot = $2 AND kind = $3 AND color = $4"),
+        "" => {
+            of_supply("DELETE FROM model_parts WHERE model = $1 AND slot = $2 AND kind = $3 AND color = $4")
+        }
         _ => of_supply(
             "INSERT INTO model_parts (model, slot, kind, color, part) VALUES ($1, $2, $3, $4, $5)
              ON CONFLICT (model, slot, kind, color) DO UPDATE SET part = excluded.part",
-        ).bind(part),
+        )
+        .bind(part),
     };
     let mut tx = store.begin().await?;
     write.execute(&mut *tx).await?;
-    let detail = format!("{} {}: {}", change.color, change.kind, if part.is_empty() { "removed" } else { part });
-    store.audit_in(&mut tx, AuditEvent { action: "supply.part", target: &change.model, detail: detail.trim(), concerns: &CustomerScope::All }).await?;
+    let detail =
+        format!("{} {}: {}", change.color, change.kind, if part.is_empty() { "removed" } else { part });
+    store
+        .audit_in(
+            &mut tx,
+            AuditEvent {
+                action: "supply.part",
+                target: &change.model,
+                detail: detail.trim(),
+                concerns: &CustomerScope::All,
+            },
+        )
+        .await?;
     tx.commit().await?;
     store.notify_changed();
     Ok(())

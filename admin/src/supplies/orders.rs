@@ -98,7 +98,10 @@ async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupp
 }
 
 /// Supplies in scope, by site, device and index.
-pub(super) async fn find_supplies(store: &AdminStore, supplies: &[SupplyName]) -> Result<BTreeMap<(i64, String, u32), FoundSupply>, ActionError> {
+pub(super) async fn find_supplies(
+    store: &AdminStore,
+    supplies: &[SupplyName],
+) -> Result<BTreeMap<(i64, String, u32), FoundSupply>, ActionError> {
     if !(1..=MAX_SUPPLIES).contains(&supplies.len()) {
         return Err(ActionError::Invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
     }

@@ -41,7 +41,13 @@ pub(crate) struct ShipmentItem {
 }
 
 fn join_known<'t>(texts: impl IntoIterator<Item = &'t Option<String>>) -> String {
-    texts.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ").replace(char::is_control, " ")
+    texts
+        .into_iter()
+        .flatten()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ")
+        .replace(char::is_control, " ")
 }
 
 impl ShipmentItem {
@@ -51,14 +57,19 @@ impl ShipmentItem {
         self.supplies.first().is_some_and(|first| {
             let (one, other) = (&first.place, &line.place);
             (&one.part_number, &one.kind, &one.color) == (&other.part_number, &other.kind, &other.color)
-                && (one.part_number.is_some() || one.model.is_some() && (&one.model, &one.name) == (&other.model, &other.name))
+                && (one.part_number.is_some()
+                    || one.model.is_some() && (&one.model, &one.name) == (&other.model, &other.name))
         })
     }
 
     /// Each machine in one line.
     pub(crate) fn machines(&self) -> Vec<String> {
         let places = self.supplies.iter().map(|line| &line.place);
-        places.map(|place| join_known([&Some(place.title()), &place.serial, &place.equipment_id, &place.location])).collect()
+        places
+            .map(|place| {
+                join_known([&Some(place.title()), &place.serial, &place.equipment_id, &place.location])
+            })
+            .collect()
     }
 }
 
@@ -67,9 +78,11 @@ impl SupplyShipment {
         if !self.site_keys.contains(&site) {
             self.site_keys.push(site);
             self.sites.push(line.place.site.clone());
-            let contact = details.contacts.into_iter().next().filter(|contact| !self.contacts.contains(contact));
+            let contact =
+                details.contacts.into_iter().next().filter(|contact| !self.contacts.contains(contact));
             self.contacts.extend(contact);
-            (self.customer, self.account_number, self.address) = (line.place.customer.clone(), details.account_number, details.address);
+            (self.customer, self.account_number, self.address) =
+                (line.place.customer.clone(), details.account_number, details.address);
         }
         if let Some(item) = self.items.iter_mut().find(|item| item.is_for(&line)) {
             item.quantity += 1;
@@ -82,7 +95,11 @@ impl SupplyShipment {
 
     /// The contacts in one line.
     pub(crate) fn contact(&self) -> String {
-        self.contacts.iter().map(|contact| join_known([&contact.name, &contact.phone, &contact.email])).collect::<Vec<_>>().join("; ")
+        self.contacts
+            .iter()
+            .map(|contact| join_known([&contact.name, &contact.phone, &contact.email]))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
     /// As a mail has it.
@@ -92,7 +109,11 @@ impl SupplyShipment {
         text.extend(self.account_number.as_ref().map(|number| format!("Account: {number}\n")));
         text.extend((!self.contacts.is_empty()).then(|| format!("Contact: {}\n", self.contact())));
         for item in &self.items {
-            text += &format!("\n  {} x {}\n", item.quantity, join_known([&item.part_number, &Some(item.name.clone())]));
+            text += &format!(
+                "\n  {} x {}\n",
+                item.quantity,
+                join_known([&item.part_number, &Some(item.name.clone())])
+            );
             text.extend(item.machines().iter().map(|machine| format!("      for {machine}\n")));
         }
         text
@@ -100,7 +121,11 @@ impl SupplyShipment {
 }
 
 /// The shipments for some supplies in scope, by customer. A supply that is named twice counts once.
-pub(crate) async fn packing_list(store: &AdminStore, named: &[SupplyName], now: Millis) -> Result<Vec<SupplyShipment>, ActionError> {
+pub(crate) async fn packing_list(
+    store: &AdminStore,
+    named: &[SupplyName],
+    now: Millis,
+) -> Result<Vec<SupplyShipment>, ActionError> {
     let (found, details) = (find_supplies(store, named).await?, store.effective_site_details().await?);
     let mut shipments = BTreeMap::<_, SupplyShipment>::new();
     for ((site, device, index), supply) in found {
@@ -109,7 +134,11 @@ pub(crate) async fn packing_list(store: &AdminStore, named: &[SupplyName], now: 
         let line = lines.into_iter().find(|line| line.place.index == index).ok_or_else(gone)?;
         let details = details.get(&site).cloned().unwrap_or_default();
         // Sites without an address are not known to be at the same place.
-        let place = (line.place.customer.clone(), details.address.clone().ok_or(site), details.account_number.clone());
+        let place = (
+            line.place.customer.clone(),
+            details.address.clone().ok_or(site),
+            details.account_number.clone(),
+        );
         shipments.entry(place).or_default().add(site, details, line);
     }
     Ok(shipments.into_values().collect())

@@ -17,8 +17,8 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::model::packed_reading::unpack;
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint, value_rows};
+use crate::model::packed_reading::unpack;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 use crate::supplies::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartridge, forecast};

@@ -164,7 +164,9 @@ fn is_supply_keyword(term: &str) -> bool {
 
 /// The dealer's part number for the supply `p`. It reads the device's large row, so lists use it only where they must.
 fn own_part_sql() -> String {
-    format!("(SELECT n.part FROM devices d JOIN model_parts n ON {MODEL_PART_SQL} WHERE d.site = p.site AND d.id = p.device)")
+    format!(
+        "(SELECT n.part FROM devices d JOIN model_parts n ON {MODEL_PART_SQL} WHERE d.site = p.site AND d.id = p.device)"
+    )
 }
 
 /// The sites of a list. Revoked sites get no supplies.
@@ -194,7 +196,8 @@ pub(super) async fn select_supplies<'q>(
         own_parts: Vec::new(),
     };
     if !query.text.is_empty() || query.sort == SupplySort::Part {
-        selection.own_parts = sqlx::query_scalar("SELECT DISTINCT lower(part) FROM model_parts").fetch_all(&store.read).await?;
+        selection.own_parts =
+            sqlx::query_scalar("SELECT DISTINCT lower(part) FROM model_parts").fetch_all(&store.read).await?;
     }
     selection.narrow_devices(&sites);
     selection.narrow_kind()?;
@@ -360,7 +363,11 @@ impl SupplySelection<'_> {
     ) -> QueryAs<'static, Any, R, sqlx::any::AnyArguments> {
         let (query, of_supplies) = (self.query, self.table == ListedTable::Supplies);
         let (row, time) = if of_supplies { ("p", "p.urgency") } else { ("c", "c.replaced_at_ms") };
-        let part = if self.own_parts.is_empty() { "p.part".to_owned() } else { format!("coalesce({}, p.part)", own_part_sql()) };
+        let part = if self.own_parts.is_empty() {
+            "p.part".to_owned()
+        } else {
+            format!("coalesce({}, p.part)", own_part_sql())
+        };
         let key = match query.sort {
             SupplySort::Customer => Some(
                 "(SELECT u.folded || ' ' || s.folded FROM sites s JOIN customers u ON u.key = s.customer WHERE s.key = l.site)",

@@ -14,13 +14,22 @@ use crate::site::AdminFixture;
 /// A small workbook with `text` inserted before `before` in whichever part has that.
 fn inflated(before: &str, text: &str) -> Vec<u8> {
     let mut workbook = Workbook::new();
-    workbook.add_worksheet().write_row(0, 0, ["Serial", "Managed"]).unwrap().write_row(1, 0, ["A1", "no"]).unwrap();
+    workbook
+        .add_worksheet()
+        .write_row(0, 0, ["Serial", "Managed"])
+        .unwrap()
+        .write_row(1, 0, ["A1", "no"])
+        .unwrap();
     let mut from = zip::ZipArchive::new(Cursor::new(workbook.save_to_buffer().unwrap())).unwrap();
     let mut to = zip::ZipWriter::new(Cursor::new(Vec::new()));
     for index in 0..from.len() {
         let (mut part, mut xml) = (from.by_index(index).unwrap(), String::new());
         part.read_to_string(&mut xml).unwrap();
-        to.start_file(part.name().unwrap().to_string(), zip::write::SimpleFileOptions::default().compression_level(Some(1))).unwrap();
+        to.start_file(
+            part.name().unwrap().to_string(),
+            zip::write::SimpleFileOptions::default().compression_level(Some(1)),
+        )
+        .unwrap();
         let (head, tail) = xml.split_at(xml.find(before).unwrap_or(0));
         for piece in [head, if head.is_empty() { "" } else { text }, tail] {
             to.write_all(piece.as_bytes()).unwrap();
@@ -36,25 +45,49 @@ async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
     let (token, port) = (admin.add_token("root", AdminRole::Admin, &[]).await, admin.console.port());
     admin.stop().await;
     let base = format!("127.36.0.1:{port}");
-    let server = command(dir.path(), &format!("serve --listen 127.0.0.1:0 --console {base}")).stdout(Stdio::null()).spawn().unwrap();
+    let server = command(dir.path(), &format!("serve --listen 127.0.0.1:0 --console {base}"))
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).tls_certs_only([]).build().unwrap();
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_certs_only([])
+        .build()
+        .unwrap();
     for _ in 0..600 {
         if client.get(format!("http://{base}/readyz")).send().await.is_ok() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let post = |path: &str, kind: &str| client.post(format!("http://{base}{path}")).bearer_auth(&token).header("content-type", kind);
+    let post = |path: &str, kind: &str| {
+        client.post(format!("http://{base}{path}")).bearer_auth(&token).header("content-type", kind)
+    };
     let upload = async |path: &str, file: &[u8]| {
         let body = format!(r#"{{"preview": true, "file": "{}"}}"#, data_encoding::BASE64.encode(file));
         post(path, "application/json").body(body).send().await.unwrap().text().await.unwrap()
     };
 
     let cap = MemoryCap::set(server.id().unwrap(), 100);
-    let form = format!("--b\r\nContent-Disposition: form-data; name=\"rows\"\r\n\r\n[{}{{}}]\r\n--b--\r\n", "{},".repeat(4 << 20));
-    assert_eq!(post("/equipment/import", "multipart/form-data; boundary=b").body(form).send().await.unwrap().status(), 303);
-    let cell = format!("<row><c t=\"inlineStr\"><is>{}</is></c></row>", format!("<r><t>{}</t></r>", "x".repeat(1 << 20)).repeat(8));
+    let form = format!(
+        "--b\r\nContent-Disposition: form-data; name=\"rows\"\r\n\r\n[{}{{}}]\r\n--b--\r\n",
+        "{},".repeat(4 << 20)
+    );
+    assert_eq!(
+        post("/equipment/import", "multipart/form-data; boundary=b")
+            .body(form)
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        303
+    );
+    let cell = format!(
+        "<row><c t=\"inlineStr\"><is>{}</is></c></row>",
+        format!("<r><t>{}</t></r>", "x".repeat(1 << 20)).repeat(8)
+    );
     for (file, why) in [
         (inflated("</sst>", &"<si/>".repeat(6 << 20)), "too many texts"),
         (inflated("</cellXfs>", &"<xf/>".repeat(1 << 20)), "too many texts or formats"),
@@ -69,8 +102,13 @@ async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
 
     // A fifth of 100,000 rows, in a fifth of 200 MB.
     let cap = MemoryCap::set(server.id().unwrap(), 40);
-    let rows: Vec<String> = (0..20_000).map(|n| format!("Customer {},CNB{n:07}X,EQ-{n},2023-06-01,{n}", n % 300)).collect();
-    let answer = upload("/api/v1/import", format!("Customer,Serial,Asset ID,Meter Date,Total\n{}", rows.join("\n")).as_bytes()).await;
+    let rows: Vec<String> =
+        (0..20_000).map(|n| format!("Customer {},CNB{n:07}X,EQ-{n},2023-06-01,{n}", n % 300)).collect();
+    let answer = upload(
+        "/api/v1/import",
+        format!("Customer,Serial,Asset ID,Meter Date,Total\n{}", rows.join("\n")).as_bytes(),
+    )
+    .await;
     assert!(answer.contains("\"meters\":20000"), "{answer:.300}");
     cap.check();
 }

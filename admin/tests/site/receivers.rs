@@ -146,11 +146,19 @@ impl MockTokenEndpoint {
         let grant = move |axum::Form(form): axum::Form<std::collections::BTreeMap<String, String>>| async move {
             let given = ["grant_type", "client_id", "client_secret"].map(|key| form[key].as_str());
             if given != ["client_credentials", "app", CLIENT_SECRET] {
-                let why = format!(r#"{{"error": "invalid_client", "error_description": "{} has expired"}}"#, given[2]);
+                let why = format!(
+                    r#"{{"error": "invalid_client", "error_description": "{} has expired"}}"#,
+                    given[2]
+                );
                 return (StatusCode::UNAUTHORIZED, why);
             }
             inbox.0.lock().unwrap().push(form["scope"].clone());
-            (StatusCode::OK, format!(r#"{{"token_type": "Bearer", "expires_in": 3599, "access_token": "{ACCESS_TOKEN}"}}"#))
+            (
+                StatusCode::OK,
+                format!(
+                    r#"{{"token_type": "Bearer", "expires_in": 3599, "access_token": "{ACCESS_TOKEN}"}}"#
+                ),
+            )
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/token", listener.local_addr().unwrap());

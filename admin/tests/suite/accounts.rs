@@ -25,7 +25,10 @@ fn post_to(link: &Value) -> String {
 
 /// The text of a page after the first `start`, up to `end`.
 fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
-    page.split_once(start).and_then(|(_, rest)| rest.split_once(end)).unwrap_or_else(|| panic!("no {start} in {page}")).0
+    page.split_once(start)
+        .and_then(|(_, rest)| rest.split_once(end))
+        .unwrap_or_else(|| panic!("no {start} in {page}"))
+        .0
 }
 
 #[tokio::test]

@@ -140,13 +140,15 @@ async fn whole_readings_are_packed_and_listed_as_before() {
     assert_eq!(received(send(&mut link, from_site::What::Batch(batch(1, rows))).await), DEVICES);
     let listing = async || admin.get("/api/v1/readings").await.split_once("\r\n\r\n").unwrap().1.to_owned();
     let (packed, listed) = (stored(dir.path(), "acme-berlin").await, listing().await);
-    let as_earlier_releases = "UPDATE readings SET base = NULL, reading = (SELECT reading FROM devices WHERE id = device);
+    let as_earlier_releases =
+        "UPDATE readings SET base = NULL, reading = (SELECT reading FROM devices WHERE id = device);
         DELETE FROM reading_bases";
     database::execute(dir.path(), as_earlier_releases).await;
     assert_ne!(stored(dir.path(), "acme-berlin").await, packed);
     assert_eq!(listing().await, listed);
 
-    database::execute(dir.path(), "UPDATE history SET unpacked_through = (SELECT max(key) FROM readings)").await;
+    database::execute(dir.path(), "UPDATE history SET unpacked_through = (SELECT max(key) FROM readings)")
+        .await;
     admin.store.pack_old_readings().await.unwrap();
     assert!(!admin.store.pack_old_readings().await.unwrap());
     assert_eq!(stored(dir.path(), "acme-berlin").await, packed);

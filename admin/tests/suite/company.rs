@@ -13,7 +13,8 @@ async fn the_companys_settings_apply_at_once_and_after_a_restart() {
     let mut admin = AdminFixture::start(dir.path()).await;
     let token = admin.add_token("root", AdminRole::Admin, &[]).await;
     let root = ConsoleClient::new(&admin).with_token(&token);
-    let settings = json!({"company": "Söhne & Co", "public_address": "quire.example:8443", "time_zone": "Asia/Tokyo"});
+    let settings =
+        json!({"company": "Söhne & Co", "public_address": "quire.example:8443", "time_zone": "Asia/Tokyo"});
     for (key, bad) in [("company", " "), ("public_address", "a b"), ("time_zone", "Mars")] {
         let mut wrong = settings.clone();
         wrong[key] = json!(bad);

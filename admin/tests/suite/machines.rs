@@ -295,12 +295,22 @@ async fn unread_pages_wait_for_a_user_who_sees_both_customers() {
 #[tokio::test]
 async fn a_change_to_the_makers_total_loses_no_page() {
     let mut world = BillingFixture::new().await;
-    for (day, life_count, own) in [(6, 7_432, None), (7, 7_532, None), (8, 7_572, Some(7_480)), (9, 7_775, Some(7_680))] {
+    for (day, life_count, own) in
+        [(6, 7_432, None), (7, 7_532, None), (8, 7_572, Some(7_480)), (9, 7_775, Some(7_680))]
+    {
         let (total, source) = (own.or(Some(life_count)), if own.is_some() { "1.3.2" } else { "1.3.1" });
-        let outranked = AlternativeValue { field: "counters.total".into(), value: life_count, source: "1.3.1".into(), why: String::new() };
+        let outranked = AlternativeValue {
+            field: "counters.total".into(),
+            value: life_count,
+            source: "1.3.1".into(),
+            why: String::new(),
+        };
         let reading = Reading {
             counters: Counters { total, mono: total, ..Counters::default() },
-            sources: ["counters.total", "counters.mono"].map(|key| (key.to_owned(), source.to_owned())).into_iter().collect(),
+            sources: ["counters.total", "counters.mono"]
+                .map(|key| (key.to_owned(), source.to_owned()))
+                .into_iter()
+                .collect(),
             others: own.map(|_| outranked).into_iter().collect(),
             ..crate::site::reading(1)
         };
@@ -308,7 +318,10 @@ async fn a_change_to_the_makers_total_loses_no_page() {
         world.deliver_one(&day, ("d", "d"), (&day, false), &reading).await;
     }
     let line = december(&world).await;
-    assert_eq!((line.used.total, line.used.mono, line.end.counters.total), (Some(340), Some(340), Some(7_680)));
+    assert_eq!(
+        (line.used.total, line.used.mono, line.end.counters.total),
+        (Some(340), Some(340), Some(7_680))
+    );
 }
 
 async fn december(world: &BillingFixture) -> quire_admin::billing::usage::UsageLine {
@@ -322,7 +335,8 @@ async fn a_large_page_is_billed_twice_however_the_machine_counts_it() {
         let mut world = BillingFixture::new().await;
         for (day, large) in [("2023-12-06", 100), ("2023-12-07", 130)] {
             let mut reading = crate::site::reading(1);
-            reading.counters = Counters { total: Some(1_000 + large * weight), large: Some(large), ..Counters::default() };
+            reading.counters =
+                Counters { total: Some(1_000 + large * weight), large: Some(large), ..Counters::default() };
             reading.sources.insert(key.to_owned(), "1.3.1".to_owned());
             world.deliver_one(day, ("d", "d"), (day, false), &reading).await;
         }

@@ -148,7 +148,11 @@ fn add_targets(row: &mut AlertRow, targets: &[String]) {
 }
 
 /// Whether the alert is about a device or unit that `hide` covers.
-pub(crate) fn is_in_hidden_segment(tables: &impl TableRead, meta: &Meta, alert: &AlertRow) -> Result<bool, TableError> {
+pub(crate) fn is_in_hidden_segment(
+    tables: &impl TableRead,
+    meta: &Meta,
+    alert: &AlertRow,
+) -> Result<bool, TableError> {
     if !alert.device.is_empty() {
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
         // Who is gone stays as hidden as it was.

@@ -35,8 +35,8 @@ use quire_proto::store::AlertRow;
 pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;
-pub(crate) use apply::{is_in_hidden_segment, open_news_of_device, to_news};
 pub(crate) use apply::{announce_all_open, announce_for_device, apply, record_deliveries};
+pub(crate) use apply::{is_in_hidden_segment, open_news_of_device, to_news};
 pub use builtin::{BUILTIN_RULE_NAMES, BuiltinRule, rules_in_force};
 pub use condition::{AlertCondition, ConditionError};
 pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult, preview_device};

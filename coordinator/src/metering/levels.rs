@@ -38,27 +38,34 @@ pub struct LevelSample {
 }
 
 impl LevelSample {
-/// A supply in one reading, as one number: the level in bits 0 to 6, the state in bits 7 and 8, and a hash of the serial
-/// number above. Each part is 0 if it is not known.
-pub fn pack(supply: &SupplyView) -> u64 {
-    let state = SupplyState::ALL.get(supply.state as usize);
-    let level = supply.percent.map(u64::from).or_else(|| percent(supply.level?, supply.max?).map(u64::from));
-    let level = level.or((state == Some(&SupplyState::Empty)).then_some(0));
-    let state = match state {
-        Some(SupplyState::Ok | SupplyState::Some) => 1,
-        Some(SupplyState::Low | SupplyState::Empty) => 2,
-        _ => 0,
-    };
-    let serial = std::str::from_utf8(&supply.name).ok().and_then(serial_in);
-    let hash =
-        serial.map(|serial| serial.bytes().fold(0, |hash, byte| (hash * 131 + u64::from(byte)) % 65_521));
-    level.map_or(0, |level| level.min(100) + 1) | state << 7 | hash.map_or(0, |hash| hash + 1) << 9
-}
+    /// A supply in one reading, as one number: the level in bits 0 to 6, the state in bits 7 and 8, and a hash of the serial
+    /// number above. Each part is 0 if it is not known.
+    pub fn pack(supply: &SupplyView) -> u64 {
+        let state = SupplyState::ALL.get(supply.state as usize);
+        let level =
+            supply.percent.map(u64::from).or_else(|| percent(supply.level?, supply.max?).map(u64::from));
+        let level = level.or((state == Some(&SupplyState::Empty)).then_some(0));
+        let state = match state {
+            Some(SupplyState::Ok | SupplyState::Some) => 1,
+            Some(SupplyState::Low | SupplyState::Empty) => 2,
+            _ => 0,
+        };
+        let serial = std::str::from_utf8(&supply.name).ok().and_then(serial_in);
+        let hash =
+            serial.map(|serial| serial.bytes().fold(0, |hash, byte| (hash * 131 + u64::from(byte)) % 65_521));
+        level.map_or(0, |level| level.min(100) + 1) | state << 7 | hash.map_or(0, |hash| hash + 1) << 9
+    }
 
-/// The reverse of [`Self::pack`].
-pub fn unpack(at_ms: u64, packed: u64) -> LevelSample {
-    LevelSample { at_ms, pages: None, percent: ((packed & 127) as u8).checked_sub(1), is_low: (packed >> 7 & 3).checked_sub(1).map(|state| state == 1), serial: ((packed >> 9) as u16).checked_sub(1) }
-}
+    /// The reverse of [`Self::pack`].
+    pub fn unpack(at_ms: u64, packed: u64) -> LevelSample {
+        LevelSample {
+            at_ms,
+            pages: None,
+            percent: ((packed & 127) as u8).checked_sub(1),
+            is_low: (packed >> 7 & 3).checked_sub(1).map(|state| state == 1),
+            serial: ((packed >> 9) as u16).checked_sub(1),
+        }
+    }
 }
 
 /// Whether two packed samples differ enough for a replacement.
@@ -135,7 +142,8 @@ impl CleanLevels {
         let mut samples = without_excursions(&samples, |excursion, before, after| {
             // A gauge that falls from full to low in one step looks the same when its cartridge is replaced.
             let may_be_new = after.left == 100 || after.left > before.left + 5;
-            after.at_ms.saturating_sub(excursion[0].at_ms) <= longest && (excursion[0].left > before.left || !may_be_new)
+            after.at_ms.saturating_sub(excursion[0].at_ms) <= longest
+                && (excursion[0].left > before.left || !may_be_new)
         });
         mark_replacements(&mut samples, step);
         drop_unconfirmed_fall(&mut samples);

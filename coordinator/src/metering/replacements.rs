@@ -25,7 +25,12 @@ pub(crate) fn advance(parts: &mut Vec<Part>, supplies: &[SupplyView], at_ms: u64
 fn step(part: &mut Part, supply: &SupplyView, at_ms: u64) -> Option<EventRow> {
     if part.samples.is_empty() && part.level.is_some() {
         // What an earlier cluster version knew.
-        let known = SupplyView { name: part.name.clone().into(), percent: part.level, state: part.state, ..SupplyView::default() };
+        let known = SupplyView {
+            name: part.name.clone().into(),
+            percent: part.level,
+            state: part.state,
+            ..SupplyView::default()
+        };
         (part.samples, part.sampled_at_ms) = (vec![LevelSample::pack(&known)], vec![at_ms.saturating_sub(1)]);
     }
     let packed = LevelSample::pack(supply);
@@ -61,7 +66,11 @@ fn replaced(part: &Part, supply: &SupplyView) -> Vec<UsedCartridge> {
     if !part.samples.windows(2).any(|pair| is_jump(pair[0], pair[1])) {
         return Vec::new();
     }
-    let samples = part.sampled_at_ms.iter().zip(&part.samples).map(|(at_ms, packed)| LevelSample::unpack(*at_ms, *packed));
+    let samples = part
+        .sampled_at_ms
+        .iter()
+        .zip(&part.samples)
+        .map(|(at_ms, packed)| LevelSample::unpack(*at_ms, *packed));
     let is_waste_box = SupplyKind::ALL.get(supply.kind as usize) == Some(&SupplyKind::WasteToner);
     CleanLevels::new(&samples.collect::<Vec<_>>(), is_waste_box).replaced()
 }
@@ -87,7 +96,8 @@ mod tests {
                 history.push(LevelSample::unpack(at_ms, LevelSample::pack(&supply)));
                 advance(&mut parts, &[supply], at_ms);
             }
-            let whole = CleanLevels::new(&history, false).replaced().last().map_or(0, |used| used.replaced_at_ms);
+            let whole =
+                CleanLevels::new(&history, false).replaced().last().map_or(0, |used| used.replaced_at_ms);
             assert_eq!((parts[0].replaced_at_ms, whole), (expected, expected), "{levels:?}");
         }
     }

@@ -560,7 +560,8 @@ fn a_node_on_trial_gets_a_unit_that_it_may_work_on() {
     view.grant_for_trial(&mut changes, owner, &unit);
     assert_eq!(changes, [], "the unit stays with the node on trial");
     for (pin, forbid) in [(Some(owner), vec![]), (None, vec![idle])] {
-        view.placements = vec![ResolvedPlacement { segment: net("10.0.0.0/8"), zone: ANY_ZONE.into(), pin, forbid }];
+        view.placements =
+            vec![ResolvedPlacement { segment: net("10.0.0.0/8"), zone: ANY_ZONE.into(), pin, forbid }];
         assert!(view.trial_units(idle).is_empty());
     }
 }

@@ -196,7 +196,10 @@ impl RateShare {
         (self.heard, self.away) = fractions(members, meta, me, zone);
         if self.per == RatePer::Node {
             let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
-            self.heard *= mates.filter(|mate| mate.id == me || rows::node_liveness(meta, mate.id).is_some()).count().max(1) as f64;
+            self.heard *= mates
+                .filter(|mate| mate.id == me || rows::node_liveness(meta, mate.id).is_some())
+                .count()
+                .max(1) as f64;
         }
         self.sends = meta.settings_index > 0;
     }

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 use quire_proto::reading::Facts;
-use quire_proto::store::{AlertNews, AlertRow, DeviceNews, DeviceRow, FaceAnchor, Meta, OutboxEntry, ReadingRow};
+use quire_proto::store::{
+    AlertNews, AlertRow, DeviceNews, DeviceRow, FaceAnchor, Meta, OutboxEntry, ReadingRow,
+};
 use quire_proto::{convert, origin, reading_wire};
 
 use super::text::MaskedValues;
@@ -74,7 +76,11 @@ pub fn mask_outgoing(
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
-pub fn mask_alert_row(tables: &impl TableRead, meta: &Meta, row: &AlertRow) -> Result<Option<AlertRow>, TableError> {
+pub fn mask_alert_row(
+    tables: &impl TableRead,
+    meta: &Meta,
+    row: &AlertRow,
+) -> Result<Option<AlertRow>, TableError> {
     if alert::is_in_hidden_segment(tables, meta, row)? {
         return Ok(None);
     }

@@ -235,10 +235,15 @@ pub(super) fn mail(mut form: TomlTable<'_>) -> Option<MailSettings> {
             password.reject("is not used with OAuth: remove it, or remove client_id");
         }
         let mailbox = user.or_else(|| form.require("user", "write the address of the mailbox that sends"));
-        (user, password) = mailbox.zip(form.require("client_secret", "write the application's secret")).unzip();
+        (user, password) =
+            mailbox.zip(form.require("client_secret", "write the application's secret")).unzip();
         let url = form.require("token_url", TOKEN_URL_FIX).and_then(|field| field.parsed("a URL", token_url));
         let scope = form.take("scope").and_then(|field| field.parsed("a scope", text));
-        oauth = url.zip(id.parsed("an id", text)).map(|(token_url, client_id)| MailOAuth { token_url, client_id, scope });
+        oauth = url.zip(id.parsed("an id", text)).map(|(token_url, client_id)| MailOAuth {
+            token_url,
+            client_id,
+            scope,
+        });
     }
     for field in ["client_secret", "token_url", "scope"].into_iter().filter_map(|key| form.take(key)) {
         field.reject("stands alone: write both it and client_id, or neither");
@@ -263,7 +268,9 @@ const TOKEN_URL_FIX: &str = "write \"https://login.microsoftonline.com/TENANT/oa
 
 /// A token endpoint follows the rules of a webhook's address.
 fn token_url(text: &str) -> Result<String, String> {
-    notify(&format!("webhook:{text}")).map(|_| text.to_owned()).map_err(|_| format!("is no HTTPS URL: {TOKEN_URL_FIX}"))
+    notify(&format!("webhook:{text}"))
+        .map(|_| text.to_owned())
+        .map_err(|_| format!("is no HTTPS URL: {TOKEN_URL_FIX}"))
 }
 
 /// `smtps://HOST[:465]`, or `smtp://HOST[:587]` with STARTTLS; on this very machine `smtp://` is without.

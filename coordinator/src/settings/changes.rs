@@ -61,8 +61,14 @@ impl Settings {
             said.push("note: nobody gets mail until [mail] names a relay and a sender".to_owned());
         }
         if new.targets().any(|target| new.masks_for(target) && !self.masks_for(target)) {
-            let reach = if new.remote.private_targets { "" } else { ", and need public addresses unless it sets [remote] private_targets" };
-            said.push(format!("note: webhooks and mail from the Web Admin follow the site's privacy settings{reach}"));
+            let reach = if new.remote.private_targets {
+                ""
+            } else {
+                ", and need public addresses unless it sets [remote] private_targets"
+            };
+            said.push(format!(
+                "note: webhooks and mail from the Web Admin follow the site's privacy settings{reach}"
+            ));
         }
         if let (None, Some(hops)) = (self.discovery.hops, new.discovery.hops) {
             let and_routers = if hops == 0 { "" } else { ", and those that routers name" };

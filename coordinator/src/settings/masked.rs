@@ -242,6 +242,7 @@ fn find_marker(text: &str, secret: &SecretSpan<'_>) -> Option<SecretMarker> {
 /// What follows a secret on its line, if that is at most a comment.
 fn rest_of_line(text: &str, secret: &SecretSpan<'_>) -> Option<Range<usize>> {
     let rest = &text[secret.span.end..];
-    let is_last = matches!(rest.trim_start_matches([' ', '\t']).chars().next(), None | Some('#' | '\r' | '\n'));
+    let is_last =
+        matches!(rest.trim_start_matches([' ', '\t']).chars().next(), None | Some('#' | '\r' | '\n'));
     is_last.then(|| secret.span.end..secret.span.end + rest.lines().next().map_or(0, str::len))
 }

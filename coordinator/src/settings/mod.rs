@@ -206,7 +206,9 @@ impl fmt::Display for BadSettings {
 /// # Errors
 /// With the limit that is exceeded.
 pub fn check_size(text: &str) -> Result<(), BadSettings> {
-    toml_size::check(text).map_err(|reason| BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] })
+    toml_size::check(text).map_err(|reason| BadSettings {
+        problems: vec![SettingsProblem { line: 1, key: String::new(), reason }],
+    })
 }
 
 /// Problems that a message lists.

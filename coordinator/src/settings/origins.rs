@@ -56,7 +56,12 @@ pub(super) struct SiteChoices {
 impl Provenance {
     /// For settings that the site wrote as a whole.
     pub fn all_from_site(settings: &Settings) -> Provenance {
-        Provenance { remote_secrets: BTreeSet::new(), remote_relay: false, remote_targets: settings.target_positions(|_| false), site: SiteChoices::of(settings) }
+        Provenance {
+            remote_secrets: BTreeSet::new(),
+            remote_relay: false,
+            remote_targets: settings.target_positions(|_| false),
+            site: SiteChoices::of(settings),
+        }
     }
 
     /// Decodes the record of stored settings. Settings without one were written as a whole by their author `by`.
@@ -105,7 +110,10 @@ impl Provenance {
         SettingsOrigins {
             remote_secrets: self.remote_secrets.iter().cloned().collect(),
             remote_relay: self.remote_relay,
-            remote_targets: self.remote_targets.as_ref().map(|all| RemoteTargets { positions: all.iter().copied().collect() }),
+            remote_targets: self
+                .remote_targets
+                .as_ref()
+                .map(|all| RemoteTargets { positions: all.iter().copied().collect() }),
             segments: self.site.segments.iter().map(segment).collect(),
             exclude: texts(&self.site.exclude),
             hide: texts(&self.site.hide),

@@ -10,8 +10,18 @@ use crate::schedule::local_time::SiteTimeZone;
 pub(super) const SITE_SECTIONS: [&str; 3] = ["remote", "privacy", "update"];
 
 /// The kinds of job, as `[remote] deny` names them.
-pub const JOB_KINDS: [&str; 10] =
-    ["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity", "update"];
+pub const JOB_KINDS: [&str; 10] = [
+    "sweep",
+    "read",
+    "settings",
+    "script",
+    "bundle",
+    "service-mode",
+    "segment",
+    "device",
+    "identity",
+    "update",
+];
 
 const LIFTABLE_LISTS: [&str; 2] = ["exclude", "hide"];
 const MASKABLE_FIELDS: [&str; 4] = ["name", "location", "address", "mac"];
@@ -34,7 +44,13 @@ pub struct RemoteSettings {
 /// Without the section no job is denied. Lifting is allowed only at an upgraded site: see `SettingsInForce`.
 impl Default for RemoteSettings {
     fn default() -> Self {
-        RemoteSettings { is_set: false, deny: Vec::new(), may_lift_exclude: true, may_lift_hide: true, private_targets: false }
+        RemoteSettings {
+            is_set: false,
+            deny: Vec::new(),
+            may_lift_exclude: true,
+            may_lift_hide: true,
+            private_targets: false,
+        }
     }
 }
 
@@ -95,8 +111,9 @@ impl UpdateSettings {
 pub(super) fn update(mut form: TomlTable<'_>, zone: &SiteTimeZone) -> UpdateSettings {
     const EXAMPLE: &str = "\"Mon-Thu 18:00-22:00\"";
     let parse = |text: &str| {
-        WorkingHours::parse(text, zone)
-            .map_err(|_| format!("`{text}` is not a window: write days and times such as {EXAMPLE}, or \"always\""))
+        WorkingHours::parse(text, zone).map_err(|_| {
+            format!("`{text}` is not a window: write days and times such as {EXAMPLE}, or \"always\"")
+        })
     };
     let window = form.take("window").and_then(|field| field.parsed(EXAMPLE, parse));
     let rate = form.take("rate").and_then(|field| field.number(16..=10_000_000));
@@ -112,11 +129,14 @@ fn selected(words: &[&'static str], flags: &[bool]) -> Vec<&'static str> {
 pub(super) fn remote(mut form: TomlTable<'_>) -> RemoteSettings {
     let field = form.take("deny");
     let deny = words(field.as_ref(), &JOB_KINDS);
-    if let Some(field) = field.filter(|field| deny.contains(&"update") && field.cluster_version() < VERSION_10) {
+    if let Some(field) =
+        field.filter(|field| deny.contains(&"update") && field.cluster_version() < VERSION_10)
+    {
         field.reject_until_upgrade("`update`");
     }
     let may_lift = words(form.take("may_lift").as_ref(), &LIFTABLE_LISTS);
-    let private_targets = form.take_since(VERSION_10, "private_targets").and_then(|field| field.boolean()) == Some(true);
+    let private_targets =
+        form.take_since(VERSION_10, "private_targets").and_then(|field| field.boolean()) == Some(true);
     form.finish(&["deny", "may_lift", "private_targets"]);
     let (may_lift_exclude, may_lift_hide) = (may_lift.contains(&"exclude"), may_lift.contains(&"hide"));
     RemoteSettings { is_set: true, deny, may_lift_exclude, may_lift_hide, private_targets }

@@ -17,7 +17,8 @@ use super::origins::{Provenance, SettingsOrigin, SiteChoices, secret_paths, subt
 use super::remote::SITE_SECTIONS;
 use super::secrets::secrets;
 use super::{
-    BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, NotifyTarget, Settings, SettingsProblem, credentials, scope,
+    BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, NotifyTarget, Settings, SettingsProblem,
+    credentials, scope,
 };
 use crate::raft::upgrade::VERSION_9;
 
@@ -147,7 +148,11 @@ impl SettingsInForce<'_> {
     fn keep_site_sections(&self, next: &mut SettingsRevision) -> Result<(), RevisionError> {
         let (before, after) = (self.settings, &next.settings);
         let file = document(&next.text)?;
-        let is_changed = [before.remote != after.remote, before.privacy != after.privacy, before.update.differs_from(&after.update)];
+        let is_changed = [
+            before.remote != after.remote,
+            before.privacy != after.privacy,
+            before.update.differs_from(&after.update),
+        ];
         for (section, is_changed) in SITE_SECTIONS.into_iter().zip(is_changed) {
             if is_changed && file.contains_key(section) {
                 return Err(RevisionError::Denied(format!(
@@ -201,16 +206,26 @@ impl SettingsInForce<'_> {
             false => DocumentMut::new(),
         };
         let is_new_relay = relay(self.settings.mail.as_ref()) != relay(next.settings.mail.as_ref());
-        let rules = Settings::parse(&only_sections(&merged.to_string(), &["alert"])?.to_string()).unwrap_or_default();
-        let is_typed = |url: &str| url.splitn(4, ['/', '?', '#']).nth(3).is_some_and(|rest| unmasked.typed.iter().any(|it| it == rest));
+        let rules =
+            Settings::parse(&only_sections(&merged.to_string(), &["alert"])?.to_string()).unwrap_or_default();
+        let is_typed = |url: &str| {
+            url.splitn(4, ['/', '?', '#'])
+                .nth(3)
+                .is_some_and(|rest| unmasked.typed.iter().any(|it| it == rest))
+        };
         let remote_targets = self.settings.remote_targets_after(&next.settings, file.origin, |target| {
             rules.targets().any(|named| named == target)
                 || matches!(target, NotifyTarget::Webhook { url, .. } if is_typed(url.expose()))
         });
         if !(is_remote || file.merge || file.is_edit || unmasked.has_kept) {
             // The output of `settings show` repeats a relay without a login, which the site never chose.
-            let remote_relay = before.remote_relay && !is_new_relay && next.settings.is_site_mail_login().is_none();
-            return Ok(Provenance { remote_relay, remote_targets, ..Provenance::all_from_site(&next.settings) });
+            let remote_relay =
+                before.remote_relay && !is_new_relay && next.settings.is_site_mail_login().is_none();
+            return Ok(Provenance {
+                remote_relay,
+                remote_targets,
+                ..Provenance::all_from_site(&next.settings)
+            });
         }
         let stored = DeTable::parse(self.text).map_err(|error| super::syntax_error(self.text, &error))?;
         let supplied = secrets(stored.get_ref())
@@ -237,16 +252,20 @@ impl SettingsInForce<'_> {
     /// Refuses settings that would send a password from the site to a relay or segment of the Web Admin's.
     fn check_site_passwords(&self, file: SettingsFile<'_>, next: &Settings) -> Result<(), RevisionError> {
         if next.is_site_mail_login() == Some(true) && next.provenance().remote_relay {
-            let key = if next.mail.as_ref().is_some_and(|mail| mail.oauth.is_some()) { "client_secret" } else { "password" };
+            let key = if next.mail.as_ref().is_some_and(|mail| mail.oauth.is_some()) {
+                "client_secret"
+            } else {
+                "password"
+            };
             return Err(match file.origin {
-                SettingsOrigin::WebAdmin => RevisionError::Denied(
-                    format!("mail.{key} was entered on site, and is not sent to another relay: send a {key} for the \
-                     new relay with it"),
-                ),
-                SettingsOrigin::Site => RevisionError::Refused(
-                    format!("the Web Admin chose mail.relay, so a {key} from the site is not sent there: to confirm \
-                     the relay, merge a file that has both `relay` and `{key}` in [mail]"),
-                ),
+                SettingsOrigin::WebAdmin => RevisionError::Denied(format!(
+                    "mail.{key} was entered on site, and is not sent to another relay: send a {key} for the \
+                     new relay with it"
+                )),
+                SettingsOrigin::Site => RevisionError::Refused(format!(
+                    "the Web Admin chose mail.relay, so a {key} from the site is not sent there: to confirm \
+                     the relay, merge a file that has both `relay` and `{key}` in [mail]"
+                )),
             });
         }
         let was_allowed = |login: &HttpLogin| {
@@ -279,7 +298,9 @@ impl SettingsRevision {
 
 /// What decides where the mail login is sent.
 fn relay(mail: Option<&MailSettings>) -> Option<(&str, u16, super::MailTls, Option<&str>)> {
-    mail.map(|mail| (mail.host.as_str(), mail.port, mail.tls, mail.oauth.as_ref().map(|it| it.token_url.as_str())))
+    mail.map(|mail| {
+        (mail.host.as_str(), mail.port, mail.tls, mail.oauth.as_ref().map(|it| it.token_url.as_str()))
+    })
 }
 
 /// Gives the problems of merged settings their lines in the merged file, where that has the same problem.

@@ -19,13 +19,20 @@ impl Settings {
 
     pub(super) fn target_positions(&self, selects: impl Fn(&NotifyTarget) -> bool) -> RemotePositions {
         self.targets().next()?;
-        Some(self.targets().zip(0..).filter(|(target, _)| selects(target)).map(|(_, position)| position).collect())
+        Some(
+            self.targets()
+                .zip(0..)
+                .filter(|(target, _)| selects(target))
+                .map(|(_, position)| position)
+                .collect(),
+        )
     }
 
     /// Whether the Web Admin added this target. Without a record of that, it is assumed.
     fn is_remote_target(&self, target: &NotifyTarget) -> bool {
         let Some(provenance) = &self.provenance else { return false };
-        let is_listed = |position: u32| provenance.remote_targets.as_ref().is_none_or(|all| all.contains(&position));
+        let is_listed =
+            |position: u32| provenance.remote_targets.as_ref().is_none_or(|all| all.contains(&position));
         self.targets().zip(0..).any(|(other, position)| other == target && is_listed(position))
     }
 
@@ -36,7 +43,11 @@ impl Settings {
     /// Whether the relay's password or client secret was entered on site; `None` without a login.
     pub(super) fn is_site_mail_login(&self) -> Option<bool> {
         let mail = self.mail.as_ref().filter(|mail| mail.login.is_some())?;
-        Some(self.is_site_secret(if mail.oauth.is_some() { "mail[1].client_secret" } else { "mail[1].password" }))
+        Some(self.is_site_secret(if mail.oauth.is_some() {
+            "mail[1].client_secret"
+        } else {
+            "mail[1].password"
+        }))
     }
 
     /// Whether a target gets masked text and nothing of hidden devices. Whoever chose the relay, or the account there,
@@ -63,7 +74,9 @@ impl Settings {
         is_named: impl Fn(&NotifyTarget) -> bool,
     ) -> RemotePositions {
         next.target_positions(|target| match origin {
-            SettingsOrigin::WebAdmin => self.is_remote_target(target) || self.targets().all(|known| known != target),
+            SettingsOrigin::WebAdmin => {
+                self.is_remote_target(target) || self.targets().all(|known| known != target)
+            }
             SettingsOrigin::Site => self.is_remote_target(target) && !is_named(target),
         })
     }
@@ -77,7 +90,8 @@ impl Settings {
     /// Completes such settings from the previous version: a new target belongs to the author `by`.
     #[must_use]
     pub fn with_target_origins(mut self, previous: &Settings, by: &str) -> Settings {
-        let origin = if by.starts_with(WEB_ADMIN_ACTOR) { SettingsOrigin::WebAdmin } else { SettingsOrigin::Site };
+        let origin =
+            if by.starts_with(WEB_ADMIN_ACTOR) { SettingsOrigin::WebAdmin } else { SettingsOrigin::Site };
         let inferred = previous.remote_targets_after(&self, origin, |_| false);
         if let Some(provenance) = self.provenance.as_mut().filter(|it| it.remote_targets.is_none()) {
             provenance.remote_targets = inferred;

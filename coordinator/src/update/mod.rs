@@ -18,7 +18,9 @@ use quire_proto::store::node_update::Step;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::self_update::What;
 use quire_proto::store::update_row::Phase;
-use quire_proto::store::{EndUpdate, Member, Meta, NodeUpdate, SelfUpdate, StartUpdate, UpdateRow, UpdateTurn};
+use quire_proto::store::{
+    EndUpdate, Member, Meta, NodeUpdate, SelfUpdate, StartUpdate, UpdateRow, UpdateTurn,
+};
 
 use crate::raft::upgrade::VERSION_10;
 use crate::store::outcome::{audit, refuse};
@@ -115,7 +117,10 @@ fn start(row: &mut UpdateRow, members: &[Member], index: u64, release: &StartUpd
     if let Some(node) = node_on_trial(row) {
         if row.version != version || !matches!(row.phase(), Phase::Running | Phase::Cancelled) {
             let name = name_of(members, node);
-            return Err(format!("node `{name}` is still installing release {}: try again later", row.version));
+            return Err(format!(
+                "node `{name}` is still installing release {}: try again later",
+                row.version
+            ));
         }
         row.job = job;
         row.set_phase(Phase::Running);
@@ -124,14 +129,21 @@ fn start(row: &mut UpdateRow, members: &[Member], index: u64, release: &StartUpd
     for Member { id, name, .. } in members.iter().filter(|member| member.version != version) {
         let platform = report_of(row, *id).platform;
         if platform.is_empty() {
-            return Err(format!("updates are not enabled on node `{name}`: only the site's admin can enable them"));
+            return Err(format!(
+                "updates are not enabled on node `{name}`: only the site's admin can enable them"
+            ));
         }
         if !manifests.iter().any(|manifest| manifest.platform == platform) {
             return Err(format!("release {version} has no file for {platform}, which node `{name}` needs"));
         }
     }
     let line = format!("started the update to release {version}");
-    let reset = |NodeUpdate { node, platform, .. }| NodeUpdate { node, platform, attempt: index, ..NodeUpdate::default() };
+    let reset = |NodeUpdate { node, platform, .. }| NodeUpdate {
+        node,
+        platform,
+        attempt: index,
+        ..NodeUpdate::default()
+    };
     let nodes = row.nodes.drain(..).map(reset).collect();
     *row = UpdateRow { attempt: index, job, version, manifests, nodes, ..UpdateRow::default() };
     row.set_phase(Phase::Running);
@@ -196,7 +208,9 @@ fn record_report(row: &mut UpdateRow, members: &[Member], report: &NodeUpdate) -
             matches!(row.phase(), Phase::Running | Phase::Cancelled).then_some(Phase::Failed),
             format!("node `{name}` did not install release {version}: {why}"),
         ),
-        Step::RolledBack => (Some(Phase::RolledBack), format!("node `{name}` rolled release {version} back: {why}")),
+        Step::RolledBack => {
+            (Some(Phase::RolledBack), format!("node `{name}` rolled release {version} back: {why}"))
+        }
         Step::None | Step::Downloading | Step::Ready | Step::Trial => return Ok(None),
     };
     if let Some(phase) = phase {

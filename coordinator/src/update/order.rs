@@ -75,16 +75,20 @@ impl<'a> UpdateView<'a> {
         if let Some(turn) = &self.row.turn {
             return self.supervise(turn);
         }
-        let pending = self.members.iter().map(|member| member.id).filter(|id| self.step_of(*id) != Step::Updated);
+        let pending =
+            self.members.iter().map(|member| member.id).filter(|id| self.step_of(*id) != Step::Updated);
         // No node installs before all that are online have verified and stored the release. One that is offline
         // does not hold up the leader, and follows when it is back.
-        let order = |id: &u64| (!self.is_online(*id), self.step_of(*id) == Step::Ready, *id == self.meta.claim_node);
+        let order =
+            |id: &u64| (!self.is_online(*id), self.step_of(*id) == Step::Ready, *id == self.meta.claim_node);
         match pending.min_by_key(order) {
             None => UpdateDecision::Finish,
             Some(id) if self.is_online(id) && self.step_of(id) != Step::Ready => {
                 UpdateDecision::AwaitDownload(NodeId(id))
             }
-            Some(id) => self.reason_to_wait(id).map_or(UpdateDecision::GiveTurn(NodeId(id)), UpdateDecision::Wait),
+            Some(id) => {
+                self.reason_to_wait(id).map_or(UpdateDecision::GiveTurn(NodeId(id)), UpdateDecision::Wait)
+            }
         }
     }
 
@@ -103,7 +107,9 @@ impl<'a> UpdateView<'a> {
         }
         if Millis(turn.since_ms).has_lasted(TURN_TIMEOUT_MS, self.now) {
             let name = name_of(&self.members, turn.node);
-            return UpdateDecision::Fail(format!("node `{name}` reported no result: check that it is running"));
+            return UpdateDecision::Fail(format!(
+                "node `{name}` reported no result: check that it is running"
+            ));
         }
         UpdateDecision::AwaitInstall(NodeId(turn.node))
     }

@@ -38,7 +38,9 @@ impl UpdateView<'_> {
                 ("installing", format!("on node `{}`", name_of(&self.members, node.0)))
             }
             UpdateDecision::Wait(why) | UpdateDecision::Fail(why) => ("waiting", why),
-            UpdateDecision::Idle | UpdateDecision::RevokeTurn | UpdateDecision::Finish => ("installing", String::new()),
+            UpdateDecision::Idle | UpdateDecision::RevokeTurn | UpdateDecision::Finish => {
+                ("installing", String::new())
+            }
         }
     }
 

@@ -22,7 +22,8 @@ struct Site {
 impl Site {
     fn new(size: u64) -> Site {
         let now = "2027-03-01T12:00:00Z".parse().unwrap();
-        let mut site = Site { tables: MemoryTables::default(), settings: Settings::default(), index: 10, now };
+        let mut site =
+            Site { tables: MemoryTables::default(), settings: Settings::default(), index: 10, now };
         let nodes: Vec<u64> = (1..=size).collect();
         site.claim(&nodes, "connected");
         for id in nodes {
@@ -77,11 +78,20 @@ impl Site {
 
     fn report(&mut self, node: u64, step: Step) -> Result<(), String> {
         let before = report_of(&self.view().row, node);
-        self.commit(What::Report(NodeUpdate { platform: "linux".into(), step: step.into(), detail: "why".into(), ..before }))
+        self.commit(What::Report(NodeUpdate {
+            platform: "linux".into(),
+            step: step.into(),
+            detail: "why".into(),
+            ..before
+        }))
     }
 
     fn give_turn(&mut self, node: u64) -> Result<(), String> {
-        self.commit(What::Turn(UpdateTurn { attempt: self.view().row.attempt, node, ..UpdateTurn::default() }))
+        self.commit(What::Turn(UpdateTurn {
+            attempt: self.view().row.attempt,
+            node,
+            ..UpdateTurn::default()
+        }))
     }
 
     /// Checks that this node is next, and puts it on trial.
@@ -146,7 +156,10 @@ fn a_roll_back_ends_the_update_until_another_job() {
     site.install(2);
     site.report(2, Step::RolledBack).unwrap();
     let status = site.view().status().unwrap();
-    assert_eq!((&*status.state, &*status.detail), ("rolled-back", "node `n2` rolled release 2.0.0 back: why"));
+    assert_eq!(
+        (&*status.state, &*status.detail),
+        ("rolled-back", "node `n2` rolled release 2.0.0 back: why")
+    );
     assert!(site.decide() == Idle && site.give_turn(3).is_err());
     site.start("2.0.0", "linux").unwrap();
     assert_eq!(site.decide(), AwaitDownload(NodeId(2)));

@@ -28,7 +28,9 @@ enum Event {
     /// The supervisor drops the sender when the machine may sleep.
     Suspend(SyncSender<()>),
     Resume,
-    Ended { succeeded: bool },
+    Ended {
+        succeeded: bool,
+    },
 }
 
 /// Passes the system's requests to a [`NodeSupervisor`].
@@ -112,7 +114,8 @@ impl NodeSupervisor {
     }
 
     fn stop_node(&self) {
-        let deadline = Instant::now() + if self.has_started() { STOP_TIMEOUT } else { STOP_TIMEOUT_WHILE_STARTING };
+        let deadline =
+            Instant::now() + if self.has_started() { STOP_TIMEOUT } else { STOP_TIMEOUT_WHILE_STARTING };
         self.stop.send_replace(true);
         let next = || self.events.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         while next().is_ok_and(|event| !matches!(event, Event::Ended { .. })) {}
@@ -169,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_panic_of_the_node_fails_the_service() {
-        let (supervisor, _system) = NodeSupervisor::new(Arc::new(|| panic!("on purpose")), watch::Sender::new(false));
+        let (supervisor, _system) =
+            NodeSupervisor::new(Arc::new(|| panic!("on purpose")), watch::Sender::new(false));
         assert!(!supervisor.run(|| ()).unwrap());
     }
 }

@@ -39,7 +39,8 @@ pub fn write_manifest(directory: &Path, signed: &SignedManifest) -> Result<(), M
 }
 
 fn manifest_paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let mut paths =
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| path.to_string_lossy().ends_with(MANIFEST_SUFFIX));
     paths.sort();
     Ok(paths)

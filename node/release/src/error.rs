@@ -28,7 +28,9 @@ pub enum ManifestError {
     Expired(Timestamp),
     #[error("release {offered} is not newer than the installed {installed}")]
     NotNewer { offered: Version, installed: Version },
-    #[error("the release upgrades {oldest} and later, but {installed} is installed; update to {oldest} first")]
+    #[error(
+        "the release upgrades {oldest} and later, but {installed} is installed; update to {oldest} first"
+    )]
     TooOld { oldest: Version, installed: Version },
     #[error("{0} does not have the length and checksum in its manifest; get the file again")]
     Content(String),

@@ -52,7 +52,10 @@ impl ReleaseManifest {
         for file in self.files() {
             check_name(&file.name)?;
             if !HEXLOWER.decode(file.sha256.as_bytes()).is_ok_and(|hash| hash.len() == SHA256.output_len()) {
-                return Err(format!("the sha256 of {} must have 64 lower-case hexadecimal digits", file.name));
+                return Err(format!(
+                    "the sha256 of {} must have 64 lower-case hexadecimal digits",
+                    file.name
+                ));
             }
             if !(1..=MAX_FILE_BYTES).contains(&file.length) {
                 return Err(format!("the length of {} must be 1 to {MAX_FILE_BYTES} bytes", file.name));
@@ -147,7 +150,10 @@ impl SignedManifest {
             return Err(ManifestError::NotNewer { offered: manifest.version, installed: installed.clone() });
         }
         if installed.cmp_precedence(&manifest.upgrades_from).is_lt() {
-            return Err(ManifestError::TooOld { oldest: manifest.upgrades_from, installed: installed.clone() });
+            return Err(ManifestError::TooOld {
+                oldest: manifest.upgrades_from,
+                installed: installed.clone(),
+            });
         }
         Ok(manifest)
     }

@@ -28,7 +28,11 @@ pub(super) struct RelayRoute {
 ///
 /// # Errors
 /// Says why in words without user and password.
-pub(super) async fn send(route: &RelayRoute, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
+pub(super) async fn send(
+    route: &RelayRoute,
+    mail: &MailSettings,
+    letter: OutgoingMail,
+) -> Result<(), String> {
     send_within(SEND_TIMEOUT, route, mail, letter).await
 }
 
@@ -46,7 +50,12 @@ async fn login_secret(route: &RelayRoute, mail: &MailSettings) -> Result<Zeroizi
     credentials.access_token(&client).await.map_err(|failure| failure.reason().to_owned())
 }
 
-async fn send_within(timeout: Duration, route: &RelayRoute, mail: &MailSettings, letter: OutgoingMail) -> Result<(), String> {
+async fn send_within(
+    timeout: Duration,
+    route: &RelayRoute,
+    mail: &MailSettings,
+    letter: OutgoingMail,
+) -> Result<(), String> {
     let host = mail.host.trim_matches(['[', ']']);
     let addresses = resolve(host, mail.port, route.public_only).await?;
     let secret = login_secret(route, mail).await?;
@@ -56,7 +65,15 @@ async fn send_within(timeout: Duration, route: &RelayRoute, mail: &MailSettings,
         MailTls::Plain => RelaySecurity::None,
     };
     let login = mail.login.as_ref().map(|(user, _)| (user.as_str(), secret.as_str()));
-    let relay = SmtpRelay { host, addresses: &addresses, security, from: &mail.from, login, is_oauth: mail.oauth.is_some(), timeout };
+    let relay = SmtpRelay {
+        host,
+        addresses: &addresses,
+        security,
+        from: &mail.from,
+        login,
+        is_oauth: mail.oauth.is_some(),
+        timeout,
+    };
     relay.send(letter, None).await.map_err(|failure| {
         dns::report_failure(host);
         failure.reason().to_owned()
@@ -72,7 +89,14 @@ mod tests {
 
     fn relay(port: u16, tls: MailTls) -> MailSettings {
         let login = Some(("quire".to_owned(), Secret::new("hush")));
-        MailSettings { host: "127.0.0.1".into(), port, tls, from: "quire@example.org".into(), login, oauth: None }
+        MailSettings {
+            host: "127.0.0.1".into(),
+            port,
+            tls,
+            from: "quire@example.org".into(),
+            login,
+            oauth: None,
+        }
     }
 
     fn route() -> RelayRoute {
@@ -139,7 +163,8 @@ mod tests {
     async fn a_relay_that_says_nothing_is_not_waited_for() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let sent = send_within(Duration::from_millis(10), &route(), &relay(port, MailTls::Plain), letter()).await;
+        let sent =
+            send_within(Duration::from_millis(10), &route(), &relay(port, MailTls::Plain), letter()).await;
         assert!(sent.unwrap_err().contains("did not take it"));
     }
 

@@ -217,10 +217,13 @@ impl Notifier {
             };
             let cluster = &cluster.me().cluster_name;
             let mut told = match (&notify, gone) {
-                (_, Some(why)) => return (name, DeliveryResult { is_gone: true, ..DeliveryResult::failure(rows, &why) }),
+                (_, Some(why)) => {
+                    return (name, DeliveryResult { is_gone: true, ..DeliveryResult::failure(rows, &why) });
+                }
                 (NotifyTarget::Webhook { url, .. }, _) => post_to_webhook(&http, cluster, url, alerts).await,
                 (NotifyTarget::Mail(to), _) => {
-                    send_mail(&RelayRoute { http, public_only }, settings.mail.as_ref(), cluster, to, alerts).await
+                    send_mail(&RelayRoute { http, public_only }, settings.mail.as_ref(), cluster, to, alerts)
+                        .await
                 }
                 (NotifyTarget::Upstream, _) => DeliveryResult::default(),
             };
@@ -283,7 +286,10 @@ struct DeliveryResult {
 
 impl DeliveryResult {
     fn failure(rows: Vec<AlertRow>, why: &str) -> Self {
-        DeliveryResult { failed: rows.into_iter().map(|row| (row, why.to_owned())).collect(), ..Self::default() }
+        DeliveryResult {
+            failed: rows.into_iter().map(|row| (row, why.to_owned())).collect(),
+            ..Self::default()
+        }
     }
 }
 
@@ -321,7 +327,9 @@ async fn post_to_webhook(
     let (mut told, payload) = (DeliveryResult::default(), WebhookPayload::of_url(url.expose()));
     for OutgoingAlert { stored, shown } in alerts.into_iter().take(WEBHOOK_BATCH) {
         let posted = match hooks {
-            Ok(hooks) => hooks.post(url, &notification_id(&shown), &request_body(payload, cluster, &shown)).await,
+            Ok(hooks) => {
+                hooks.post(url, &notification_id(&shown), &request_body(payload, cluster, &shown)).await
+            }
             Err(why) => Err(WebhookError::Unreachable(why.clone())),
         };
         let Err(failure) = posted else {
@@ -360,7 +368,8 @@ async fn send_mail(
     to: &str,
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
-    let (stored, rows): (Vec<_>, Vec<_>) = alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
+    let (stored, rows): (Vec<_>, Vec<_>) =
+        alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
     let (Some(mail), Some(first)) = (mail, rows.first()) else { return DeliveryResult::default() };
     let subject = match rows.len() {
         1 => format!("[Quire {cluster}] {}: {}", state(first), first.rule),

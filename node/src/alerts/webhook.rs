@@ -62,7 +62,9 @@ impl WebhookClient {
             self.proxied.clone()
         };
         // Before the request, whose timeouts would include a first lookup.
-        dns::resolve(&proxy::first_hop(url.as_str()).unwrap_or_default()).await.map_err(|error| error.to_string())?;
+        dns::resolve(&proxy::first_hop(url.as_str()).unwrap_or_default())
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(client)
     }
 
@@ -85,9 +87,11 @@ impl WebhookClient {
 pub(super) async fn resolve(host: &str, port: u16, public_only: bool) -> Result<Vec<SocketAddr>, String> {
     let found = dns::resolve(host).await.map_err(|error| error.to_string());
     if public_only && !found.as_ref().is_ok_and(|all| all.iter().copied().all(is_public)) {
-        return Err("the Web Admin named this server, and it does not resolve to a public address: the site can \
+        return Err(
+            "the Web Admin named this server, and it does not resolve to a public address: the site can \
                     allow that with [remote] private_targets = true"
-            .to_owned());
+                .to_owned(),
+        );
     }
     Ok(found?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }

@@ -487,7 +487,9 @@ impl NodeArgs {
 fn data_dir_parser() -> impl clap::builder::TypedValueParser<Value = PathBuf> {
     clap::builder::TypedValueParser::try_map(clap::builder::PathBufValueParser::new(), |path: PathBuf| {
         match path.to_str().and_then(|text| text.strip_prefix('%')?.split_once('%')) {
-            Some((name, rest)) => Err(format!("the shell has not replaced %{name}%; in PowerShell, write $env:{name}{rest}")),
+            Some((name, rest)) => {
+                Err(format!("the shell has not replaced %{name}%; in PowerShell, write $env:{name}{rest}"))
+            }
             None => Ok(path),
         }
     })

@@ -119,7 +119,8 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
         ServiceCommand::Run => {
             start_log();
             let node = move || {
-                let options = node_options(Some(paths.data.clone()), NodeArgs::of_service(paths.config.clone()));
+                let options =
+                    node_options(Some(paths.data.clone()), NodeArgs::of_service(paths.config.clone()));
                 let ended = options.and_then(|options| recovery::run_node(options, log_format));
                 ended.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
             };
@@ -133,7 +134,9 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
             start_log();
             configure(service, &paths.config).inspect_err(log_error)
         }
-        ServiceCommand::Unconfigure => service.unconfigure().context("remove the firewall rules and the updater's service"),
+        ServiceCommand::Unconfigure => {
+            service.unconfigure().context("remove the firewall rules and the updater's service")
+        }
         ServiceCommand::SetUp(properties) => {
             start_log();
             let done = runtime()?.block_on(set_up(&paths.data, &properties));
@@ -247,7 +250,10 @@ mod tests {
 
     #[test]
     fn every_option_of_the_template_is_known() {
-        let options = CONFIG_TEMPLATE.lines().filter(|line| line.contains(" = ")).map(|line| line.trim_start_matches("# "));
+        let options = CONFIG_TEMPLATE
+            .lines()
+            .filter(|line| line.contains(" = "))
+            .map(|line| line.trim_start_matches("# "));
         let file: ConfigFile = toml::from_str(&options.collect::<Vec<_>>().join("\n")).unwrap();
         assert_eq!(file.listen.unwrap().port(), DEFAULT_PORT);
     }

@@ -156,8 +156,15 @@ pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bo
     }
     if io::stdout().is_terminal() {
         let advice = "Run this on the new machine, or paste it into its set-up page. Keep it secret; it is not shown again:";
-        return Ok(output::line(&format!("{advice}\n{}\nOn Windows, in PowerShell as administrator:\n{}", line.text(), line.text_for_windows()))?);
+        return Ok(output::line(&format!(
+            "{advice}\n{}\nOn Windows, in PowerShell as administrator:\n{}",
+            line.text(),
+            line.text_for_windows()
+        ))?);
     }
-    output::print_note(&format!("on the new machine, with the token in FILE: {SUDO}{} --token=@FILE", line.command()));
+    output::print_note(&format!(
+        "on the new machine, with the token in FILE: {SUDO}{} --token=@FILE",
+        line.command()
+    ));
     Ok(output::line(&line.token)?)
 }

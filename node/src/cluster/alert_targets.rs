@@ -58,7 +58,9 @@ impl AlertTargets {
 
     /// The targets that have not received the alert's current state, each with its due time.
     pub(crate) fn pending<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
-        let known = self.recipients(row).filter(move |name| self.get(name).is_some() && !(row.hidden && self.masked.contains(*name)));
+        let known = self
+            .recipients(row)
+            .filter(move |name| self.get(name).is_some() && !(row.hidden && self.masked.contains(*name)));
         known.filter_map(move |name| Some((name, alert::notification_due_at(row, name)?)))
     }
 

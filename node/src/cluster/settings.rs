@@ -111,13 +111,17 @@ impl Cluster {
 
     /// Parses a stored version. If it does not record who added its webhooks and mailboxes, the history tells that.
     fn parse_version(&self, meta: &Meta, stored: &SettingsVersion) -> Result<Settings, SettingsError> {
-        let parse = |row: &SettingsVersion| Ok::<_, SettingsError>(parse_stored(&open_text(self.keys(), &row.toml)?, row)?);
+        let parse = |row: &SettingsVersion| {
+            Ok::<_, SettingsError>(parse_stored(&open_text(self.keys(), &row.toml)?, row)?)
+        };
         let settings = parse(stored)?;
         if !settings.lacks_target_origins() {
             return Ok(settings);
         }
         let mut previous = Settings::default();
-        for row in history::earlier_versions(&self.view(), meta)?.iter().filter(|row| row.version < stored.version) {
+        for row in
+            history::earlier_versions(&self.view(), meta)?.iter().filter(|row| row.version < stored.version)
+        {
             if let Ok(next) = parse(row) {
                 previous = next.with_target_origins(&previous, &row.by);
             }

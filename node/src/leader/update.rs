@@ -43,7 +43,12 @@ impl Leader {
     }
 
     /// The best unit for this node in which devices answer.
-    fn trial_unit(&self, members: &[Member], settings: &Settings, node: NodeId) -> Result<Option<String>, TableError> {
+    fn trial_unit(
+        &self,
+        members: &[Member],
+        settings: &Settings,
+        node: NodeId,
+    ) -> Result<Option<String>, TableError> {
         let tables = self.cluster.view();
         let plan = PlanView::read(&tables, settings, self.node_views(members), clock::now())?;
         for unit in plan.trial_units(node) {

@@ -80,13 +80,17 @@ impl HttpProxy {
             return None;
         }
         let target = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
-        if !matches!(tokio::time::timeout(PROBE_TIMEOUT, self.tunnel(&target, PROBE_TIMEOUT)).await, Ok(Ok(_))) {
+        if !matches!(
+            tokio::time::timeout(PROBE_TIMEOUT, self.tunnel(&target, PROBE_TIMEOUT)).await,
+            Ok(Ok(_))
+        ) {
             tracing::info!("the cluster's proxy opens no tunnel for a notification; trying without it");
             return None;
         }
         let proxy = reqwest::Proxy::https(self.to_string()).ok()?;
         let Some(credentials) = &self.credentials else { return Some(proxy) };
-        let mut login: reqwest::header::HeaderValue = format!("Basic {}", data_encoding::BASE64.encode(credentials)).parse().ok()?;
+        let mut login: reqwest::header::HeaderValue =
+            format!("Basic {}", data_encoding::BASE64.encode(credentials)).parse().ok()?;
         login.set_sensitive(true);
         Some(proxy.custom_http_auth(login))
     }

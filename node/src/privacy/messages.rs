@@ -64,8 +64,9 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         settings,
         update,
     } = report;
-    let update_details =
-        update.iter_mut().flat_map(|it| it.nodes.iter_mut().map(|node| &mut node.detail).chain([&mut it.detail]));
+    let update_details = update
+        .iter_mut()
+        .flat_map(|it| it.nodes.iter_mut().map(|node| &mut node.detail).chain([&mut it.detail]));
     let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
     let texts = (nodes.iter_mut().flat_map(|it| [&mut it.address, &mut it.trouble]))
         .chain(networks.iter_mut().flat_map(|it| [&mut it.id, &mut it.network, &mut it.why]))

@@ -76,14 +76,22 @@ pub(super) struct Downloader {
 
 impl Downloader {
     pub(super) fn new(cluster: Cluster, cache: ReleaseCache, chunks: ChunkQueue) -> Self {
-        Downloader { cluster, cache, chunks, cleaned: (0, Phase::None), peers: Vec::new(), peers_of: (0, String::new()) }
+        Downloader {
+            cluster,
+            cache,
+            chunks,
+            cleaned: (0, Phase::None),
+            peers: Vec::new(),
+            peers_of: (0, String::new()),
+        }
     }
 
     pub(super) async fn run(mut self) {
         self.cluster.wait_caught_up().await;
         loop {
             let started = Instant::now();
-            let paced = self.step().await.inspect_err(|error| tracing::debug!(%error, "release not downloaded"));
+            let paced =
+                self.step().await.inspect_err(|error| tracing::debug!(%error, "release not downloaded"));
             tokio::time::sleep_until(started + paced.ok().flatten().unwrap_or(POLL_INTERVAL)).await;
         }
     }
@@ -97,8 +105,12 @@ impl Downloader {
         }
         let (meta, me) = (rows::meta(&self.cluster.view())?, self.cluster.me().id.0);
         let wanted = row.nodes.iter().find_map(|report| {
-            let is_needed = report.step() == Step::Downloading && (report.node == me || meta.claim_node == me);
-            let file = report.file.clone().filter(|file| is_needed && self.cache.stored_bytes(file) < file.length)?;
+            let is_needed =
+                report.step() == Step::Downloading && (report.node == me || meta.claim_node == me);
+            let file = report
+                .file
+                .clone()
+                .filter(|file| is_needed && self.cache.stored_bytes(file) < file.length)?;
             Some((report.platform.clone(), file))
         });
         let Some((platform, file)) = wanted else { return Ok(None) };
@@ -114,7 +126,9 @@ impl Downloader {
                 let cache = self.cache.clone();
                 match spawn_blocking(move || cache.append(&file, &data)).await? {
                     Ok(()) => return Ok(Some(paced)),
-                    Err(error) => format!("node `{}` cannot store the release: {error}", self.cluster.me().name),
+                    Err(error) => {
+                        format!("node `{}` cannot store the release: {error}", self.cluster.me().name)
+                    }
                 }
             }
             Err(why) => format!("the Web Admin does not send the release: {why}"),
@@ -124,15 +138,25 @@ impl Downloader {
     }
 
     /// The requested bytes, or none for now. An error is the Web Admin's, and permanent.
-    async fn fetch(&mut self, meta: &Meta, file: &UpdateFile, request: ReleaseRequest) -> Result<Bytes, String> {
+    async fn fetch(
+        &mut self,
+        meta: &Meta,
+        file: &UpdateFile,
+        request: ReleaseRequest,
+    ) -> Result<Bytes, String> {
         let (me, offset, length) = (self.cluster.me().id, request.offset, request.length);
         let part = ReleasePartRequest { envelope: None, sha256: file.sha256.clone(), offset, length };
         if meta.claim_node != me.0 {
-            return Ok(self.cluster.fetch_release_part(NodeId(meta.claim_node), part).await.unwrap_or_default());
+            return Ok(self
+                .cluster
+                .fetch_release_part(NodeId(meta.claim_node), part)
+                .await
+                .unwrap_or_default());
         }
         let key = (meta.claim_epoch, file.sha256.clone());
         if self.peers_of != key {
-            self.peers = meta.heard.iter().map(|heard| NodeId(heard.node)).filter(|node| *node != me).collect();
+            self.peers =
+                meta.heard.iter().map(|heard| NodeId(heard.node)).filter(|node| *node != me).collect();
             self.peers_of = key;
         }
         while let Some(peer) = self.peers.pop() {
@@ -157,8 +181,10 @@ impl Downloader {
     /// Keeps files only for an update that runs or may be resumed. After a failure they may be its cause.
     fn delete_unused(&mut self, row: &UpdateRow) -> std::io::Result<()> {
         if self.cleaned != (row.attempt, row.phase()) {
-            let manifests = row.manifests.iter().filter(|_| matches!(row.phase(), Phase::Running | Phase::Cancelled));
-            let kept: Vec<String> = manifests.filter_map(|it| Some(signed(it).parse().ok()?.program.sha256)).collect();
+            let manifests =
+                row.manifests.iter().filter(|_| matches!(row.phase(), Phase::Running | Phase::Cancelled));
+            let kept: Vec<String> =
+                manifests.filter_map(|it| Some(signed(it).parse().ok()?.program.sha256)).collect();
             self.cache.retain(&kept)?;
             self.cleaned = (row.attempt, row.phase());
         }

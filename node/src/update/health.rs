@@ -52,7 +52,12 @@ pub(super) struct TrialChecks {
 
 impl TrialChecks {
     /// Makes the checks that have not passed and are due.
-    pub(super) async fn advance(&mut self, cluster: &Cluster, turn: &UpdateTurn, baseline: &HealthBaseline) -> anyhow::Result<()> {
+    pub(super) async fn advance(
+        &mut self,
+        cluster: &Cluster,
+        turn: &UpdateTurn,
+        baseline: &HealthBaseline,
+    ) -> anyhow::Result<()> {
         let meta = rows::meta(&cluster.view())?;
         let is_new = *self.first_claim_ms.get_or_insert(meta.claim_renewed_at_ms) != meta.claim_renewed_at_ms;
         if !is_new || rows::node_liveness(&meta, turn.node).is_none() {
@@ -61,7 +66,10 @@ impl TrialChecks {
         let evidence = &mut self.evidence;
         evidence.has_rejoined = true;
         evidence.is_linked |= health::is_linked(&meta);
-        if baseline.reaches_web_admin && !evidence.reaches_web_admin && take_if_due(&mut self.last_probe, PROBE_INTERVAL) {
+        if baseline.reaches_web_admin
+            && !evidence.reaches_web_admin
+            && take_if_due(&mut self.last_probe, PROBE_INTERVAL)
+        {
             evidence.reaches_web_admin = probe_web_admin(cluster).await.is_ok();
         }
         if !evidence.has_read && owns_unit(cluster, turn) && take_if_due(&mut self.last_read, READ_INTERVAL) {

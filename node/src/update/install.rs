@@ -84,7 +84,9 @@ impl Installer {
 
     /// Gives the updater the reason for its roll-back, in case this process never rejoins.
     fn report_start(&self) -> std::io::Result<()> {
-        let Some(status) = self.updater.status()?.filter(|status| !status.phase.is_final()) else { return Ok(()) };
+        let Some(status) = self.updater.status()?.filter(|status| !status.phase.is_final()) else {
+            return Ok(());
+        };
         self.updater.report_health(&status.id, TrialEvidence::default().missing(&HealthBaseline::default()))
     }
 
@@ -104,7 +106,9 @@ impl Installer {
                     advance(&mut report, Step::Installing, "");
                 }
             }
-            (Step::Installing | Step::Trial, Some(turn)) => self.follow_updater(&row, turn, &mut report).await?,
+            (Step::Installing | Step::Trial, Some(turn)) => {
+                self.follow_updater(&row, turn, &mut report).await?
+            }
             (Step::RolledBack, _) => self.take_over_if_unlinked().await?,
             _ => {}
         }
@@ -133,7 +137,11 @@ impl Installer {
         if stored < program.length {
             // In steps of ten, because each change is a log entry and a site report.
             let percent = stored * 10 / program.length * 10;
-            advance(report, Step::Downloading, &format!("{percent}% of {} MB", program.length.div_ceil(1 << 20)));
+            advance(
+                report,
+                Step::Downloading,
+                &format!("{percent}% of {} MB", program.length.div_ceil(1 << 20)),
+            );
         } else if report.step() != Step::Ready {
             let content = File::open(self.cache.path(&program.sha256)?)?;
             spawn_blocking(move || program.verify(content)).await??;
@@ -148,7 +156,12 @@ impl Installer {
         Ok(own_manifest(row)?.accept(&policy.keys, &self.running, now)?.program)
     }
 
-    async fn follow_updater(&mut self, row: &UpdateRow, turn: &UpdateTurn, report: &mut NodeUpdate) -> anyhow::Result<()> {
+    async fn follow_updater(
+        &mut self,
+        row: &UpdateRow,
+        turn: &UpdateTurn,
+        report: &mut NodeUpdate,
+    ) -> anyhow::Result<()> {
         // The next release derives the same id from the row.
         let id = format!("{}-{}", turn.attempt, turn.since_ms);
         let status = self.updater.status()?.filter(|status| status.id == id);
@@ -160,7 +173,9 @@ impl Installer {
             _ if self.runs(row) => (Step::Updated, String::new()),
             Some(InstallPhase::RolledBack) => (Step::RolledBack, reason),
             Some(InstallPhase::Refused) => (Step::Failed, reason),
-            Some(InstallPhase::Installed) => (Step::Failed, format!("it runs release {} instead", self.running)),
+            Some(InstallPhase::Installed) => {
+                (Step::Failed, format!("it runs release {} instead", self.running))
+            }
             None => match self.request(row, id).await {
                 Ok(()) => return Ok(()),
                 Err(error) => (Step::Failed, format!("{error:#}")),
@@ -190,7 +205,10 @@ impl Installer {
             if waited >= WITHDRAW_AFTER {
                 self.updater.clear()?;
             }
-            anyhow::ensure!(waited < FAIL_AFTER, "its updater does not answer: start the service quire-updater");
+            anyhow::ensure!(
+                waited < FAIL_AFTER,
+                "its updater does not answer: start the service quire-updater"
+            );
             return Ok(());
         }
         let (updater, program) = (self.updater.clone(), self.cache.path(&self.accept(row)?.sha256)?);
@@ -206,7 +224,12 @@ impl Installer {
         Ok(())
     }
 
-    async fn check_trial(&mut self, id: &str, turn: &UpdateTurn, report: &mut NodeUpdate) -> anyhow::Result<()> {
+    async fn check_trial(
+        &mut self,
+        id: &str,
+        turn: &UpdateTurn,
+        report: &mut NodeUpdate,
+    ) -> anyhow::Result<()> {
         let baseline = report.baseline.clone().unwrap_or_default();
         // The commit of this step comes first: it shows that the new program can write to the log.
         if report.step() == Step::Trial {

@@ -43,7 +43,10 @@ pub(crate) async fn run(
 }
 
 /// Calls `read` with the update as this node sees it now.
-pub(crate) fn with_view<T>(cluster: &Cluster, read: impl FnOnce(&UpdateView<'_>) -> T) -> Result<T, TableError> {
+pub(crate) fn with_view<T>(
+    cluster: &Cluster,
+    read: impl FnOnce(&UpdateView<'_>) -> T,
+) -> Result<T, TableError> {
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let voters = cluster.watch_status().borrow().voters.clone();
     Ok(read(&UpdateView::read(&cluster.view(), &settings, voters, clock::now())?))

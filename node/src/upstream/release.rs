@@ -26,7 +26,10 @@ impl ReleaseRequests {
         let (request, reply) = self.queue.next().await?;
         self.open = Some(reply);
         if !self.is_served {
-            self.handle_chunk(ReleaseChunk { error: "it runs an earlier release".to_owned(), ..ReleaseChunk::default() });
+            self.handle_chunk(ReleaseChunk {
+                error: "it runs an earlier release".to_owned(),
+                ..ReleaseChunk::default()
+            });
         }
         self.is_served.then_some(request)
     }

@@ -62,7 +62,9 @@ struct EnableArgs {
 
 fn parse_seconds(text: &str) -> Result<u32, &'static str> {
     let seconds = text.parse::<SignedDuration>().ok().and_then(|time| u32::try_from(time.as_secs()).ok());
-    seconds.filter(|seconds| (1..=MAX_SECONDS).contains(seconds)).ok_or("write a duration from 1s to 24h, such as 15m")
+    seconds
+        .filter(|seconds| (1..=MAX_SECONDS).contains(seconds))
+        .ok_or("write a duration from 1s to 24h, such as 15m")
 }
 
 /// Runs the command that the process's arguments name.
@@ -73,7 +75,9 @@ pub fn run_command() -> Result<()> {
         UpdaterCommand::Disable { key } => disable(&directory, key)?,
         UpdaterCommand::Status => {}
         UpdaterCommand::Run => {
-            return Ok(update::run_updater_service(|| serve().map_err(|error| io::Error::other(format!("{error:#}"))))?);
+            return Ok(update::run_updater_service(|| {
+                serve().map_err(|error| io::Error::other(format!("{error:#}")))
+            })?);
         }
     }
     print_status(&directory)
@@ -91,7 +95,10 @@ fn enable(directory: &Path, args: EnableArgs) -> Result<()> {
             policy.keys.push(key);
         }
     }
-    ensure!(!policy.keys.is_empty(), "no publisher is trusted yet; add --key with the text of its publisher.pub");
+    ensure!(
+        !policy.keys.is_empty(),
+        "no publisher is trusted yet; add --key with the text of its publisher.pub"
+    );
     if let Some(data_dir) = args.data_dir {
         ensure!(data_dir.is_dir(), "--data-dir: {} is not a directory", data_dir.display());
         policy.data_dir = std::path::absolute(data_dir)?;
@@ -118,7 +125,8 @@ fn disable(directory: &Path, key: Option<PublisherKey>) -> Result<()> {
 
 fn store_policy(directory: &Path, policy: &UpdaterPolicy) -> Result<()> {
     prepare_directory(directory)?;
-    write_json(directory, POLICY_FILE, policy).with_context(|| format!("cannot write to {}", directory.display()))
+    write_json(directory, POLICY_FILE, policy)
+        .with_context(|| format!("cannot write to {}", directory.display()))
 }
 
 fn prepare_directory(directory: &Path) -> Result<()> {
@@ -134,7 +142,10 @@ fn print_status(directory: &Path) -> Result<()> {
             writeln!(out, "Trusted publisher: {key}")?;
         }
         let UpdaterPolicy { trial_seconds, settle_seconds, .. } = policy;
-        writeln!(out, "A release must be healthy within {trial_seconds} s, and stay so for {settle_seconds} s.")?;
+        writeln!(
+            out,
+            "A release must be healthy within {trial_seconds} s, and stay so for {settle_seconds} s."
+        )?;
     } else {
         writeln!(out, "Updates are off. To turn them on: quire-updater enable --key KEY")?;
     }
@@ -150,7 +161,8 @@ fn serve() -> Result<()> {
     let lock = files::open_private(&directory.join(LOCK_FILE))?;
     lock.try_lock().context("the updater is already running")?;
     let own_path = std::env::current_exe()?;
-    let programs = ProgramFiles::in_directory(own_path.parent().context("the updater's path has no directory")?);
+    let programs =
+        ProgramFiles::in_directory(own_path.parent().context("the updater's path has no directory")?);
     let mut installer = ReleaseInstaller::open(SystemService, &directory, programs)?;
     let mut logged = None;
     loop {

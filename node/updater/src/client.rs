@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use quire_platform::files;
 
 use crate::protocol::{
-    HEALTH_FILE, PROGRAM_FILE, REQUEST_FILE, STAGING_DIR, STATUS_FILE, TrialHealth, read_json,
-    updater_dir, write_json,
+    HEALTH_FILE, PROGRAM_FILE, REQUEST_FILE, STAGING_DIR, STATUS_FILE, TrialHealth, read_json, updater_dir,
+    write_json,
 };
 use crate::{InstallRequest, InstallStatus, UpdaterPolicy};
 
@@ -63,15 +63,20 @@ impl UpdaterClient {
 
     /// Reports on the trial of the request `id`. The last `problem`, such as "has not read a device", explains a roll-back.
     pub fn report_health(&self, id: &str, problem: Option<&str>) -> io::Result<()> {
-        let health =
-            TrialHealth { id: id.to_owned(), process: std::process::id(), problem: problem.map(str::to_owned) };
+        let health = TrialHealth {
+            id: id.to_owned(),
+            process: std::process::id(),
+            problem: problem.map(str::to_owned),
+        };
         write_json(&self.staging_dir()?, HEALTH_FILE, &health)
     }
 
     /// Removes the request and its files: after the result, or to withdraw a request that the updater has not taken.
     pub fn clear(&self) -> io::Result<()> {
         let staging_dir = self.data_dir.join(STAGING_DIR);
-        [REQUEST_FILE, PROGRAM_FILE, HEALTH_FILE].iter().try_for_each(|name| remove_if_present(&staging_dir.join(name)))
+        [REQUEST_FILE, PROGRAM_FILE, HEALTH_FILE]
+            .iter()
+            .try_for_each(|name| remove_if_present(&staging_dir.join(name)))
     }
 
     fn staging_dir(&self) -> io::Result<PathBuf> {

@@ -64,7 +64,8 @@ impl<S: NodeService> ReleaseInstaller<S> {
         }
         ensure!(request.id.len() <= MAX_ID_BYTES, "the request's id has more than {MAX_ID_BYTES} bytes");
         let version = request.release.parse().ok().map(|manifest| manifest.version);
-        let status = InstallStatus { id: request.id.clone(), version, phase: InstallPhase::Installing, reason: None };
+        let status =
+            InstallStatus { id: request.id.clone(), version, phase: InstallPhase::Installing, reason: None };
         let mut entry = JournalEntry { status, change: None };
         let begun = self.prepare(&request, policy, now).and_then(|change| {
             entry.change = Some(change);
@@ -81,15 +82,27 @@ impl<S: NodeService> ReleaseInstaller<S> {
         Ok(())
     }
 
-    fn prepare(&self, request: &InstallRequest, policy: &UpdaterPolicy, now: Timestamp) -> Result<ProgramChange> {
+    fn prepare(
+        &self,
+        request: &InstallRequest,
+        policy: &UpdaterPolicy,
+        now: Timestamp,
+    ) -> Result<ProgramChange> {
         let installed = self.service.version_of(&self.programs.current)?;
         let manifest = request.release.accept(&policy.keys, &installed, now)?;
-        self.journal.reserve_space().with_context(|| format!("cannot write to {}", self.directory.display()))?;
+        self.journal
+            .reserve_space()
+            .with_context(|| format!("cannot write to {}", self.directory.display()))?;
         let staged = update::open_untrusted(&policy.data_dir.join(STAGING_DIR), PROGRAM_FILE)
             .context("cannot open the downloaded program")?;
         let change = self.programs.prepare(staged, &manifest.program)?;
-        let found = self.service.version_of(&self.programs.new).context("the new program does not run here")?;
-        ensure!(found == manifest.version, "the program is release {found}, but its manifest says {}", manifest.version);
+        let found =
+            self.service.version_of(&self.programs.new).context("the new program does not run here")?;
+        ensure!(
+            found == manifest.version,
+            "the program is release {found}, but its manifest says {}",
+            manifest.version
+        );
         Ok(change)
     }
 
@@ -106,7 +119,8 @@ impl<S: NodeService> ReleaseInstaller<S> {
     fn watch_trial(&mut self, id: &str, change: &ProgramChange, policy: &UpdaterPolicy) -> Result<()> {
         let is_first_second = self.trial.is_none();
         // An unreadable report counts as none, so that the trial still ends.
-        let health = read_staged::<TrialHealth>(policy, HEALTH_FILE).ok().flatten().filter(|health| health.id == id);
+        let health =
+            read_staged::<TrialHealth>(policy, HEALTH_FILE).ok().flatten().filter(|health| health.id == id);
         let verdict = self.trial.get_or_insert_default().observe(self.service.process()?, health, policy);
         if verdict == TrialVerdict::Undecided && !is_first_second {
             return Ok(());
@@ -116,7 +130,9 @@ impl<S: NodeService> ReleaseInstaller<S> {
             (ProgramInPlace::Previous | ProgramInPlace::Missing, _) => {
                 self.enter(InstallPhase::RollingBack, Some("the new program was removed during its trial"));
             }
-            (ProgramInPlace::New, TrialVerdict::Failed(reason)) => self.enter(InstallPhase::RollingBack, Some(&reason)),
+            (ProgramInPlace::New, TrialVerdict::Failed(reason)) => {
+                self.enter(InstallPhase::RollingBack, Some(&reason))
+            }
             (ProgramInPlace::New, TrialVerdict::Passed) => self.enter(InstallPhase::Installed, None),
             (ProgramInPlace::New, TrialVerdict::Undecided) => {}
         }

@@ -42,8 +42,8 @@ pub(crate) struct ProgramFiles {
 
 impl ProgramFiles {
     pub(crate) fn in_directory(directory: &Path) -> ProgramFiles {
-        let [current, new, previous] =
-            ["quire", "quire-new", "quire-previous"].map(|name| directory.join(format!("{name}{EXE_SUFFIX}")));
+        let [current, new, previous] = ["quire", "quire-new", "quire-previous"]
+            .map(|name| directory.join(format!("{name}{EXE_SUFFIX}")));
         ProgramFiles { directory: directory.to_owned(), current, new, previous }
     }
 
@@ -61,7 +61,8 @@ impl ProgramFiles {
             needed.div_ceil(MB)
         );
         copy_verified(staged, &self.new, expected).context("cannot copy the new program")?;
-        copy_verified(File::open(&self.current)?, &self.previous, &from).context("cannot keep the current program")?;
+        copy_verified(File::open(&self.current)?, &self.previous, &from)
+            .context("cannot keep the current program")?;
         files::sync_dir(&self.directory)?;
         Ok(ProgramChange { from, to: expected.clone() })
     }

@@ -65,7 +65,12 @@ impl NodeService for &Machine {
     }
 
     fn process(&self) -> io::Result<Option<u32>> {
-        Ok(self.running.borrow().as_deref().filter(|program| *program != CRASHING).map(|_| std::process::id()))
+        Ok(self
+            .running
+            .borrow()
+            .as_deref()
+            .filter(|program| *program != CRASHING)
+            .map(|_| std::process::id()))
     }
 
     fn version_of(&self, program: &Path) -> anyhow::Result<Version> {
@@ -81,7 +86,12 @@ impl Machine {
             root.path().join(name)
         });
         let client = UpdaterClient::at(&data_dir, &updater_dir);
-        let policy = UpdaterPolicy { keys: vec![publisher(1).public()], data_dir, trial_seconds: 30, settle_seconds: 3 };
+        let policy = UpdaterPolicy {
+            keys: vec![publisher(1).public()],
+            data_dir,
+            trial_seconds: 30,
+            settle_seconds: 3,
+        };
         write_json(&updater_dir, POLICY_FILE, &policy).unwrap();
         let running = RefCell::new(Some(OLD.to_owned()));
         let machine = Machine { root, client, running, moments: Cell::new(0), kill_at: Cell::new(0) };
@@ -210,14 +220,19 @@ fn unsuitable_releases_are_refused_without_a_restart() {
 fn links_and_pipes_in_the_nodes_directory_are_not_opened() {
     let after = |script: &str| {
         let machine = Machine::asked_for(NEW);
-        let ran = std::process::Command::new("sh").args(["-ec", script]).current_dir(machine.path("data")).status();
+        let ran =
+            std::process::Command::new("sh").args(["-ec", script]).current_dir(machine.path("data")).status();
         assert!(ran.unwrap().success());
         machine
     };
     after("mv update/program .; ln -s ../program update").assert_refuses("cannot open");
     after("rm update/program; mkfifo update/program").assert_refuses("not a regular file");
     assert_eq!(after("mv update other; ln -s other update").run(10), None);
-    after("rm update/health.json; mkfifo update/health.json").assert_ends(InstallPhase::RolledBack, OLD, "no report");
+    after("rm update/health.json; mkfifo update/health.json").assert_ends(
+        InstallPhase::RolledBack,
+        OLD,
+        "no report",
+    );
 }
 
 #[test]
@@ -237,7 +252,9 @@ fn without_a_journal_no_update_begins_but_a_roll_back_ends() {
 
 #[test]
 fn a_package_that_is_installed_during_an_update_stays() {
-    for (steps, phase) in [(1, InstallPhase::Installing), (3, InstallPhase::Trial), (23, InstallPhase::RollingBack)] {
+    for (steps, phase) in
+        [(1, InstallPhase::Installing), (3, InstallPhase::Trial), (23, InstallPhase::RollingBack)]
+    {
         let machine = Machine::asked_for(CRASHING);
         assert_eq!(machine.run(steps).unwrap().phase, phase);
         fs::write(machine.programs().current, "2.0.0").unwrap();

@@ -43,7 +43,9 @@ impl ReleaseTrial {
             return TrialVerdict::Failed("the new release crashed or did not keep running".to_owned());
         }
         let health = health.filter(|health| Some(health.process) == process);
-        if let Some(problem) = health.map_or_else(|| Some("it sent no report".to_owned()), |health| health.problem) {
+        if let Some(problem) =
+            health.map_or_else(|| Some("it sent no report".to_owned()), |health| health.problem)
+        {
             self.unhealthy_seconds += 1;
             let limit = policy.trial_seconds;
             if self.unhealthy_seconds > limit {
@@ -52,6 +54,10 @@ impl ReleaseTrial {
             return TrialVerdict::Undecided;
         }
         self.healthy_seconds += 1;
-        if self.healthy_seconds > policy.settle_seconds { TrialVerdict::Passed } else { TrialVerdict::Undecided }
+        if self.healthy_seconds > policy.settle_seconds {
+            TrialVerdict::Passed
+        } else {
+            TrialVerdict::Undecided
+        }
     }
 }

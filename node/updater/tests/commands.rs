@@ -11,7 +11,10 @@ use quire_updater::UpdaterClient;
 /// Runs a shell line in `directory`, and checks its exit code and a text in its output.
 fn expect(directory: &Path, line: &str, code: i32, text: &str) -> Result<()> {
     let output = Command::new("sh")
-        .args(["-c", &format!(r#"updater() {{ "$UPDATER" "$@"; }}; sign() {{ "$SIGN" "$@"; }}; {line} 2>&1"#)])
+        .args([
+            "-c",
+            &format!(r#"updater() {{ "$UPDATER" "$@"; }}; sign() {{ "$SIGN" "$@"; }}; {line} 2>&1"#),
+        ])
         .env("UPDATER", env!("CARGO_BIN_EXE_quire-updater"))
         .env("SIGN", concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/dist/manifest.sh"))
         .env("RELEASE_KEY", "key.pem")
@@ -37,7 +40,12 @@ fn a_node_accepts_a_signed_release_only_while_its_admin_trusts_the_key() -> Resu
     expect(dir, "updater enable --no-start --key 12ab", 2, "64 hexadecimal digits")?;
     expect(dir, "updater enable --no-start --trial 15", 2, "such as 15m")?;
     ensure!(client.policy().is_none());
-    expect(dir, "updater enable --no-start --data-dir . --key $(cat out/publisher.pub)", 0, "Updates are on")?;
+    expect(
+        dir,
+        "updater enable --no-start --data-dir . --key $(cat out/publisher.pub)",
+        0,
+        "Updates are on",
+    )?;
     expect(dir, "updater enable --no-start --trial 2m", 0, "within 120 s")?;
     let keys = client.policy().context("not opted in")?.keys;
     release.signed.accept(&keys, &Version::new(8, 0, 0), jiff::Timestamp::now())?;

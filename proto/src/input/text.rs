@@ -102,7 +102,8 @@ pub fn decode_secret(bytes: &[u8]) -> Result<String, BadText> {
 
 /// Whether a character has no width and no meaning in typed input. Web pages and word processors insert these.
 pub fn is_invisible(c: char) -> bool {
-    is_bidi_control(c) || matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}')
+    is_bidi_control(c)
+        || matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
 fn trim(text: &str) -> &str {

@@ -23,7 +23,9 @@ pub fn check(text: &str) -> Result<(), String> {
         items += usize::from(matches!(token.kind(), Comma | Equals));
         tables += usize::from(matches!(token.kind(), Dot | LeftCurlyBracket | LeftSquareBracket));
     }
-    for (count, limit, what) in [(items, MAX_ITEMS, "keys and list items"), (tables, MAX_TABLES, "tables and lists")] {
+    for (count, limit, what) in
+        [(items, MAX_ITEMS, "keys and list items"), (tables, MAX_TABLES, "tables and lists")]
+    {
         if count > limit {
             return Err(format!("settings with {count} {what}: {limit} at the most"));
         }

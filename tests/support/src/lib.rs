@@ -1,7 +1,7 @@
 //! Test support shared by all crates: skipping, device recordings and PostgreSQL databases.
 
-mod postgres;
 pub mod memory;
+mod postgres;
 mod skip;
 
 use std::path::{Path, PathBuf};

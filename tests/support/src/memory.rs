@@ -24,7 +24,8 @@ impl MemoryCap {
     /// If the process has ended, or `prlimit` is missing.
     pub fn set(pid: u32, growth_mb: u64) -> Self {
         let bytes = (status_mb(pid, "VmData:") + growth_mb + RESERVE_MB) << 20;
-        let limited = Command::new("prlimit").arg(format!("--pid={pid}")).arg(format!("--data={bytes}:")).status();
+        let limited =
+            Command::new("prlimit").arg(format!("--pid={pid}")).arg(format!("--data={bytes}:")).status();
         assert!(limited.expect("run prlimit").success(), "prlimit failed");
         // Resets the peak. Where the kernel lacks this, the earlier peak is the baseline.
         drop(std::fs::write(format!("/proc/{pid}/clear_refs"), "5"));
@@ -37,7 +38,11 @@ impl MemoryCap {
     /// If the process has ended or exceeded the cap.
     pub fn check(&self) -> u64 {
         let grown = status_mb(self.pid, "VmHWM:").saturating_sub(self.resident_mb);
-        assert!(grown <= self.growth_mb, "the process grew by {grown} MB, and may grow by {} MB", self.growth_mb);
+        assert!(
+            grown <= self.growth_mb,
+            "the process grew by {grown} MB, and may grow by {} MB",
+            self.growth_mb
+        );
         grown
     }
 }

@@ -84,7 +84,17 @@ impl Dealer {
     }
 
     fn add_admin(&self) -> Result<()> {
-        self.command(&["user", "add", ADMIN, "--role", "admin", "--password", &self.file("password", PASSWORD)?])?.ok().map(drop)
+        self.command(&[
+            "user",
+            "add",
+            ADMIN,
+            "--role",
+            "admin",
+            "--password",
+            &self.file("password", PASSWORD)?,
+        ])?
+        .ok()
+        .map(drop)
     }
 
     fn url(&self, path: &str) -> String {

@@ -13,7 +13,9 @@ use serde_json::json;
 /// The body of a page whose server has a certificate of this authority.
 fn get(url: &str, ca: &str) -> Result<String> {
     tokio::runtime::Runtime::new()?.block_on(async {
-        let client = reqwest::Client::builder().no_proxy().tls_certs_only([reqwest::Certificate::from_pem(ca.as_bytes())?]);
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .tls_certs_only([reqwest::Certificate::from_pem(ca.as_bytes())?]);
         Ok(client.timeout(TRANSITION_TIMEOUT).build()?.get(url).send().await?.text().await?)
     })
 }
@@ -36,17 +38,27 @@ fn the_console_orders_keeps_and_renews_its_certificate() -> Result<()> {
         "certificate": path("cert"), "privateKey": path("key"), "httpPort": challenge, "tlsPort": challenge}});
     fs::write(path("config"), config.to_string())?;
     let args = ["PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "pebble", "-config", &path("config")];
-    let pebble = ChildProcess::start("pebble", Path::new("/usr/bin/env"), &args, &dir.path().join("pebble.log"))?;
-    let root = wait("pebble", TRANSITION_TIMEOUT, || get(&format!("https://127.0.0.1:{management}/roots/0"), &own.cert.pem()))?;
+    let pebble =
+        ChildProcess::start("pebble", Path::new("/usr/bin/env"), &args, &dir.path().join("pebble.log"))?;
+    let root = wait("pebble", TRANSITION_TIMEOUT, || {
+        get(&format!("https://127.0.0.1:{management}/roots/0"), &own.cert.pem())
+    })?;
 
     let url = format!("https://localhost:{console}");
     let serve = |challenge: u16| {
         let line = format!(
             "serve --data-dir {} --listen 127.0.0.1:0 --console 127.0.0.1:{console} --console-url {url} --acme \
              --acme-directory https://127.0.0.1:{acme}/dir --acme-ca {} --acme-listen 127.0.0.1:{challenge}",
-            path("admin"), path("cert"));
+            path("admin"),
+            path("cert")
+        );
         let args: Vec<_> = line.split(' ').collect();
-        ChildProcess::start("admin", &Programs::find()?.path("quire-admin"), &args, &dir.path().join("admin.log"))
+        ChildProcess::start(
+            "admin",
+            &Programs::find()?.path("quire-admin"),
+            &args,
+            &dir.path().join("admin.log"),
+        )
     };
     let mut unreachable = serve(0)?;
     wait("the refusal", TRANSITION_TIMEOUT, || {
@@ -59,7 +71,9 @@ fn the_console_orders_keeps_and_renews_its_certificate() -> Result<()> {
 
     let issued_after_start = || -> Result<usize> {
         let admin = serve(challenge)?;
-        wait("a trusted certificate", TRANSITION_TIMEOUT, || get(&format!("{url}/readyz"), &root).with_context(|| admin.tail()))?;
+        wait("a trusted certificate", TRANSITION_TIMEOUT, || {
+            get(&format!("{url}/readyz"), &root).with_context(|| admin.tail())
+        })?;
         Ok(pebble.log().matches("Issued certificate").count())
     };
     ensure!((issued_after_start()?, issued_after_start()?) == (1, 1), "{}", pebble.log());
@@ -68,7 +82,10 @@ fn the_console_orders_keeps_and_renews_its_certificate() -> Result<()> {
     let mut old = rcgen::CertificateParams::new(["localhost".to_owned()])?;
     old.distinguished_name.push(rcgen::DnType::CommonName, "localhost");
     old.not_after = rcgen::date_time_ymd(i32::from(jiff::Timestamp::now().in_tz("UTC")?.year()) + 2, 1, 1);
-    let old = old.signed_by(&own.signing_key, &rcgen::Issuer::new(rcgen::CertificateParams::default(), &own.signing_key))?;
+    let old = old.signed_by(
+        &own.signing_key,
+        &rcgen::Issuer::new(rcgen::CertificateParams::default(), &own.signing_key),
+    )?;
     let mut files = fs::read_dir(path("admin/acme"))?.flatten().map(|entry| entry.path());
     let file = files.find(|file| file.extension().is_some_and(|it| it == "pem")).context("no certificate")?;
     fs::write(file, old.pem() + own.signing_key.serialize_pem().as_str())?;

@@ -17,8 +17,12 @@ const VERSION: &str = "9.0.0";
 pub(crate) fn add_release(cluster: &TestCluster) -> Result<()> {
     let (dir, key) = (cluster.scratch("release"), PublisherKeyPair::from_seed(&[3; 32])?);
     std::fs::create_dir(&dir)?;
-    let file = |name: &str| std::fs::write(dir.join(name), name).and_then(|()| ReleaseFile::describe(name, name.as_bytes()));
-    for (platform, installer) in [("x86_64-linux", "quire_9.0.0_amd64.deb"), ("x86_64-windows", "quire-9.0.0-x64.msi")] {
+    let file = |name: &str| {
+        std::fs::write(dir.join(name), name).and_then(|()| ReleaseFile::describe(name, name.as_bytes()))
+    };
+    for (platform, installer) in
+        [("x86_64-linux", "quire_9.0.0_amd64.deb"), ("x86_64-windows", "quire-9.0.0-x64.msi")]
+    {
         let manifest = ReleaseManifest {
             version: VERSION.parse()?,
             platform: platform.to_owned(),
@@ -42,9 +46,13 @@ fn a_site_connects_by_its_link_gets_its_networks_and_is_listed_in_a_roll_out() -
     let mut cluster = TestCluster::start(&["n1"])?;
     cluster.start_admin()?;
     add_release(&cluster)?;
-    let file = |name: &str, text: &str| std::fs::write(cluster.scratch(name), text).map(|()| cluster.scratch(name).display().to_string());
+    let file = |name: &str, text: &str| {
+        std::fs::write(cluster.scratch(name), text).map(|()| cluster.scratch(name).display().to_string())
+    };
     let password = format!("@{}", file("password", PASSWORD)?);
-    cluster.quire_admin(&["user", "add", "ann@example.com", "--role", "admin", "--password", &password])?.ok()?;
+    cluster
+        .quire_admin(&["user", "add", "ann@example.com", "--role", "admin", "--password", &password])?
+        .ok()?;
     let console = format!("http://{}", cluster.admin().context("no Web Admin")?.console);
     browser.goto(&format!("{console}/add-site"));
     browser.fill("Email", "ann@example.com");

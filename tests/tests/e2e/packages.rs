@@ -47,7 +47,11 @@ fn a_waiting_node_is_set_up_by_one_line() -> Result<()> {
     ensure!(bare.stderr.contains("quire join") && !bare.stderr.contains(bare.stdout.trim()), "{bare:?}");
 
     let unexpanded = ["restore", "backup", "--data-dir", r"%ProgramData%\Quire\data"];
-    fails(run(&cluster.programs().path("quire"), &unexpanded, COMMAND_TIMEOUT)?, 2, r"$env:ProgramData\Quire\data")?;
+    fails(
+        run(&cluster.programs().path("quire"), &unexpanded, COMMAND_TIMEOUT)?,
+        2,
+        r"$env:ProgramData\Quire\data",
+    )?;
 
     // The line as it is printed. `sudo quire` stands for this build's program on the second node's directory.
     let line = cluster.quire("n1", &["token", "create", "--line"])?.ok()?;

@@ -79,7 +79,8 @@ impl Site {
 
     fn await_stop(&self, why: &str) -> Result<()> {
         wait("the roll-out's stop", TRANSITION_TIMEOUT, || {
-            let status = self.cluster.quire_admin(&["rollout", "status", "--format", "json"])?.json()?.remove(0);
+            let status =
+                self.cluster.quire_admin(&["rollout", "status", "--format", "json"])?.json()?.remove(0);
             ensure!(status["state"] == "stopped" && status.to_string().contains(why), "{status}");
             Ok(())
         })
@@ -105,7 +106,8 @@ impl Site {
     }
 
     fn trust(&self, node: &str, seed: u8) -> Result<()> {
-        let (key, data_dir) = (PublisherKeyPair::from_seed(&[seed; 32])?.public(), &self.cluster.node(node)?.data);
+        let (key, data_dir) =
+            (PublisherKeyPair::from_seed(&[seed; 32])?.public(), &self.cluster.node(node)?.data);
         let policy = json!({"keys": [key], "data_dir": data_dir, "trial_seconds": 900, "settle_seconds": 60});
         self.write_as_updater(node, "policy.json", &policy)
     }
@@ -114,7 +116,10 @@ impl Site {
     fn await_request(&self, node: &str) -> Result<Value> {
         let request = |node| read_json(&self.node_file(node, "update/request.json")?);
         let id = wait(&format!("the request of {node}"), TRANSITION_TIMEOUT, || request(node))?["id"].take();
-        ensure!(NODES.into_iter().all(|other| other == node || request(other).is_err()), "two nodes install at once");
+        ensure!(
+            NODES.into_iter().all(|other| other == node || request(other).is_err()),
+            "two nodes install at once"
+        );
         self.release.program.verify(fs::File::open(self.node_file(node, "update/program")?)?)?;
         Ok(id)
     }
@@ -144,7 +149,8 @@ fn publish(cluster: &TestCluster) -> Result<ReleaseManifest> {
     let program = directory.join("quire");
     fs::copy(cluster.programs().path("quire"), &program)?;
     let patch = format!("s/{}/{version}/g", CURRENT.replace('.', "\\."));
-    run(Path::new("env"), &["LC_ALL=C", "sed", "-i", &patch, &program.to_string_lossy()], COMMAND_TIMEOUT)?.ok()?;
+    run(Path::new("env"), &["LC_ALL=C", "sed", "-i", &patch, &program.to_string_lossy()], COMMAND_TIMEOUT)?
+        .ok()?;
 
     let content: Vec<u8> = (0..1_000_000u32).flat_map(u32::to_le_bytes).collect();
     fs::write(directory.join("quire.bin"), &content)?;
@@ -212,7 +218,11 @@ fn a_site_refuses_a_foreign_release_rolls_a_bad_one_back_and_updates_its_leader_
     let (id, why) = (site.await_request(follower)?, "it has not read a device");
     drop(printer);
     site.try_release(follower, &id, Some(why))?;
-    site.replace_program(follower, Programs::find()?, &json!({"id": id, "phase": "rolled_back", "reason": why}))?;
+    site.replace_program(
+        follower,
+        Programs::find()?,
+        &json!({"id": id, "phase": "rolled_back", "reason": why}),
+    )?;
     site.await_stop(why)?;
     let status = site.cluster.quire("witness", &["status"])?.ok()?;
     ensure!(status.contains(&format!("back: {why}")), "{status}");

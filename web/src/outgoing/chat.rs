@@ -15,7 +15,9 @@ const MAX_LINE_BYTES: usize = 1_000;
 const TEAMS_DOMAINS: [&str; 3] = [".webhook.office.com", ".logic.azure.com", ".api.powerplatform.com"];
 
 /// What a webhook's receiver expects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize, utoipa::ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum WebhookPayload {
     /// Quire's own fields, for a program
@@ -61,7 +63,8 @@ fn lines(title: &str, text: &str) -> Vec<String> {
     while bytes < MAX_TEXT_BYTES
         && let Some(line) = all.next()
     {
-        let line = strip_bidi(&line[..line.floor_char_boundary(MAX_LINE_BYTES)]).replace(char::is_control, " ");
+        let line =
+            strip_bidi(&line[..line.floor_char_boundary(MAX_LINE_BYTES)]).replace(char::is_control, " ");
         bytes += line.len() + LINE_OVERHEAD_BYTES;
         kept.push(line);
     }

@@ -122,7 +122,9 @@ impl SmtpRelay<'_> {
         }
         if let Some((user, password)) = self.login {
             let mechanisms = if self.is_oauth { &[Mechanism::Xoauth2] } else { DEFAULT_MECHANISMS };
-            if let Err(error) = relay.auth(mechanisms, &Credentials::new(user.to_owned(), password.to_owned())).await {
+            if let Err(error) =
+                relay.auth(mechanisms, &Credentials::new(user.to_owned(), password.to_owned())).await
+            {
                 oauth::forget_token().await;
                 return Err(error);
             }

@@ -48,9 +48,11 @@ impl ClientCredentials<'_> {
     pub async fn access_token(&self, client: &Client) -> Result<Zeroizing<String>, SendFailure> {
         let [id, secret, scope] = [self.client_id, self.client_secret, self.scope.unwrap_or(DEFAULT_SCOPE)]
             .map(|value| utf8_percent_encode(value, NON_ALPHANUMERIC));
-        let form =
-            Zeroizing::new(format!("grant_type=client_credentials&client_id={id}&client_secret={secret}&scope={scope}"));
-        let fits = |it: &&CachedToken| it.url == self.token_url && it.form == form && Instant::now() < it.renew_at;
+        let form = Zeroizing::new(format!(
+            "grant_type=client_credentials&client_id={id}&client_secret={secret}&scope={scope}"
+        ));
+        let fits =
+            |it: &&CachedToken| it.url == self.token_url && it.form == form && Instant::now() < it.renew_at;
         if let Some(cached) = CACHE.lock().await.as_ref().filter(fits) {
             return Ok(cached.token.clone());
         }
@@ -66,21 +68,28 @@ impl ClientCredentials<'_> {
 
     /// A new token and its lifetime in seconds.
     async fn request(&self, client: &Client, form: &str) -> Result<(Zeroizing<String>, u64), String> {
-        let failed = |error: reqwest::Error| format!("the token URL cannot be reached: {}", root_cause(&error.without_url()));
+        let failed = |error: reqwest::Error| {
+            format!("the token URL cannot be reached: {}", root_cause(&error.without_url()))
+        };
         let request = client.post(self.token_url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let mut response = request.header(ACCEPT, "application/json").body(form.to_owned()).send().await.map_err(failed)?;
+        let mut response =
+            request.header(ACCEPT, "application/json").body(form.to_owned()).send().await.map_err(failed)?;
         let mut body = Zeroizing::new(Vec::new());
         while body.len() <= MAX_RESPONSE_BYTES
             && let Some(chunk) = response.chunk().await.map_err(failed)?
         {
             body.extend_from_slice(&chunk);
         }
-        let (status, answer) = (response.status(), serde_json::from_slice::<Value>(&body).unwrap_or_default());
+        let (status, answer) =
+            (response.status(), serde_json::from_slice::<Value>(&body).unwrap_or_default());
         match answer["access_token"].as_str().filter(|token| status.is_success() && !token.is_empty()) {
             Some(token) => Ok((Zeroizing::new(token.to_owned()), answer["expires_in"].as_u64().unwrap_or(0))),
             None => {
-                let why = answer["error_description"].as_str().or(answer["error"].as_str()).unwrap_or("no token");
-                Err(format!("check the token URL, client ID and client secret; the provider answered {status}: {why}"))
+                let why =
+                    answer["error_description"].as_str().or(answer["error"].as_str()).unwrap_or("no token");
+                Err(format!(
+                    "check the token URL, client ID and client secret; the provider answered {status}: {why}"
+                ))
             }
         }
     }

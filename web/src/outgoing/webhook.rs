@@ -35,7 +35,8 @@ pub async fn post(request: RequestBuilder, id: &str) -> Result<(), SendFailure> 
     let answer = request.header("idempotency-key", id).send().await;
     let answer = answer.map_err(|error| SendFailure::Unreachable(root_cause(&error.without_url())))?;
     let status = answer.status();
-    let pause = retry_after(answer.headers()).or((status == StatusCode::TOO_MANY_REQUESTS).then_some(DEFAULT_PAUSE));
+    let pause =
+        retry_after(answer.headers()).or((status == StatusCode::TOO_MANY_REQUESTS).then_some(DEFAULT_PAUSE));
     Err(match pause {
         _ if status.is_success() => return Ok(()),
         _ if status.is_redirection() => SendFailure::Refused(format!("{status}: redirects are not followed")),
@@ -52,7 +53,10 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let parser = DateTimeParser::new();
     let seconds = text.parse::<u64>().ok().or_else(|| {
-        let now = headers.get(DATE).and_then(|date| parser.parse_timestamp(date).ok()).unwrap_or_else(Timestamp::now);
+        let now = headers
+            .get(DATE)
+            .and_then(|date| parser.parse_timestamp(date).ok())
+            .unwrap_or_else(Timestamp::now);
         Some(u64::try_from(parser.parse_timestamp(text).ok()?.as_second() - now.as_second()).unwrap_or(0))
     })?;
     Some(Duration::from_secs(seconds.clamp(1, MAX_PAUSE_S)))

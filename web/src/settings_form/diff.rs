@@ -55,7 +55,10 @@ fn hunks(old: &str, new: &str) -> Vec<Vec<(ChangeTag, String)>> {
             let gap = (above.last() != Some(header)).then_some("⋮");
             lines.splice(
                 0..0,
-                [&header[..header.floor_char_boundary(MAX_HEADER_BYTES)]].into_iter().chain(gap).map(|line| (ChangeTag::Equal, line.to_owned())),
+                [&header[..header.floor_char_boundary(MAX_HEADER_BYTES)]]
+                    .into_iter()
+                    .chain(gap)
+                    .map(|line| (ChangeTag::Equal, line.to_owned())),
             );
         }
         hunks.push(lines);

@@ -159,7 +159,9 @@ impl FormChange<'_> {
                 FieldCondition::Community => !is_usm,
                 FieldCondition::Usm => is_usm,
                 FieldCondition::Filled(name) => is_filled(name),
-                FieldCondition::FilledWithout(name, other) => is_filled(name) && self.after.named(prefix, other).is_empty(),
+                FieldCondition::FilledWithout(name, other) => {
+                    is_filled(name) && self.after.named(prefix, other).is_empty()
+                }
                 FieldCondition::UsmAndFilled(name) => is_usm && is_filled(name),
             };
             if !applies {

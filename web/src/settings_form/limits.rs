@@ -30,8 +30,11 @@ pub async fn limit_work(request: Request, next: Next) -> Response {
     let buffered = BUFFERED.acquire().await;
     let (parts, body) = request.into_parts();
     let body = axum::body::to_bytes(body, MAX_FORM_BYTES).await.ok();
-    let Some(body) = body.filter(|body| body.iter().filter(|byte| b"&,".contains(byte)).count() <= MAX_FIELDS) else {
-        let why = format!("settings are sent in at most {} MiB and {MAX_FIELDS} fields", MAX_FORM_BYTES >> 20);
+    let Some(body) =
+        body.filter(|body| body.iter().filter(|byte| b"&,".contains(byte)).count() <= MAX_FIELDS)
+    else {
+        let why =
+            format!("settings are sent in at most {} MiB and {MAX_FIELDS} fields", MAX_FORM_BYTES >> 20);
         return (StatusCode::PAYLOAD_TOO_LARGE, why).into_response();
     };
     let permits = (buffered, RUNNING.acquire().await);
@@ -50,7 +53,8 @@ pub(super) fn check_posted(posted: &BTreeMap<String, String>) -> Result<(), Stri
     if let Some(text) = posted.get("text") {
         toml_size::check(text)?;
     }
-    let values = || posted.iter().filter(|(name, _)| !matches!(name.as_str(), "base" | "text")).map(|it| it.1);
+    let values =
+        || posted.iter().filter(|(name, _)| !matches!(name.as_str(), "base" | "text")).map(|it| it.1);
     let items: usize = values().map(|value| value.matches(['\n', ',', ';', ' ']).count()).sum();
     if items > MAX_ITEMS || values().map(String::len).sum::<usize>() > MAX_BYTES {
         return Err(format!("settings have {MAX_BYTES} octets and {MAX_ITEMS} list items at the most"));

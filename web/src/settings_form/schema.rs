@@ -268,10 +268,15 @@ const SEARCH: SectionSpec = SectionSpec {
         field("accept", "Networks found that way", Choice(ACCEPT), "The others wait until you accept them.")
             .or("private")
             .advanced(),
-        field("rate", "Packets a second", Number, "0 means no limit.")
-            .or("500")
-            .advanced(),
-        field("rate_per", "That limit holds for", Choice(&[("zone", "All nodes of a zone together"), ("node", "Each node")]), "").or("zone").advanced(),
+        field("rate", "Packets a second", Number, "0 means no limit.").or("500").advanced(),
+        field(
+            "rate_per",
+            "That limit holds for",
+            Choice(&[("zone", "All nodes of a zone together"), ("node", "Each node")]),
+            "",
+        )
+        .or("zone")
+        .advanced(),
         field("port", "SNMP port", Number, "The same UDP port on all printers.").or("161").advanced(),
         field("local", "Report printers on the nodes' own USB and parallel ports", Flag, "")
             .or("true")
@@ -401,8 +406,13 @@ const MAIL: SectionSpec = SectionSpec {
         field("from", "Sender address", Text, "Such as quire@example.org."),
         field("user", "Mail user", Text, "Only if the server asks for a login."),
         field("password", "Mail password", Secret, "").when(FilledWithout("user", "client_id")),
-        field("client_id", "OAuth client ID", Text, "To log in by OAuth instead of a password, as at Microsoft 365.")
-            .advanced(),
+        field(
+            "client_id",
+            "OAuth client ID",
+            Text,
+            "To log in by OAuth instead of a password, as at Microsoft 365.",
+        )
+        .advanced(),
         field("client_secret", "OAuth client secret", Secret, "").when(Filled("client_id")).advanced(),
         field("token_url", "OAuth token URL", Text, "The token endpoint of the app registration.")
             .when(Filled("client_id"))
@@ -497,7 +507,12 @@ const REMOTE: SectionSpec = SectionSpec {
     fields: &[
         field("deny", "The site refuses to", Set(JOB_KINDS), ""),
         field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), ""),
-        field("private_targets", "Webhooks and a mail server that the Web Admin adds may have private addresses", Flag, ""),
+        field(
+            "private_targets",
+            "Webhooks and a mail server that the Web Admin adds may have private addresses",
+            Flag,
+            "",
+        ),
     ],
 };
 

@@ -128,7 +128,10 @@ impl MeterHistory {
 
     /// The imported meter up to which another tool has billed, unless the machine was placed before it.
     pub(crate) fn opening(&self) -> Option<&Tally> {
-        self.typed.opening.as_ref().filter(|opening| self.placements.first().is_none_or(|first| opening.at_ms < first.meter.at_ms))
+        self.typed
+            .opening
+            .as_ref()
+            .filter(|opening| self.placements.first().is_none_or(|first| opening.at_ms < first.meter.at_ms))
     }
 
     /// Divides the usage from `start` to a period's end. Parts without pages are kept only if the source is `expected`, and

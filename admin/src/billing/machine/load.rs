@@ -6,13 +6,13 @@ use futures::TryStreamExt as _;
 use quire_proto::store::Tally;
 use sqlx::AnyConnection;
 
-use crate::model::packed_reading::unpack;
 use crate::billing::machine::history::MeterHistory;
 use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
 use crate::billing::typed_chain::TypedChain;
 use crate::database::uint;
 use crate::equipment::terms::ContractState;
 use crate::model::device::decode_reading;
+use crate::model::packed_reading::unpack;
 use crate::model::tally;
 use crate::store::tallies::tally_sql;
 

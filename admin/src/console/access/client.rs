@@ -57,7 +57,11 @@ impl FromRequestParts<AdminConsoleState> for HttpClient {
             || console.options.url.as_ref().is_some_and(is_named);
         let own_url = || format!("{}://{host}", if is_https { "https" } else { "http" });
         Ok(HttpClient {
-            address: client_address(peer.unwrap_or(Ipv4Addr::LOCALHOST.into()), &parts.headers, &console.options.trusted_proxies),
+            address: client_address(
+                peer.unwrap_or(Ipv4Addr::LOCALHOST.into()),
+                &parts.headers,
+                &console.options.trusted_proxies,
+            ),
             browser: text("user-agent").unwrap_or_default().to_owned(),
             console_url: console.options.url.clone().unwrap_or_else(own_url),
             path: parts.uri.path().to_owned(),

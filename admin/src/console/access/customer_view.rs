@@ -58,7 +58,12 @@ pub(super) fn divert(caller: &AdminCaller, request: &Request) -> Option<Response
         "/sites/{site}" => format!("{START_PAGE}?site={name}"),
         "/sites/{site}/devices" => format!("/devices?site={name}"),
         "/customers/{customer}" => format!("{START_PAGE}?customer={name}"),
-        _ => return Some(refusal(uri, ActionError::Forbidden(format!("this page is for the staff of {}", brand.name)))),
+        _ => {
+            return Some(refusal(
+                uri,
+                ActionError::Forbidden(format!("this page is for the staff of {}", brand.name)),
+            ));
+        }
     };
     Some(Redirect::to(&target).into_response())
 }

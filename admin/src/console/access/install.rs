@@ -24,9 +24,11 @@ use crate::sites::install_link;
 use crate::store::AdminStore;
 
 pub(in crate::console) fn routes() -> RouteTable {
-    RouteTable::default()
-        .get("/install/{code}", RouteAccess::Public, show)
-        .get("/download/{hash}/{file}", RouteAccess::Public, download)
+    RouteTable::default().get("/install/{code}", RouteAccess::Public, show).get(
+        "/download/{hash}/{file}",
+        RouteAccess::Public,
+        download,
+    )
 }
 
 #[derive(Template)]
@@ -46,11 +48,16 @@ async fn valid_link(store: &AdminStore, hash: &[u8]) -> Result<(String, Millis),
     install_link::find(store, hash, clock::now()).await?.ok_or_else(|| ActionError::NotFound(why.to_owned()))
 }
 
-async fn show(State(console): State<AdminConsoleState>, client: HttpClient, Path(code): Path<String>) -> FormResult {
+async fn show(
+    State(console): State<AdminConsoleState>,
+    client: HttpClient,
+    Path(code): Path<String>,
+) -> FormResult {
     let (store, console_url) = (&console.store, client.console_url);
     let (site, expires_at) = valid_link(store, &install_link::code_hash(&code)).await?;
     let address = public_address_at(&console, &store.dir, &console_url);
-    let connect = EnrollmentString { upstream: address.to_string(), ..connect_string::for_code(&store.dir, &code)? };
+    let connect =
+        EnrollmentString { upstream: address.to_string(), ..connect_string::for_code(&store.dir, &code)? };
     let downloads = install_link::downloads_url(&console_url, &code);
     let installers = offered_installers(store, &downloads, &connect, clock::now()).await?;
     let company = store.dealer().await?.company.unwrap_or_else(|| "your dealer".to_owned());
@@ -58,12 +65,17 @@ async fn show(State(console): State<AdminConsoleState>, client: HttpClient, Path
     Ok(([("x-robots-tag", "noindex")], page).into_response())
 }
 
-async fn download(State(console): State<AdminConsoleState>, Path((hash, name)): Path<(String, String)>) -> FormResult {
+async fn download(
+    State(console): State<AdminConsoleState>,
+    Path((hash, name)): Path<(String, String)>,
+) -> FormResult {
     let store = &console.store;
     valid_link(store, &HEXLOWER.decode(hash.as_bytes()).unwrap_or_default()).await?;
     let releases = installable(store, clock::now()).await?;
     let installer = releases.into_iter().filter_map(|it| it.manifest.installer).find(|it| it.name == name);
-    let installer = installer.ok_or_else(|| ActionError::NotFound("this package is not offered any more: open the install link again".to_owned()))?;
+    let installer = installer.ok_or_else(|| {
+        ActionError::NotFound("this package is not offered any more: open the install link again".to_owned())
+    })?;
     let file = std::fs::File::open(file_path(&store.dir, &installer)).context("open a release's package")?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),

@@ -154,7 +154,9 @@ impl LoginAttempt {
         };
         let place = self.console.waiting_logins.clone().try_acquire_owned();
         if place.is_err() && source != AttemptSource::KnownBrowser {
-            let page = self.page(StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again in a moment.").await?;
+            let page = self
+                .page(StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again in a moment.")
+                .await?;
             return Ok(([(header::RETRY_AFTER, "5")], page).into_response());
         }
         if let Err(seconds) = self.console.throttle.attempt(&self.form.email, source, clock::now()) {
@@ -205,7 +207,10 @@ impl LoginAttempt {
             Redirect::to(to).into_response()
         } else if self.store.spend_recovery_code(user, &self.form.code).await? {
             let left = self.store.count_recovery_codes(user).await?;
-            Notice::warning(format!("You used a recovery code, and have {left} left. Your account page makes new ones.")).redirect(to)
+            Notice::warning(format!(
+                "You used a recovery code, and have {left} left. Your account page makes new ones."
+            ))
+            .redirect(to)
         } else {
             self.store.audit_failed_login(user, "wrong TOTP code").await?;
             return self
@@ -342,7 +347,11 @@ async fn use_link(
             attempt.complete(&user, Notice::success("Your password is set.").redirect(next)).await
         }
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
-            let page = WelcomePage { email: form.email, problem: sentence(&why), ..WelcomePage::new(&attempt.store, code).await? };
+            let page = WelcomePage {
+                email: form.email,
+                problem: sentence(&why),
+                ..WelcomePage::new(&attempt.store, code).await?
+            };
             Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
         }
         Err(error) => Err(error.into()),

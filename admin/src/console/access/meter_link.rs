@@ -18,7 +18,11 @@ use crate::store::brand::DealerBrand;
 use crate::store::scope::CustomerScope;
 
 pub(crate) fn routes() -> RouteTable {
-    RouteTable::default().get("/meters/{code}", RouteAccess::Public, show).post("/meters/{code}", RouteAccess::Public, save)
+    RouteTable::default().get("/meters/{code}", RouteAccess::Public, show).post(
+        "/meters/{code}",
+        RouteAccess::Public,
+        save,
+    )
 }
 
 /// The meters of one machine. The contact can neither choose their day nor declare a reset.
@@ -34,7 +38,9 @@ struct AnswerForm {
 
 impl AnswerForm {
     fn meter(&self, site: &str) -> Result<NewTypedMeter, ActionError> {
-        let count = |text: &str| (!text.trim().is_empty()).then(|| parse_count(text)).transpose().map_err(ActionError::Invalid);
+        let count = |text: &str| {
+            (!text.trim().is_empty()).then(|| parse_count(text)).transpose().map_err(ActionError::Invalid)
+        };
         Ok(NewTypedMeter {
             site: site.to_owned(),
             device: self.device.clone(),
@@ -61,32 +67,66 @@ struct MeterLinkPage {
 impl MeterLinkPage {
     async fn load(store: &AdminStore, code: &str, typed: AnswerForm) -> Result<Self, ActionError> {
         let brand = store.brand().await?;
-        let expired = || ActionError::NotFound(format!("this link has expired or is incomplete: ask {} for a new one", brand.name));
+        let expired = || {
+            ActionError::NotFound(format!(
+                "this link has expired or is incomplete: ask {} for a new one",
+                brand.name
+            ))
+        };
         let request = open_request(store, code).await?.ok_or_else(expired)?;
         Ok(MeterLinkPage { brand, request, typed, problem: String::new(), is_doubted: false })
     }
 
     /// The machine whose form is shown. There is only one form, so that sending it cannot discard what was typed into another.
     fn current(&self) -> Option<&RequestedMachine> {
-        self.request.machines.iter().find(|machine| machine.id == self.typed.device).or(self.request.machines.first())
+        self.request
+            .machines
+            .iter()
+            .find(|machine| machine.id == self.typed.device)
+            .or(self.request.machines.first())
     }
 }
 
-async fn show(State(console): State<AdminConsoleState>, Path(code): Path<String>, Form(asked): Form<AnswerForm>) -> FormResult {
-    render(&MeterLinkPage::load(&console.store, &code, AnswerForm { device: asked.device, ..AnswerForm::default() }).await?)
+async fn show(
+    State(console): State<AdminConsoleState>,
+    Path(code): Path<String>,
+    Form(asked): Form<AnswerForm>,
+) -> FormResult {
+    render(
+        &MeterLinkPage::load(
+            &console.store,
+            &code,
+            AnswerForm { device: asked.device, ..AnswerForm::default() },
+        )
+        .await?,
+    )
 }
 
-async fn save(State(console): State<AdminConsoleState>, client: HttpClient, Path(code): Path<String>, Form(typed): Form<AnswerForm>) -> FormResult {
+async fn save(
+    State(console): State<AdminConsoleState>,
+    client: HttpClient,
+    Path(code): Path<String>,
+    Form(typed): Form<AnswerForm>,
+) -> FormResult {
     let (page, href) = (MeterLinkPage::load(&console.store, &code, typed).await?, format!("/meters/{code}"));
     if page.current().is_none_or(|machine| machine.id != page.typed.device) {
-        return Ok(Notice::warning("Nothing was saved: the meters of that machine are no longer needed.").redirect(&href));
+        return Ok(Notice::warning("Nothing was saved: the meters of that machine are no longer needed.")
+            .redirect(&href));
     }
-    let actor = AuditActor { name: format!("{} (meter request)", page.request.email), address: client.address.to_string() };
+    let actor = AuditActor {
+        name: format!("{} (meter request)", page.request.email),
+        address: client.address.to_string(),
+    };
     let store = console.store.restricted(CustomerScope::one(page.request.customer_key), actor);
-    let stored = async { type_meter(&store, &page.typed.meter(&page.request.site)?, clock::now()).await }.await;
+    let stored =
+        async { type_meter(&store, &page.typed.meter(&page.request.site)?, clock::now()).await }.await;
     match stored {
         Ok(line) => {
-            let done = format!("Saved the meters of {}: total {}.", line.serial.unwrap_or(line.title), quire_web::grouped(&line.total));
+            let done = format!(
+                "Saved the meters of {}: total {}.",
+                line.serial.unwrap_or(line.title),
+                quire_web::grouped(&line.total)
+            );
             Ok(Notice::success(done).redirect(&href))
         }
         Err(error) => {

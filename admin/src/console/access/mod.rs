@@ -14,9 +14,9 @@ mod client;
 mod customer_view;
 pub(super) mod install;
 pub(super) mod login;
-mod page_check;
 pub(super) mod logo;
 pub(super) mod meter_link;
+mod page_check;
 pub(super) mod routes;
 mod sso_login;
 mod throttle;
@@ -112,7 +112,15 @@ impl AdminConsoleState {
         let rights_digest = page_check::digest_rights(&principal);
         let actor = AuditActor { name: principal.name, address: client.address.to_string() };
         let store = self.store.restricted(principal.scope, actor).for_account(principal.account);
-        AdminCaller { store, role: principal.role, session: principal.session, secret, client, rights_digest, site: None }
+        AdminCaller {
+            store,
+            role: principal.role,
+            session: principal.session,
+            secret,
+            client,
+            rights_digest,
+            site: None,
+        }
     }
 }
 
@@ -166,7 +174,10 @@ impl AdminCaller {
             has_all_customers: self.store.is_unrestricted(),
             check_href: page_check::check_href(self),
             path: self.client.path.clone(),
-            warnings: PageFrame::server_warnings(&self.store).into_iter().chain(self.client.open_console_warning().filter(|_| self.store.is_unrestricted())).collect(),
+            warnings: PageFrame::server_warnings(&self.store)
+                .into_iter()
+                .chain(self.client.open_console_warning().filter(|_| self.store.is_unrestricted()))
+                .collect(),
             brand: self.store.customer_view.clone(),
         }
     }
@@ -262,7 +273,9 @@ fn unauthenticated(request: &Request, client: &HttpClient, had_secret: bool) -> 
         return response;
     }
     let why = match had_secret {
-        true => "this token or session is unknown, revoked or expired, or its user has lost the rights for it",
+        true => {
+            "this token or session is unknown, revoked or expired, or its user has lost the rights for it"
+        }
         false => {
             "a token is needed: `quire-admin api-token create --role ROLE`, then `Authorization: Bearer TOKEN`"
         }

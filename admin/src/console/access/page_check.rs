@@ -33,7 +33,10 @@ pub(super) struct RenderedFor {
     site: Option<String>,
 }
 
-pub(super) async fn check(caller: AdminCaller, Query(page): Query<RenderedFor>) -> Result<StatusCode, PageError> {
+pub(super) async fn check(
+    caller: AdminCaller,
+    Query(page): Query<RenderedFor>,
+) -> Result<StatusCode, PageError> {
     let has_site = match &page.site {
         Some(site) => caller.store.knows_site(site).await?,
         None => true,

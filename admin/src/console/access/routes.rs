@@ -138,7 +138,8 @@ impl RouteTable {
     /// Gives the route that was added last the limits for posted settings.
     pub(crate) fn takes_settings(mut self) -> Self {
         if let Some(entry) = self.entries.last_mut() {
-            entry.handler = std::mem::take(&mut entry.handler).route_layer(from_fn(quire_web::settings_form::limit_work));
+            entry.handler =
+                std::mem::take(&mut entry.handler).route_layer(from_fn(quire_web::settings_form::limit_work));
         }
         self.body_limit(quire_web::settings_form::MAX_FORM_BYTES)
     }

@@ -75,14 +75,24 @@ async fn require_provider(store: &AdminStore) -> Result<SsoProvider, ActionError
 /// Sends the browser to the provider with a `Refresh` header: `form-action 'self'` also blocks the redirects after a form.
 async fn forward(store: &AdminStore, client: &HttpClient, purpose: LoginPurpose, to: &str) -> FormResult {
     let (url, secrets) = require_provider(store).await?.begin_login(&client.console_url).await?;
-    let pending = PendingLogin { secrets, purpose, to: safe_redirect_target(to).to_owned(), expires_at_ms: clock::now().0 + LOGIN_SECONDS * 1000 };
-    let encrypted = AccountCipher::of(store)?.encrypt(LOGIN_COOKIE, serde_json::json!(pending).to_string().as_bytes())?;
+    let pending = PendingLogin {
+        secrets,
+        purpose,
+        to: safe_redirect_target(to).to_owned(),
+        expires_at_ms: clock::now().0 + LOGIN_SECONDS * 1000,
+    };
+    let encrypted =
+        AccountCipher::of(store)?.encrypt(LOGIN_COOKIE, serde_json::json!(pending).to_string().as_bytes())?;
     let cookie = client.cookie(LOGIN_COOKIE, &BASE64URL_NOPAD.encode(&encrypted), LOGIN_SECONDS);
     let headers = [(header::SET_COOKIE, cookie), (header::REFRESH, format!("0; url={url}"))];
     Ok((headers, render(&ForwardPage { url: &url })?).into_response())
 }
 
-async fn begin_login(State(console): State<AdminConsoleState>, client: HttpClient, Form(form): Form<BeginForm>) -> FormResult {
+async fn begin_login(
+    State(console): State<AdminConsoleState>,
+    client: HttpClient,
+    Form(form): Form<BeginForm>,
+) -> FormResult {
     let purpose = if form.link.is_empty() {
         LoginPurpose::LogIn
     } else {
@@ -92,11 +102,16 @@ async fn begin_login(State(console): State<AdminConsoleState>, client: HttpClien
     forward(&console.store, &client, purpose, &form.to).await
 }
 
-async fn begin_connecting(State(console): State<AdminConsoleState>, caller: AdminCaller, Form(form): Form<BeginForm>) -> FormResult {
+async fn begin_connecting(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Form(form): Form<BeginForm>,
+) -> FormResult {
     if let Err(error) = console.confirm_password(&caller, &form.current).await {
         return refuse_at("/account", error);
     }
-    forward(&console.store, &caller.client, LoginPurpose::Connect(caller.session_id().to_owned()), "/account").await
+    forward(&console.store, &caller.client, LoginPurpose::Connect(caller.session_id().to_owned()), "/account")
+        .await
 }
 
 #[derive(Default, Deserialize)]
@@ -109,16 +124,27 @@ struct CallbackQuery {
 }
 
 /// The user who has logged in at the provider, and the page to show next.
-async fn identify(store: &AdminStore, headers: &HeaderMap, answer: CallbackQuery) -> Result<(UserLine, String), ActionError> {
+async fn identify(
+    store: &AdminStore,
+    headers: &HeaderMap,
+    answer: CallbackQuery,
+) -> Result<(UserLine, String), ActionError> {
     let (provider, cipher, now) = (require_provider(store).await?, AccountCipher::of(store)?, clock::now());
-    let stale = || ActionError::Forbidden("the login took too long, or began in another window: start again".to_owned());
+    let stale = || {
+        ActionError::Forbidden("the login took too long, or began in another window: start again".to_owned())
+    };
     let pending = client::cookie(headers, LOGIN_COOKIE)
         .and_then(|text| cipher.decrypt(LOGIN_COOKIE, &BASE64URL_NOPAD.decode(text.as_bytes()).ok()?))
         .and_then(|json| serde_json::from_slice::<PendingLogin>(&json).ok())
-        .filter(|pending| now.0 < pending.expires_at_ms && pending.secrets.is_answered_by(&provider, &answer.state))
+        .filter(|pending| {
+            now.0 < pending.expires_at_ms && pending.secrets.is_answered_by(&provider, &answer.state)
+        })
         .ok_or_else(stale)?;
     if answer.code.is_empty() {
-        return Err(provider_error("the provider refused the login", &format!("{} {}", answer.error, answer.error_description)));
+        return Err(provider_error(
+            "the provider refused the login",
+            &format!("{} {}", answer.error, answer.error_description),
+        ));
     }
     let identity = provider.finish_login(store, pending.secrets, answer.code).await?;
     let user = match pending.purpose {
@@ -134,13 +160,19 @@ async fn identify(store: &AdminStore, headers: &HeaderMap, answer: CallbackQuery
     Ok((user, pending.to))
 }
 
-async fn finish_login(State(console): State<AdminConsoleState>, client: HttpClient, headers: HeaderMap, Query(answer): Query<CallbackQuery>) -> FormResult {
+async fn finish_login(
+    State(console): State<AdminConsoleState>,
+    client: HttpClient,
+    headers: HeaderMap,
+    Query(answer): Query<CallbackQuery>,
+) -> FormResult {
     let (address, cleared) = (client.address, client.cookie(LOGIN_COOKIE, "", 0));
     let mut attempt = LoginAttempt::new(console, client, LoginForm::default());
     match identify(&attempt.store, &headers, answer).await {
         Ok((user, to)) => {
             attempt.form.to = to;
-            Ok((AppendHeaders([(header::SET_COOKIE, cleared)]), attempt.after_first_factor(&user).await?).into_response())
+            Ok((AppendHeaders([(header::SET_COOKIE, cleared)]), attempt.after_first_factor(&user).await?)
+                .into_response())
         }
         Err(ActionError::Store(error)) => Err(error.into()),
         Err(error) => {

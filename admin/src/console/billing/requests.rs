@@ -22,14 +22,20 @@ use crate::console::manage::rights::{PostedFields, field};
 use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::delivery::meter_requests::{
-    MeterRequestLine, MeterRequestSchedule, NewMeterRequests, RequestedMeters, meter_requests, request_meters, request_schedule,
-    set_request_schedule, withdraw_requests,
+    MeterRequestLine, MeterRequestSchedule, NewMeterRequests, RequestedMeters, meter_requests,
+    request_meters, request_schedule, set_request_schedule, withdraw_requests,
 };
 use crate::list::ListFilter;
 use crate::model::href::site_href;
 
 const HREF: &str = "/usage/requests";
-const HEADS: &[TableColumn] = &[("site", "Site", ""), ("email", "Sent to", "extra"), ("created_at", "Requested", "extra"), ("waiting", "Missing", "number"), ("state", "State", "")];
+const HEADS: &[TableColumn] = &[
+    ("site", "Site", ""),
+    ("email", "Sent to", "extra"),
+    ("created_at", "Requested", "extra"),
+    ("waiting", "Missing", "number"),
+    ("state", "State", ""),
+];
 const COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
@@ -74,29 +80,44 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let (store, now) = (&caller.store, clock::now());
     let table = TableView::new(meter_requests(list.store()).await?, &list, HEADS).await?;
     let open = usage_report(store, &UsageQuery::new(UsagePeriod::Open), now).await?.sites;
-    let (missing, details) = (devices_without_meter(store, &open, now).await?, store.effective_site_details().await?);
-    let (mut sites, mut without_contact) = (vec![(String::new(), "All sites that lack meters".to_owned())], Vec::new());
+    let (missing, details) =
+        (devices_without_meter(store, &open, now).await?, store.effective_site_details().await?);
+    let (mut sites, mut without_contact) =
+        (vec![(String::new(), "All sites that lack meters".to_owned())], Vec::new());
     for site in open.iter().map(|of| &of.site) {
         let Some(devices) = missing.get(&site.key) else { continue };
-        sites.push((site.name.clone(), format!("{}: {}", site.name, counted(&(devices.len() as u64), "machine"))));
-        if details.get(&site.key).is_none_or(|site| site.contacts.iter().all(|contact| contact.email.is_none())) {
+        sites.push((
+            site.name.clone(),
+            format!("{}: {}", site.name, counted(&(devices.len() as u64), "machine")),
+        ));
+        if details
+            .get(&site.key)
+            .is_none_or(|site| site.contacts.iter().all(|contact| contact.email.is_none()))
+        {
             without_contact.push(site.name.clone());
         }
     }
     sites.sort();
     let days = request_schedule(store).await?.days_before_end;
-    let page = RequestsPage { frame: caller.frame(), zone: store.zone(), table, sites, without_contact, days };
+    let page =
+        RequestsPage { frame: caller.frame(), zone: store.zone(), table, sites, without_contact, days };
     page.table.export("meter-requests", COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
 async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
     let [site, email] = ["site", "email"].map(|name| given(field(&fields, name).trim()));
     let notice = match request_meters(&caller.store, NewMeterRequests { site, email, customer: None }).await {
-        Ok(done) if done.requests > 0 => {
-            Notice::success(format!("Requested the meters of {} in {}.", counted(&done.machines, "machine"), counted(&done.requests, "mail")))
+        Ok(done) if done.requests > 0 => Notice::success(format!(
+            "Requested the meters of {} in {}.",
+            counted(&done.machines, "machine"),
+            counted(&done.requests, "mail")
+        )),
+        Ok(done) if done.sites_without_contact.is_empty() => {
+            Notice::warning("All missing meters are requested already. Withdraw a request to send it again.")
         }
-        Ok(done) if done.sites_without_contact.is_empty() => Notice::warning("All missing meters are requested already. Withdraw a request to send it again."),
-        Ok(_) => Notice::warning("Nothing was sent. Add a contact with an email address, or enter an address here."),
+        Ok(_) => Notice::warning(
+            "Nothing was sent. Add a contact with an email address, or enter an address here.",
+        ),
         Err(error) => return refuse_at(HREF, error),
     };
     Ok(notice.redirect(HREF))
@@ -116,7 +137,11 @@ struct WithdrawParams {
     id: Option<String>,
 }
 
-async fn withdraw(caller: AdminCaller, Path(site): Path<String>, Form(form): Form<WithdrawParams>) -> FormResult {
+async fn withdraw(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Form(form): Form<WithdrawParams>,
+) -> FormResult {
     match withdraw_requests(&caller.store, &site, form.id.as_deref()).await {
         Ok(()) => Ok(Notice::success("Withdrew the request. Its link no longer works.").redirect(HREF)),
         Err(error) => refuse_at(HREF, error),
@@ -135,7 +160,10 @@ async fn list_meter_requests(list: ListRequest) -> ListResult {
     responses((status = 200, description = "What was requested", body = RequestedMeters),
               (status = 404, description = "No such site or customer", body = ApiErrorBody),
               (status = 409, description = "No mail relay is set", body = ApiErrorBody)))]
-async fn add_meter_requests(caller: AdminCaller, Json(body): Json<NewMeterRequests>) -> ManageResult<Json<RequestedMeters>> {
+async fn add_meter_requests(
+    caller: AdminCaller,
+    Json(body): Json<NewMeterRequests>,
+) -> ManageResult<Json<RequestedMeters>> {
     Ok(Json(request_meters(&caller.store, body).await?))
 }
 
@@ -144,7 +172,11 @@ async fn add_meter_requests(caller: AdminCaller, Json(body): Json<NewMeterReques
     params(("site" = String, Path, description = "The site's name"), WithdrawParams),
     responses((status = 204, description = "Their links have expired"),
               (status = 409, description = "There is no such open request", body = ApiErrorBody)))]
-async fn withdraw_meter_requests(caller: AdminCaller, Path(site): Path<String>, Query(asked): Query<WithdrawParams>) -> ManageResult<StatusCode> {
+async fn withdraw_meter_requests(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(asked): Query<WithdrawParams>,
+) -> ManageResult<StatusCode> {
     withdraw_requests(&caller.store, &site, asked.id.as_deref()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -160,7 +192,10 @@ async fn get_meter_request_schedule(caller: AdminCaller) -> ManageResult<Json<Me
 #[utoipa::path(put, path = "/api/v1/meter-requests/schedule", tag = "billing", request_body = MeterRequestSchedule,
     responses((status = 200, description = "The schedule", body = MeterRequestSchedule),
               (status = 409, description = "No mail relay is set", body = ApiErrorBody)))]
-async fn set_meter_request_schedule(caller: AdminCaller, Json(body): Json<MeterRequestSchedule>) -> ManageResult<Json<MeterRequestSchedule>> {
+async fn set_meter_request_schedule(
+    caller: AdminCaller,
+    Json(body): Json<MeterRequestSchedule>,
+) -> ManageResult<Json<MeterRequestSchedule>> {
     set_request_schedule(&caller.store, &body).await?;
     Ok(Json(body))
 }

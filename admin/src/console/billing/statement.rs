@@ -33,7 +33,11 @@ const COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn routes() -> RouteTable {
-    RouteTable::default().get("/usage/statement", RouteAccess::Viewer, show).post("/account/statements", RouteAccess::User, subscribe)
+    RouteTable::default().get("/usage/statement", RouteAccess::Viewer, show).post(
+        "/account/statements",
+        RouteAccess::User,
+        subscribe,
+    )
 }
 
 #[derive(Template)]

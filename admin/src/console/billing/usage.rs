@@ -99,8 +99,11 @@ impl UsageWindow {
             self.skipped += 1;
             return;
         }
-        let farthest = if self.is_rising { self.nearest.last_key_value() } else { self.nearest.first_key_value() };
-        if self.nearest.len() == PAGE_ROWS as usize && farthest.is_some_and(|(key, _)| (order > *key) == self.is_rising) {
+        let farthest =
+            if self.is_rising { self.nearest.last_key_value() } else { self.nearest.first_key_value() };
+        if self.nearest.len() == PAGE_ROWS as usize
+            && farthest.is_some_and(|(key, _)| (order > *key) == self.is_rising)
+        {
             return;
         }
         self.nearest.insert(order, line);

@@ -47,9 +47,20 @@ struct DestinationPage {
 }
 
 impl DestinationPage {
-    const KINDS: [(&str, &str); 3] = [("mail", "Mail"), ("webhook", "Webhook"), ("folder", "Folder on the server (only meters)")];
-    const PAYLOADS: [(&str, &str); 4] = [("", "Recognise it by the URL"), ("slack", "Slack"), ("teams", "Microsoft Teams"), ("json", "Another program (signed JSON or file)")];
-    const TOPICS: [(&str, &str); 4] = [("alerts", "Alerts"), ("bills", "Bills, when a period becomes final"), ("meters", "Meters, on a schedule"), ("statements", "Statements, for a customer")];
+    const KINDS: [(&str, &str); 3] =
+        [("mail", "Mail"), ("webhook", "Webhook"), ("folder", "Folder on the server (only meters)")];
+    const PAYLOADS: [(&str, &str); 4] = [
+        ("", "Recognise it by the URL"),
+        ("slack", "Slack"),
+        ("teams", "Microsoft Teams"),
+        ("json", "Another program (signed JSON or file)"),
+    ];
+    const TOPICS: [(&str, &str); 4] = [
+        ("alerts", "Alerts"),
+        ("bills", "Bills, when a period becomes final"),
+        ("meters", "Meters, on a schedule"),
+        ("statements", "Statements, for a customer"),
+    ];
 
     async fn new(
         caller: &AdminCaller,
@@ -94,13 +105,15 @@ impl DestinationPage {
             DestinationKind::Folder => change.folder = Some(text("folder")),
             DestinationKind::Mail => change.mail = Some(vec![text("mail")]),
             DestinationKind::Webhook => {
-                (change.url, change.secret) = (secret("url"), secret("secret").filter(|text| !text.is_empty()));
+                (change.url, change.secret) =
+                    (secret("url"), secret("secret").filter(|text| !text.is_empty()));
                 change.payload = parse_choice("payload", self.value("payload"))?;
             }
         }
         if change.sends == Some(DeliveryTopic::Meters) {
             let max_age_days = Some(parse_max_age(self.value("max_age_days"))?);
-            change.feed = FeedChange { day: Some(text("day")), hour: self.value("hour").parse().ok(), max_age_days };
+            change.feed =
+                FeedChange { day: Some(text("day")), hour: self.value("hour").parse().ok(), max_age_days };
         }
         if change.sends.unwrap_or_default() != DeliveryTopic::Alerts {
             change.format = parse_choice("format", self.value("format"))?;

@@ -96,8 +96,7 @@ async fn log(caller: AdminCaller, list: ListRequest) -> FormResult {
     let mut destinations = vec![(String::new(), "All".to_owned())];
     destinations
         .extend(destinations::destinations(store, None).await?.into_iter().map(|line| (line.id, line.name)));
-    let page =
-        DeliveryLogPage { frame: caller.frame(), zone: store.zone(), table, destinations, is_cut };
+    let page = DeliveryLogPage { frame: caller.frame(), zone: store.zone(), table, destinations, is_cut };
     page.table.export("deliveries", DELIVERY_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 

@@ -7,7 +7,9 @@ use serde::Deserialize;
 
 use crate::console::pages::{FormResult, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, delivery};
-use crate::delivery::relay::{RelayChange, RelayLine, RelayOAuth, mail_relay, remove_mail_relay, set_mail_relay};
+use crate::delivery::relay::{
+    RelayChange, RelayLine, RelayOAuth, mail_relay, remove_mail_relay, set_mail_relay,
+};
 use crate::model::ActionError;
 use crate::model::choice::{parse_choice, word_of};
 
@@ -53,7 +55,11 @@ impl RelayForm {
             security: word_of(&relay.security),
             from: relay.from,
             user: relay.user.unwrap_or_default(),
-            login, token_url, client_id, scope: scope.unwrap_or_default(), ..RelayForm::default()
+            login,
+            token_url,
+            client_id,
+            scope: scope.unwrap_or_default(),
+            ..RelayForm::default()
         }
     }
 
@@ -69,7 +75,11 @@ impl RelayForm {
             from: self.from.clone(),
             user: Some(self.user.clone()),
             password: (!is_oauth).then(|| self.password.clone()),
-            oauth: is_oauth.then(|| RelayOAuth { token_url: self.token_url.clone(), client_id: self.client_id.clone(), scope: Some(self.scope.clone()) }),
+            oauth: is_oauth.then(|| RelayOAuth {
+                token_url: self.token_url.clone(),
+                client_id: self.client_id.clone(),
+                scope: Some(self.scope.clone()),
+            }),
             client_secret: is_oauth.then(|| self.client_secret.clone()),
         })
     }
@@ -91,7 +101,10 @@ async fn page(caller: &AdminCaller) -> Result<RelayPage, PageError> {
     Ok(RelayPage {
         frame: caller.frame(),
         configured: status.configured,
-        has_password: status.relay.as_ref().is_some_and(|relay| relay.user.is_some() && relay.oauth.is_none()),
+        has_password: status
+            .relay
+            .as_ref()
+            .is_some_and(|relay| relay.user.is_some() && relay.oauth.is_none()),
         has_client_secret: status.relay.as_ref().is_some_and(|relay| relay.oauth.is_some()),
         typed: status.relay.map(RelayForm::showing).unwrap_or_default(),
         problem: String::new(),

@@ -10,16 +10,16 @@ use utoipa_axum::routes;
 use crate::billing::changes::{self, ChangeDate};
 use crate::clock;
 use crate::console::equipment::MAX_SELECTION_BYTES;
-use crate::console::upload::{ImportTurn, MAX_IMPORT_BYTES};
 use crate::console::error::AdminApiError;
 use crate::console::list::{ListRequest, ListResult, PageParams};
+use crate::console::upload::{ImportTurn, MAX_IMPORT_BYTES};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::equipment::import::{self, EquipmentImport};
+use crate::equipment::sheet::read_sheet;
 use crate::equipment::{
     EquipmentEdit, EquipmentLine, EquipmentQuery, equipment, equipment_of, set_equipment,
 };
 use crate::list::ListFilter;
-use crate::equipment::sheet::read_sheet;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()

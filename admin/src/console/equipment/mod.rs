@@ -180,7 +180,11 @@ async fn choose_file(caller: AdminCaller) -> Result<Html<String>, PageError> {
     Ok(Html(ImportPage { frame: caller.frame(), result: None, rows: String::new() }.render()?))
 }
 
-async fn import(caller: AdminCaller, turn: ImportTurn, form: Result<Multipart, MultipartRejection>) -> Result<Response, PageError> {
+async fn import(
+    caller: AdminCaller,
+    turn: ImportTurn,
+    form: Result<Multipart, MultipartRejection>,
+) -> Result<Response, PageError> {
     let reading = async {
         let mut form = UploadForm::receive(form.ok()).await?;
         let (sheet, rows) = form.read(&turn, read_sheet).await?;

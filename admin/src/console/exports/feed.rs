@@ -27,7 +27,12 @@ pub(super) fn routes() -> RouteTable {
 
 async fn feed_response(caller: &AdminCaller, list: &ListRequest, byte_order_mark: bool) -> FormResult {
     let (now, max_age_days) = (clock::now(), parse_max_age(list.address.value("max_age_days"))?);
-    let style = list.address.parse::<FileParams>()?.style(&caller.store, byte_order_mark).await?.or_columns(FEED_COLUMNS);
+    let style = list
+        .address
+        .parse::<FileParams>()?
+        .style(&caller.store, byte_order_mark)
+        .await?
+        .or_columns(FEED_COLUMNS);
     let format = style.format;
     let export = export_feed(list.store(), style, max_age_days, now).await?;
     let name = format!("meters-{}.{}", period::local(now, &caller.store.zone()).date(), word_of(&format));
@@ -40,7 +45,9 @@ async fn download(caller: AdminCaller, headers: HeaderMap, list: ListRequest) ->
 
 async fn send(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
     match send_feed_now(&caller.store, &wanted).await {
-        Ok(name) => Ok(Notice::success(format!("Queued the meters for {name}.")).redirect("/notifications/log")),
+        Ok(name) => {
+            Ok(Notice::success(format!("Queued the meters for {name}.")).redirect("/notifications/log"))
+        }
         Err(error) => refuse_at("/notifications", error),
     }
 }

@@ -17,7 +17,8 @@ use crate::model::choice::{parse_choice, word_of};
 const SUGGESTED: &[&str] =
     &["customer", "serial", "equipment id", "model", "last day", "total", "mono", "color", "unclassified"];
 /// The same for one row for each meter, and the codes of the meters that add up to the total.
-const SUGGESTED_BY_METER: &[&str] = &["account number", "equipment id", "serial", "reading day", "meter code", "meter value"];
+const SUGGESTED_BY_METER: &[&str] =
+    &["account number", "equipment id", "serial", "reading day", "meter code", "meter value"];
 const SUGGESTED_CODES: [(&str, &str); 3] = [("mono", "BW"), ("color", "COLOR"), ("unclassified", "OTHER")];
 const DECIMALS: [(u8, &str); 5] = [(0, "None"), (1, "1"), (2, "2"), (3, "3"), (4, "4")];
 const DECIMAL_MARKS: [(&str, &str); 2] = [("point", "Point: 1250.00"), ("comma", "Comma: 1250,00")];
@@ -101,7 +102,11 @@ impl LayoutPage {
     /// Column, header and constant of each row of the form.
     fn rows(&self) -> Vec<(String, String, String)> {
         let chosen = self.typed.columns.iter().flatten().map(|row| {
-            (row.column.clone(), if row.header == row.column { String::new() } else { row.header.clone() }, row.value.clone())
+            (
+                row.column.clone(),
+                if row.header == row.column { String::new() } else { row.header.clone() },
+                row.value.clone(),
+            )
         });
         chosen.chain(std::iter::repeat_n(Default::default(), SPARE_ROWS)).collect()
     }
@@ -137,7 +142,9 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
         date_pattern: Some(field(fields, "date_pattern").to_owned()),
         decimals: field(fields, "decimals").parse().ok(),
         decimal_mark: parse_choice("decimal_mark", field(fields, "decimal_mark"))?,
-        meter_codes: Some(METERS.map(|(meter, _)| (meter.to_owned(), field(fields, meter).to_owned())).into()),
+        meter_codes: Some(
+            METERS.map(|(meter, _)| (meter.to_owned(), field(fields, meter).to_owned())).into(),
+        ),
     };
     let id = existing.as_ref().map(|line| line.id.clone());
     let page = LayoutPage::new(caller, existing, typed).await?;
@@ -158,7 +165,8 @@ async fn show_new(caller: AdminCaller, Query(asked): Query<PostedFields>) -> For
     let names = if by_meter { SUGGESTED_BY_METER } else { SUGGESTED };
     let typed = LayoutChange {
         columns: Some(names.iter().copied().map(LayoutColumn::named).collect()),
-        meter_codes: by_meter.then(|| SUGGESTED_CODES.map(|(meter, code)| (meter.to_owned(), code.to_owned())).into()),
+        meter_codes: by_meter
+            .then(|| SUGGESTED_CODES.map(|(meter, code)| (meter.to_owned(), code.to_owned())).into()),
         ..LayoutChange::default()
     };
     render(&LayoutPage::new(&caller, None, typed).await?)
@@ -171,8 +179,16 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
 async fn show(caller: AdminCaller, Path(wanted): Path<String>) -> FormResult {
     let line = layout(&caller.store, &wanted).await?;
     let LayoutLine { name, customer, columns, delimiter, cells, .. } = line.clone();
-    let typed =
-        LayoutChange { name: Some(name), customer, columns: Some(columns), delimiter: Some(delimiter), date_pattern: cells.date_pattern, decimals: Some(cells.decimals), decimal_mark: Some(cells.decimal_mark), meter_codes: Some(cells.meter_codes) };
+    let typed = LayoutChange {
+        name: Some(name),
+        customer,
+        columns: Some(columns),
+        delimiter: Some(delimiter),
+        date_pattern: cells.date_pattern,
+        decimals: Some(cells.decimals),
+        decimal_mark: Some(cells.decimal_mark),
+        meter_codes: Some(cells.meter_codes),
+    };
     render(&LayoutPage::new(&caller, Some(line), typed).await?)
 }
 

@@ -63,7 +63,10 @@ impl FileParams {
     async fn style(&self, store: &AdminStore, byte_order_mark: bool) -> Result<ExportStyle, ActionError> {
         let format = parse_choice("format", &self.format)?.unwrap_or_default();
         let delimiter = parse_choice("delimiter", &self.delimiter)?;
-        Ok(ExportStyle { byte_order_mark, ..export_style(store, format, Some(&self.layout), delimiter).await? })
+        Ok(ExportStyle {
+            byte_order_mark,
+            ..export_style(store, format, Some(&self.layout), delimiter).await?
+        })
     }
 }
 

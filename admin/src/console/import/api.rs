@@ -72,9 +72,14 @@ struct FleetFile {
 #[utoipa::path(post, path = "/api/v1/import", tag = "equipment", request_body = FleetFile,
     responses((status = 200, description = "The changes, and what was not used", body = FleetImport),
               (status = 409, description = "Another import is running", body = ApiErrorBody)))]
-async fn import_fleet(caller: AdminCaller, turn: ImportTurn, Json(body): Json<FleetFile>) -> ManageResult<Json<FleetImport>> {
+async fn import_fleet(
+    caller: AdminCaller,
+    turn: ImportTurn,
+    Json(body): Json<FleetFile>,
+) -> ManageResult<Json<FleetImport>> {
     let FleetFile { file, preview, columns, date_order } = body;
-    let sheet = turn.read_base64(file, move |file| read_fleet(file, &columns).map_err(|refusal| refusal.why)).await?;
+    let sheet =
+        turn.read_base64(file, move |file| read_fleet(file, &columns).map_err(|refusal| refusal.why)).await?;
     Ok(Json(import::import_fleet(&caller.store, sheet, date_order, !preview, clock::now()).await?))
 }
 

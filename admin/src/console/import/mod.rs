@@ -23,7 +23,8 @@ use crate::model::href::{device_href, site_href};
 use crate::sheet::{SheetColumn, SheetHeading};
 
 const IMPORT_PATH: &str = "/import";
-const DATE_ORDERS: [(&str, &str); 3] = [("", "Not chosen"), ("day-first", "01/06/2026 is 1 June"), ("month-first", "01/06/2026 is January 6")];
+const DATE_ORDERS: [(&str, &str); 3] =
+    [("", "Not chosen"), ("day-first", "01/06/2026 is 1 June"), ("month-first", "01/06/2026 is January 6")];
 const REPORT_HEADS: &[TableColumn] = &[
     ("serial", "Machine", ""),
     ("customer", "Customer", ""),
@@ -78,7 +79,8 @@ impl ImportPage {
 
     /// Identifies the choices that a preview was made with.
     fn choices(&self) -> String {
-        data_encoding::HEXLOWER.encode(&crate::secret::sha256(format!("{:?} {}", self.assigned, self.date_order).as_bytes()))
+        data_encoding::HEXLOWER
+            .encode(&crate::secret::sha256(format!("{:?} {}", self.assigned, self.date_order).as_bytes()))
     }
 
     fn is_applied(&self) -> bool {
@@ -90,27 +92,54 @@ async fn choose_file(caller: AdminCaller) -> FormResult {
     render(&ImportPage { frame: caller.frame(), ..ImportPage::default() })
 }
 
-async fn submit(caller: AdminCaller, turn: ImportTurn, form: Result<Multipart, MultipartRejection>) -> FormResult {
+async fn submit(
+    caller: AdminCaller,
+    turn: ImportTurn,
+    form: Result<Multipart, MultipartRejection>,
+) -> FormResult {
     let mut form = match UploadForm::receive(form.ok()).await {
         Ok(form) => form,
         Err(why) => return refuse_at(IMPORT_PATH, ActionError::Invalid(why)),
     };
-    let mut page = ImportPage { frame: caller.frame(), date_order: form.one("date_order").to_owned(), ..ImportPage::default() };
+    let mut page = ImportPage {
+        frame: caller.frame(),
+        date_order: form.one("date_order").to_owned(),
+        ..ImportPage::default()
+    };
     for (heading, column) in form.all("heading").zip(form.all("column")) {
-        page.assigned.extend(parse_choice::<SheetColumn>("column", column)?.map(|column| (heading.to_owned(), column)));
+        page.assigned.extend(
+            parse_choice::<SheetColumn>("column", column)?.map(|column| (heading.to_owned(), column)),
+        );
     }
     let assigned = page.assigned.clone();
     let (sheet, rows) = match form.read(&turn, move |file| read_fleet(file, &assigned)).await {
         Ok((Ok(sheet), rows)) => (sheet, rows),
-        Ok((Err(refusal), _)) if refusal.headings.is_empty() => return Ok(Notice::error(sentence(&refusal.why)).redirect(IMPORT_PATH)),
-        Ok((Err(refusal), rows)) => return render(&ImportPage { rows, headings: refusal.headings, problem: sentence(&refusal.why), ..page }),
+        Ok((Err(refusal), _)) if refusal.headings.is_empty() => {
+            return Ok(Notice::error(sentence(&refusal.why)).redirect(IMPORT_PATH));
+        }
+        Ok((Err(refusal), rows)) => {
+            return render(&ImportPage {
+                rows,
+                headings: refusal.headings,
+                problem: sentence(&refusal.why),
+                ..page
+            });
+        }
         Err(why) => return refuse_at(IMPORT_PATH, ActionError::Invalid(why)),
     };
     let mut apply = form.one("action") == "import";
     if apply && form.one("previewed") != page.choices() {
-        (apply, page.problem) = (false, "You have changed the columns. Check this new preview, then import.".to_owned());
+        (apply, page.problem) =
+            (false, "You have changed the columns. Check this new preview, then import.".to_owned());
     }
-    let mut result = import_fleet(&caller.store, sheet, parse_choice("date_order", &page.date_order)?, apply, clock::now()).await?;
+    let mut result = import_fleet(
+        &caller.store,
+        sheet,
+        parse_choice("date_order", &page.date_order)?,
+        apply,
+        clock::now(),
+    )
+    .await?;
     if form.one("action") == "download" {
         return CsvDownload::of(&caller.store, "import", ROW_COLUMNS, &result.rows);
     }
@@ -131,12 +160,18 @@ async fn report(caller: AdminCaller, list: ListRequest) -> FormResult {
     let mut lines = list.scope.keep(compare_import(list.store()).await?).await?;
     let tab = |state: Option<ImportFinding>| {
         let count = lines.iter().filter(|line| state.is_none_or(|state| state == line.state)).count() as u64;
-        let label = format!("{} ({})", state.map_or("All", |state| state.look().0), quire_web::grouped(&count));
+        let label =
+            format!("{} ({})", state.map_or("All", |state| state.look().0), quire_web::grouped(&count));
         let href = list.address.href(&[("state", state.as_ref().map(word_of).unwrap_or_default().as_str())]);
         (count > 0).then_some((href, label, state == chosen))
     };
-    let tabs = [None].into_iter().chain(ImportFinding::value_variants().iter().copied().map(Some)).filter_map(tab).collect();
+    let tabs = [None]
+        .into_iter()
+        .chain(ImportFinding::value_variants().iter().copied().map(Some))
+        .filter_map(tab)
+        .collect();
     lines.retain(|line| chosen.is_none_or(|state| state == line.state));
-    let page = ReportPage { frame: caller.frame(), tabs, table: TableView::new(lines, &list, REPORT_HEADS).await? };
+    let page =
+        ReportPage { frame: caller.frame(), tabs, table: TableView::new(lines, &list, REPORT_HEADS).await? };
     page.table.export("import-report", REPORT_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }

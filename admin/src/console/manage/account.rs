@@ -79,10 +79,7 @@ async fn change_password(
             return Err(ActionError::Invalid("the two new passwords differ".to_owned()));
         }
         let password = HashedPassword::new(&form.password).await?;
-        Ok(caller
-            .store
-            .change_password(&user, &password, caller.session_id())
-            .await?)
+        Ok(caller.store.change_password(&user, &password, caller.session_id()).await?)
     };
     match changed.await {
         Ok(()) => {
@@ -132,8 +129,14 @@ struct RecoveryCodesPage {
     codes: Vec<String>,
 }
 
-async fn renew_recovery_codes(State(console): State<AdminConsoleState>, caller: AdminCaller, Form(form): Form<AccountForm>) -> FormResult {
-    let renewed = async { caller.store.renew_recovery_codes(&console.confirm_password(&caller, &form.current).await?).await };
+async fn renew_recovery_codes(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Form(form): Form<AccountForm>,
+) -> FormResult {
+    let renewed = async {
+        caller.store.renew_recovery_codes(&console.confirm_password(&caller, &form.current).await?).await
+    };
     match renewed.await {
         Ok(codes) => render(&RecoveryCodesPage { frame: caller.frame(), codes }),
         Err(error) => refuse_at("/account", error),

@@ -61,10 +61,16 @@ pub(in crate::console) fn public_address(console: &AdminConsoleState, caller: &A
 }
 
 /// The same for a visitor without a login.
-pub(in crate::console) fn public_address_at(console: &AdminConsoleState, dir: &std::path::Path, console_url: &str) -> PublicAddress {
+pub(in crate::console) fn public_address_at(
+    console: &AdminConsoleState,
+    dir: &std::path::Path,
+    console_url: &str,
+) -> PublicAddress {
     let recorded = recorded_address(dir);
     let from_browser = || {
-        let port = console.link_port.filter(|port| recorded == PublicAddress::of_listener(([0; 4], *port).into()))?;
+        let port = console
+            .link_port
+            .filter(|port| recorded == PublicAddress::of_listener(([0; 4], *port).into()))?;
         let url: axum::http::Uri = console_url.parse().ok()?;
         format!("{}:{port}", url.host().filter(|host| !quire_web::is_loopback_host(host))?).parse().ok()
     };
@@ -75,16 +81,21 @@ async fn save(store: &AdminStore, new: &CompanySettings) -> Result<PublicAddress
     store.require_all_customers("change the company's settings")?;
     let company = new.company.trim();
     if !(1..=MAX_NAME_CHARS).contains(&company.chars().count()) || company.contains(char::is_control) {
-        return Err(ActionError::Invalid(format!("company: enter a name of up to {MAX_NAME_CHARS} characters, on one line")));
+        return Err(ActionError::Invalid(format!(
+            "company: enter a name of up to {MAX_NAME_CHARS} characters, on one line"
+        )));
     }
-    let address: PublicAddress = new.public_address.parse().map_err(|why| ActionError::Invalid(format!("public address: {why}")))?;
+    let address: PublicAddress =
+        new.public_address.parse().map_err(|why| ActionError::Invalid(format!("public address: {why}")))?;
     let zone = period::parse_time_zone(new.time_zone.trim()).map_err(ActionError::Invalid)?;
     for (what, option, differs) in [
         ("public address", "QUIRE_PUBLIC_ADDRESS", address != recorded_address(&store.dir)),
         ("time zone", "QUIRE_TIME_ZONE", zone.iana_name() != store.zone().iana_name()),
     ] {
         if differs && is_fixed(store, option) {
-            return Err(ActionError::Invalid(format!("the {what} is set by the server's option {option}: change or remove it there")));
+            return Err(ActionError::Invalid(format!(
+                "the {what} is set by the server's option {option}: change or remove it there"
+            )));
         }
     }
     set_time_zone(store, &zone).await?;
@@ -110,16 +121,22 @@ impl CompanyPage {
     }
 
     fn zones(&self) -> Vec<(String, String)> {
-        const AREAS: [&str; 8] = ["Africa/", "America/", "Asia/", "Atlantic/", "Australia/", "Europe/", "Indian/", "Pacific/"];
+        const AREAS: [&str; 8] =
+            ["Africa/", "America/", "Asia/", "Atlantic/", "Australia/", "Europe/", "Indian/", "Pacific/"];
         let names = jiff::tz::db().available().map(|name| name.to_string());
         let names = names.filter(|name| AREAS.iter().any(|area| name.starts_with(area)));
-        let names: std::collections::BTreeSet<_> = names.chain(["UTC".to_owned(), self.typed.time_zone.clone()]).collect();
+        let names: std::collections::BTreeSet<_> =
+            names.chain(["UTC".to_owned(), self.typed.time_zone.clone()]).collect();
         names.into_iter().map(|name| (name.clone(), name.replace('_', " "))).collect()
     }
 }
 
 async fn show(State(console): State<AdminConsoleState>, caller: AdminCaller) -> FormResult {
-    render(&CompanyPage { frame: caller.frame(), typed: load(&console, &caller).await?, problem: String::new() })
+    render(&CompanyPage {
+        frame: caller.frame(),
+        typed: load(&console, &caller).await?,
+        problem: String::new(),
+    })
 }
 
 async fn submit(caller: AdminCaller, Form(typed): Form<CompanySettings>) -> FormResult {
@@ -136,7 +153,10 @@ async fn submit(caller: AdminCaller, Form(typed): Form<CompanySettings>) -> Form
 /// Get the company's name, public address and time zone.
 #[utoipa::path(get, path = "/api/v1/company", tag = "company",
     responses((status = 200, description = "The settings", body = CompanySettings)))]
-async fn get_company(State(console): State<AdminConsoleState>, caller: AdminCaller) -> ManageResult<Json<CompanySettings>> {
+async fn get_company(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+) -> ManageResult<Json<CompanySettings>> {
     Ok(Json(load(&console, &caller).await?))
 }
 
@@ -144,7 +164,11 @@ async fn get_company(State(console): State<AdminConsoleState>, caller: AdminCall
 /// Needs an admin of all customers.
 #[utoipa::path(put, path = "/api/v1/company", tag = "company", request_body = CompanySettings,
     responses((status = 200, description = "The stored settings", body = CompanySettings)))]
-async fn put_company(State(console): State<AdminConsoleState>, caller: AdminCaller, Json(new): Json<CompanySettings>) -> ManageResult<Json<CompanySettings>> {
+async fn put_company(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Json(new): Json<CompanySettings>,
+) -> ManageResult<Json<CompanySettings>> {
     save(&caller.store, &new).await?;
     Ok(Json(load(&console, &caller).await?))
 }

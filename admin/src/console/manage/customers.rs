@@ -8,6 +8,7 @@ use serde::Deserialize;
 use crate::clock;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::customer_href;
+use crate::console::manage::details::visible;
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::CUSTOMERS;
@@ -15,10 +16,13 @@ use crate::model::SiteLine;
 use crate::model::href::{percent_encode, site_href};
 use crate::store::customers::CustomerLine;
 use crate::store::details::AccountDetails;
-use crate::console::manage::details::visible;
 
-const COLUMNS: &[TableColumn] =
-    &[("customer", "Customer", ""), ("account_number", "Account number", "extra"), ("sites", "Sites", "number"), ("devices", "Devices", "number")];
+const COLUMNS: &[TableColumn] = &[
+    ("customer", "Customer", ""),
+    ("account_number", "Account number", "extra"),
+    ("sites", "Sites", "number"),
+    ("devices", "Devices", "number"),
+];
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()

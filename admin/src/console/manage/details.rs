@@ -33,10 +33,24 @@ pub(super) fn visible(caller: &AdminCaller, details: AccountDetails) -> AccountD
 }
 
 fn typed_details(fields: &[(String, String)]) -> AccountDetails {
-    let all = |name: &'static str| fields.iter().filter(move |field| field.0 == name).map(|field| Some(field.1.clone()).filter(|text| !text.is_empty()));
-    let contacts = all("contact").zip(all("email")).zip(all("phone")).map(|((name, email), phone)| ContactPerson { name, email, phone });
-    let [account_number, address, notes] = ["account_number", "address", "notes"].map(|name| all(name).next().flatten());
-    AccountDetails { account_number, address, notes, contacts: contacts.filter(|it| *it != ContactPerson::default()).collect() }
+    let all = |name: &'static str| {
+        fields
+            .iter()
+            .filter(move |field| field.0 == name)
+            .map(|field| Some(field.1.clone()).filter(|text| !text.is_empty()))
+    };
+    let contacts = all("contact")
+        .zip(all("email"))
+        .zip(all("phone"))
+        .map(|((name, email), phone)| ContactPerson { name, email, phone });
+    let [account_number, address, notes] =
+        ["account_number", "address", "notes"].map(|name| all(name).next().flatten());
+    AccountDetails {
+        account_number,
+        address,
+        notes,
+        contacts: contacts.filter(|it| *it != ContactPerson::default()).collect(),
+    }
 }
 
 #[derive(Template)]
@@ -53,21 +67,42 @@ struct DetailsPage {
 
 impl DetailsPage {
     async fn of_customer(caller: &AdminCaller, name: &str) -> Result<Self, PageError> {
-        let (name, details) = (caller.store.customer(name).await?.name, caller.store.customer_details(name).await?);
-        Ok(DetailsPage { frame: caller.frame(), href: customer_href(&name), name, site: None, details, problem: String::new() })
+        let (name, details) =
+            (caller.store.customer(name).await?.name, caller.store.customer_details(name).await?);
+        Ok(DetailsPage {
+            frame: caller.frame(),
+            href: customer_href(&name),
+            name,
+            site: None,
+            details,
+            problem: String::new(),
+        })
     }
 
     async fn of_site(caller: &AdminCaller, name: &str) -> Result<Self, PageError> {
-        let (site, details) = (find_site(caller, name).await?, visible(caller, caller.store.site_details(name, clock::now()).await?));
-        Ok(DetailsPage { frame: caller.frame(), href: site_href(&site.name), name: site.name.clone(), site: Some(site), details, problem: String::new() })
+        let (site, details) = (
+            find_site(caller, name).await?,
+            visible(caller, caller.store.site_details(name, clock::now()).await?),
+        );
+        Ok(DetailsPage {
+            frame: caller.frame(),
+            href: site_href(&site.name),
+            name: site.name.clone(),
+            site: Some(site),
+            details,
+            problem: String::new(),
+        })
     }
 
     /// Id, name, label and value of each contact's fields, and of one more.
     fn contact_fields(&self) -> Vec<[(String, &'static str, String, String); 3]> {
         let contacts = self.details.contacts.iter().cloned().chain([ContactPerson::default()]);
         let fields = |(it, n): (ContactPerson, u32)| {
-            [("contact", "Contact", it.name), ("email", "Email", it.email), ("phone", "Phone", it.phone)]
-                .map(|(name, label, value)| (format!("{name}-{n}"), name, format!("{label} {n}"), value.unwrap_or_default()))
+            [("contact", "Contact", it.name), ("email", "Email", it.email), ("phone", "Phone", it.phone)].map(
+                |(name, label, value)| {
+                    (format!("{name}-{n}"), name, format!("{label} {n}"), value.unwrap_or_default())
+                },
+            )
         };
         contacts.zip(1..).map(fields).collect()
     }
@@ -81,7 +116,11 @@ async fn show_site(caller: AdminCaller, Path(name): Path<String>) -> FormResult 
     render(&DetailsPage::of_site(&caller, &name).await?)
 }
 
-async fn save_customer(caller: AdminCaller, Path(name): Path<String>, Form(fields): Form<Vec<(String, String)>>) -> FormResult {
+async fn save_customer(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> FormResult {
     let (page, details) = (DetailsPage::of_customer(&caller, &name).await?, typed_details(&fields));
     match caller.store.set_customer_details(&name, details.clone()).await {
         Ok(()) => Ok(Notice::success("Saved the details.").redirect(&page.href)),
@@ -89,7 +128,11 @@ async fn save_customer(caller: AdminCaller, Path(name): Path<String>, Form(field
     }
 }
 
-async fn save_site(caller: AdminCaller, Path(name): Path<String>, Form(fields): Form<Vec<(String, String)>>) -> FormResult {
+async fn save_site(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> FormResult {
     let (page, details) = (DetailsPage::of_site(&caller, &name).await?, typed_details(&fields));
     match caller.store.set_site_details(&name, details.clone(), clock::now()).await {
         Ok(()) => Ok(Notice::success("Saved the details.").redirect(&format!("{}/details", page.href))),
@@ -101,7 +144,10 @@ async fn save_site(caller: AdminCaller, Path(name): Path<String>, Form(fields): 
 #[utoipa::path(get, path = "/api/v1/customers/{customer}/details", tag = "customers",
     params(("customer" = String, Path, description = "The customer's name")),
     responses((status = 200, description = "The details", body = AccountDetails)))]
-async fn get_customer_details(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<AccountDetails>> {
+async fn get_customer_details(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+) -> ManageResult<Json<AccountDetails>> {
     Ok(Json(visible(&caller, caller.store.customer_details(&name).await?)))
 }
 
@@ -109,7 +155,11 @@ async fn get_customer_details(caller: AdminCaller, Path(name): Path<String>) -> 
 #[utoipa::path(put, path = "/api/v1/customers/{customer}/details", tag = "customers", request_body = AccountDetails,
     params(("customer" = String, Path, description = "The customer's name")),
     responses((status = 200, description = "The details as they are stored", body = AccountDetails)))]
-async fn set_customer_details(caller: AdminCaller, name: Path<String>, Json(details): Json<AccountDetails>) -> ManageResult<Json<AccountDetails>> {
+async fn set_customer_details(
+    caller: AdminCaller,
+    name: Path<String>,
+    Json(details): Json<AccountDetails>,
+) -> ManageResult<Json<AccountDetails>> {
     caller.store.set_customer_details(&name, details).await?;
     get_customer_details(caller, name).await
 }
@@ -118,7 +168,10 @@ async fn set_customer_details(caller: AdminCaller, name: Path<String>, Json(deta
 #[utoipa::path(get, path = "/api/v1/sites/{site}/details", tag = "sites",
     params(("site" = String, Path, description = "The site's name")),
     responses((status = 200, description = "The details", body = AccountDetails)))]
-async fn get_site_details(caller: AdminCaller, Path(name): Path<String>) -> ManageResult<Json<AccountDetails>> {
+async fn get_site_details(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+) -> ManageResult<Json<AccountDetails>> {
     Ok(Json(visible(&caller, caller.store.site_details(&name, clock::now()).await?)))
 }
 
@@ -126,7 +179,11 @@ async fn get_site_details(caller: AdminCaller, Path(name): Path<String>) -> Mana
 #[utoipa::path(put, path = "/api/v1/sites/{site}/details", tag = "sites", request_body = AccountDetails,
     params(("site" = String, Path, description = "The site's name")),
     responses((status = 200, description = "The details as they are stored", body = AccountDetails)))]
-async fn set_site_details(caller: AdminCaller, name: Path<String>, Json(details): Json<AccountDetails>) -> ManageResult<Json<AccountDetails>> {
+async fn set_site_details(
+    caller: AdminCaller,
+    name: Path<String>,
+    Json(details): Json<AccountDetails>,
+) -> ManageResult<Json<AccountDetails>> {
     caller.store.set_site_details(&name, details, clock::now()).await?;
     get_site_details(caller, name).await
 }

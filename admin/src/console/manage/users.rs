@@ -117,7 +117,9 @@ struct UserPage {
 async fn user_page(caller: &AdminCaller, email: &str) -> Result<UserPage, PageError> {
     let (user, now) = (caller.store.user(email).await?, clock::now());
     let mut tokens = caller.store.api_tokens(now).await?;
-    tokens.retain(|token| !token.expired && token.owner.as_ref().or(token.created_by.as_ref()) == Some(&user.email));
+    tokens.retain(|token| {
+        !token.expired && token.owner.as_ref().or(token.created_by.as_ref()) == Some(&user.email)
+    });
     Ok(UserPage {
         tokens,
         is_own: user.email == caller.name(),

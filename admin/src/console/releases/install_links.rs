@@ -48,7 +48,11 @@ struct CreatedInstallLink {
     mailto: String,
 }
 
-async fn create(caller: &AdminCaller, site: &str, new: &NewInstallLink) -> Result<CreatedInstallLink, ActionError> {
+async fn create(
+    caller: &AdminCaller,
+    site: &str,
+    new: &NewInstallLink,
+) -> Result<CreatedInstallLink, ActionError> {
     let link = install_link::create(&caller.store, site, new, clock::now()).await?;
     let url = install_link::page_url(caller.console_url(), &link.code);
     let (subject, text) = install_link::invitation(&caller.store, &link, &url).await?;
@@ -62,7 +66,11 @@ async fn create(caller: &AdminCaller, site: &str, new: &NewInstallLink) -> Resul
         expires_at: link.expires_at.rfc3339(),
         mailed_to: new.recipient().filter(|_| mail_error.is_none()).map(str::to_owned),
         mail_error,
-        mailto: format!("mailto:?subject={}&body={}", percent_encode(&subject), percent_encode(&text.replace('\n', "\r\n"))),
+        mailto: format!(
+            "mailto:?subject={}&body={}",
+            percent_encode(&subject),
+            percent_encode(&text.replace('\n', "\r\n"))
+        ),
     })
 }
 
@@ -87,27 +95,52 @@ fn url_warning(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let host = uri.host()?;
     if quire_web::is_loopback_host(host) || !host.contains(['.', ':']) {
-        return Some(format!("Links begin with {url}, which customers cannot reach. Open the Web Admin under its public name, or start it with --console-url."));
+        return Some(format!(
+            "Links begin with {url}, which customers cannot reach. Open the Web Admin under its public name, or start it with --console-url."
+        ));
     }
     (uri.scheme_str() == Some("http")).then(|| "This console has no HTTPS, so others on the network could change the command that the customer runs. Set up HTTPS first.".to_owned())
 }
 
-async fn page(console: &AdminConsoleState, caller: &AdminCaller, name: &str, created: Option<CreatedInstallLink>) -> FormResult {
+async fn page(
+    console: &AdminConsoleState,
+    caller: &AdminCaller,
+    name: &str,
+    created: Option<CreatedInstallLink>,
+) -> FormResult {
     let (store, site, now) = (&caller.store, find_site(caller, name).await?, clock::now());
     let no_release = installable(store, now).await?.is_empty().then(|| {
         "There is no release to download yet. Whoever runs the server adds one with “quire-admin release add”.".to_owned()
     });
     let warnings = [no_release, url_warning(caller.console_url()), public_address(console, caller).warning()];
-    let (valid_until, can_mail) = (install_link::valid_until(store, site.key, now).await?, has_relay(store).await?);
+    let (valid_until, can_mail) =
+        (install_link::valid_until(store, site.key, now).await?, has_relay(store).await?);
     let warnings = warnings.into_iter().flatten().collect();
-    render(&InstallLinkPage { frame: caller.frame(), href: href(&site.name), site, valid_until, created, can_mail, warnings })
+    render(&InstallLinkPage {
+        frame: caller.frame(),
+        href: href(&site.name),
+        site,
+        valid_until,
+        created,
+        can_mail,
+        warnings,
+    })
 }
 
-async fn show(State(console): State<AdminConsoleState>, caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+async fn show(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Path(name): Path<String>,
+) -> FormResult {
     page(&console, &caller, &name, None).await
 }
 
-async fn submit(State(console): State<AdminConsoleState>, caller: AdminCaller, Path(name): Path<String>, Form(new): Form<NewInstallLink>) -> FormResult {
+async fn submit(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    Path(name): Path<String>,
+    Form(new): Form<NewInstallLink>,
+) -> FormResult {
     match create(&caller, &name, &new).await {
         Ok(created) => page(&console, &caller, &name, Some(created)).await,
         Err(error) => refuse_at(&href(&name), error),
@@ -126,7 +159,11 @@ async fn revoke(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
     params(("site" = String, Path, description = "The site's name")),
     responses((status = 201, description = "The link", body = CreatedInstallLink),
               (status = 409, description = "The site is connected already", body = ApiErrorBody)))]
-async fn create_install_link(caller: AdminCaller, Path(name): Path<String>, Json(new): Json<NewInstallLink>) -> ManageResult<(StatusCode, Json<CreatedInstallLink>)> {
+async fn create_install_link(
+    caller: AdminCaller,
+    Path(name): Path<String>,
+    Json(new): Json<NewInstallLink>,
+) -> ManageResult<(StatusCode, Json<CreatedInstallLink>)> {
     Ok((StatusCode::CREATED, Json(create(&caller, &name, &new).await?)))
 }
 

@@ -21,12 +21,17 @@ use crate::model::href::{device_href, site_href};
 use crate::model::{ActionError, SiteLine};
 use crate::releases::catalog::{ReleaseLine, release_lines};
 use crate::releases::rollout::{
-    self, DEFAULT_OBSERVE, DEFAULT_WAIT, DEFAULT_WAVE_SIZE, NewRollout, ROLLOUT_COLUMNS, RolloutAction, RolloutSiteLine,
-    RolloutSiteState, RolloutState, RolloutStatus, rollout_status,
+    self, DEFAULT_OBSERVE, DEFAULT_WAIT, DEFAULT_WAVE_SIZE, NewRollout, ROLLOUT_COLUMNS, RolloutAction,
+    RolloutSiteLine, RolloutSiteState, RolloutState, RolloutStatus, rollout_status,
 };
 
 const HREF: &str = "/updates";
-const COLUMNS: &[TableColumn] = &[("site", "Site", ""), ("wave", "Wave", "extra"), ("versions", "Version", "extra"), ("state", "State", "")];
+const COLUMNS: &[TableColumn] = &[
+    ("site", "Site", ""),
+    ("wave", "Wave", "extra"),
+    ("versions", "Version", "extra"),
+    ("state", "State", ""),
+];
 /// A site's row links to so many of its lost printers.
 const MAX_LINKED_DEVICES: usize = 10;
 
@@ -61,7 +66,15 @@ impl UpdatesPage {
         let table = TableView::new(status.sites.clone(), list, COLUMNS).await?;
         let mut sites = if status.state.is_replaceable() { store.sites(now).await? } else { Vec::new() };
         sites.retain(SiteLine::is_alive);
-        Ok(UpdatesPage { frame: caller.frame(), status, table, releases, sites, typed, problem: String::new() })
+        Ok(UpdatesPage {
+            frame: caller.frame(),
+            status,
+            table,
+            releases,
+            sites,
+            typed,
+            problem: String::new(),
+        })
     }
 
     fn can_act(&self) -> bool {
@@ -72,16 +85,31 @@ impl UpdatesPage {
     fn state(&self) -> (&'static str, &'static str, &'static str) {
         match self.status.state {
             RolloutState::Running => ("Running", "good", "Each site installs within its own update window."),
-            RolloutState::Paused => ("Paused", "warn", "Sites stop installing as soon as they hear of the pause."),
-            RolloutState::Stopped => ("Stopped", "bad", "Resume to go on without the sites that failed, or start a roll-out of a corrected release."),
-            RolloutState::Done => ("Done", "good", "Skipped and new sites are still updated as soon as they can be."),
-            RolloutState::Cancelled | RolloutState::None => ("Cancelled", "off", "Updated sites keep the release."),
+            RolloutState::Paused => {
+                ("Paused", "warn", "Sites stop installing as soon as they hear of the pause.")
+            }
+            RolloutState::Stopped => (
+                "Stopped",
+                "bad",
+                "Resume to go on without the sites that failed, or start a roll-out of a corrected release.",
+            ),
+            RolloutState::Done => {
+                ("Done", "good", "Skipped and new sites are still updated as soon as they can be.")
+            }
+            RolloutState::Cancelled | RolloutState::None => {
+                ("Cancelled", "off", "Updated sites keep the release.")
+            }
         }
     }
 
     fn tiles(&self) -> [(&'static str, usize); 5] {
-        use RolloutSiteState::{Cancelled, Current, Failed, Late, Observing, PrintersLost, RolledBack, Skipped, Updated, Updating, Waiting};
-        let count = |states: &[RolloutSiteState]| self.status.sites.iter().filter(|it| states.contains(&it.state)).count();
+        use RolloutSiteState::{
+            Cancelled, Current, Failed, Late, Observing, PrintersLost, RolledBack, Skipped, Updated,
+            Updating, Waiting,
+        };
+        let count = |states: &[RolloutSiteState]| {
+            self.status.sites.iter().filter(|it| states.contains(&it.state)).count()
+        };
         [
             ("Up to date", count(&[Updated, Current])),
             ("In progress", count(&[Updating, Late, Observing])),
@@ -190,7 +218,10 @@ async fn status_now(caller: &AdminCaller) -> Result<Json<RolloutStatus>, ActionE
     responses((status = 201, description = "The roll-out", body = RolloutStatus),
               (status = 404, description = "No such canary site", body = ApiErrorBody),
               (status = 409, description = "Another one is running or paused, or a canary cannot take the release", body = ApiErrorBody)))]
-async fn start_rollout(caller: AdminCaller, Json(new): Json<NewRollout>) -> ManageResult<(StatusCode, Json<RolloutStatus>)> {
+async fn start_rollout(
+    caller: AdminCaller,
+    Json(new): Json<NewRollout>,
+) -> ManageResult<(StatusCode, Json<RolloutStatus>)> {
     rollout::start_rollout(&caller.store, &new, clock::now()).await?;
     Ok((StatusCode::CREATED, status_now(&caller).await?))
 }
@@ -199,7 +230,10 @@ async fn start_rollout(caller: AdminCaller, Json(new): Json<NewRollout>) -> Mana
 #[utoipa::path(post, path = "/api/v1/rollout/actions", tag = "updates", request_body = RolloutChange,
     responses((status = 200, description = "The roll-out", body = RolloutStatus),
               (status = 409, description = "Its state does not allow that", body = ApiErrorBody)))]
-async fn act_on_rollout(caller: AdminCaller, Json(change): Json<RolloutChange>) -> ManageResult<Json<RolloutStatus>> {
+async fn act_on_rollout(
+    caller: AdminCaller,
+    Json(change): Json<RolloutChange>,
+) -> ManageResult<Json<RolloutStatus>> {
     rollout::act_on_rollout(&caller.store, change.action, clock::now()).await?;
     Ok(status_now(&caller).await?)
 }

@@ -21,8 +21,7 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::ReportedSettings;
 use quire_web::Notice;
 use quire_web::settings_form::{
-    EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft,
-    SettingsEditor,
+    EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
 };
 
 use crate::clock;
@@ -143,7 +142,8 @@ fn check_for_sites(text: &str, is_addition: bool, sites: usize) -> Result<(), Ba
     if sites <= allowed {
         return Ok(());
     }
-    let reason = format!("a change of this size goes to at most {allowed} sites at a time: choose fewer sites");
+    let reason =
+        format!("a change of this size goes to at most {allowed} sites at a time: choose fewer sites");
     Err(BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] })
 }
 
@@ -257,7 +257,8 @@ fn adds_networks_to_credentials(before: &str, after: &str) -> bool {
             .unwrap_or_default()
     };
     let known: BTreeSet<String> = networks(&before).iter().map(ToString::to_string).collect();
-    before.contains_key("snmp") && networks(&after).iter().any(|network| !known.contains(&network.to_string()))
+    before.contains_key("snmp")
+        && networks(&after).iter().any(|network| !known.contains(&network.to_string()))
 }
 
 /// Sends a draft, and describes the site's answer. A refusal by the site is an error, so that the input is kept.

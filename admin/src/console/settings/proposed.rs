@@ -21,25 +21,39 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Operator, routes!(list_proposed_networks))
 }
 
-async fn add(caller: AdminCaller, Path(site): Path<String>, Form(fields): Form<Vec<(String, String)>>) -> FormResult {
+async fn add(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Form(fields): Form<Vec<(String, String)>>,
+) -> FormResult {
     let site = find_site(&caller, &site).await?;
     let back = format!("{}/networks", site_href(&site.name));
     let chosen = fields.iter().filter(|field| field.0 == "network");
-    let networks: Vec<String> = chosen.filter_map(|field| Some(format!("\"{}\"", field.1.parse::<IpNet>().ok()?))).collect();
+    let networks: Vec<String> =
+        chosen.filter_map(|field| Some(format!("\"{}\"", field.1.parse::<IpNet>().ok()?))).collect();
     if networks.is_empty() {
         return Ok(Notice::warning("Tick the networks to search first.").redirect(&back));
     }
     let text = format!("[discovery]\nsegments = [{}]\n", networks.join(", "));
-    Ok(match send_to_all(&caller.store, &[site], &text).await?.into_iter().collect::<Result<String, String>>() {
-        Ok(job) => Redirect::to(&with_job(&back, &job)).into_response(),
-        Err(why) => Notice::error(why).redirect(&back),
-    })
+    Ok(
+        match send_to_all(&caller.store, &[site], &text)
+            .await?
+            .into_iter()
+            .collect::<Result<String, String>>()
+        {
+            Ok(job) => Redirect::to(&with_job(&back, &job)).into_response(),
+            Err(why) => Notice::error(why).redirect(&back),
+        },
+    )
 }
 
 /// List the networks of a site's imported machines that it does not search yet.
 #[utoipa::path(get, path = "/api/v1/sites/{site}/proposed-networks", tag = "sites",
     params(("site" = String, Path, description = "The site's name")),
     responses((status = 200, description = "The networks, by address", body = [ProposedNetwork])))]
-async fn list_proposed_networks(caller: AdminCaller, Path(site): Path<String>) -> ManageResult<Json<Vec<ProposedNetwork>>> {
+async fn list_proposed_networks(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+) -> ManageResult<Json<Vec<ProposedNetwork>>> {
     Ok(Json(proposed_networks(&caller.store, find_site(&caller, &site).await?.key).await?))
 }

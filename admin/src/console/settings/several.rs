@@ -17,7 +17,8 @@ use quire_web::settings_form::{
 use crate::clock;
 use crate::console::frame::PageFrame;
 use crate::console::settings::{
-    CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_for_sites, check_text, form_problems, owner,
+    CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_for_sites, check_text,
+    form_problems, owner,
 };
 use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
 use crate::database::{AdminStoreError, fold_case};

@@ -110,7 +110,9 @@ impl SiteHeader {
             back: format!("{href}{tab}"),
             can_operate: caller.can_operate(),
             proposed: match tab {
-                "" | "/networks" if caller.can_operate() => proposed_networks(&caller.store, site.key).await?,
+                "" | "/networks" if caller.can_operate() => {
+                    proposed_networks(&caller.store, site.key).await?
+                }
                 _ => Vec::new(),
             },
             site,

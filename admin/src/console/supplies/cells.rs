@@ -72,10 +72,5 @@ pub(crate) async fn supplies_panel(
     now: Millis,
 ) -> Result<SuppliesPanel, ActionError> {
     let (supplies, cartridges) = supplies::device_supplies(store, site, device, now).await?;
-    Ok(SuppliesPanel {
-        clock: PageClock { now, zone: store.zone() },
-        can_operate,
-        supplies,
-        cartridges,
-    })
+    Ok(SuppliesPanel { clock: PageClock { now, zone: store.zone() }, can_operate, supplies, cartridges })
 }

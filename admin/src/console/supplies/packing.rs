@@ -62,7 +62,9 @@ impl PackingPage {
 
     fn unordered(&self) -> Vec<SupplyName> {
         let places = self.supplies().filter(|line| line.ordered_at.is_none()).map(|line| line.place.clone());
-        places.map(|place| SupplyName { site: place.site, device: place.device, index: place.index }).collect()
+        places
+            .map(|place| SupplyName { site: place.site, device: place.device, index: place.index })
+            .collect()
     }
 }
 
@@ -129,8 +131,12 @@ async fn show(caller: AdminCaller, list: ListRequest, Form(fields): PostedSuppli
     };
     let done = match field(&fields, "do") {
         "csv" => return download(store, &page.shipments),
-        "send" => send(store, &page.shipments, &page.mail_to).await.map(|()| format!("Sent the packing list to {}.", page.mail_to)),
-        "order" if page.unordered().is_empty() => Err(ActionError::Conflict("all these supplies were already ordered".to_owned())),
+        "send" => send(store, &page.shipments, &page.mail_to)
+            .await
+            .map(|()| format!("Sent the packing list to {}.", page.mail_to)),
+        "order" if page.unordered().is_empty() => {
+            Err(ActionError::Conflict("all these supplies were already ordered".to_owned()))
+        }
         "order" => {
             let ordered = change_orders(store, OrderAction::Order, &page.unordered(), now).await;
             page.shipments = packing_list(store, &named, now).await?;
@@ -158,7 +164,10 @@ struct PackingListRequest {
     responses((status = 200, description = "One shipment for each address", body = [SupplyShipment]),
               (status = 404, description = "One of the supplies does not exist", body = ApiErrorBody),
               (status = 409, description = "The mail was not sent, or a serial number is not unique", body = ApiErrorBody)))]
-async fn make_packing_list(caller: AdminCaller, Json(body): Json<PackingListRequest>) -> ManageResult<Json<Vec<SupplyShipment>>> {
+async fn make_packing_list(
+    caller: AdminCaller,
+    Json(body): Json<PackingListRequest>,
+) -> ManageResult<Json<Vec<SupplyShipment>>> {
     let shipments = packing_list(&caller.store, &body.supplies, clock::now()).await?;
     if let Some(to) = &body.mail_to {
         send(&caller.store, &shipments, to).await?;

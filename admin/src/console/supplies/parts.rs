@@ -16,7 +16,12 @@ use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::ListFilter;
 use crate::supplies::model_parts::{ModelPartChange, ModelPartLine, model_parts, set_model_part};
 
-const HEADS: &[TableColumn] = &[("model", "Model and supply", ""), ("devices", "Devices", "number extra"), ("reported", "Reported", "extra"), ("part_number", "Your part number", "")];
+const HEADS: &[TableColumn] = &[
+    ("model", "Model and supply", ""),
+    ("devices", "Devices", "number extra"),
+    ("reported", "Reported", "extra"),
+    ("part_number", "Your part number", ""),
+];
 const COLUMNS: &[Column] = &[
     ("MODEL", "model"),
     ("INDEX", "index"),
@@ -54,7 +59,9 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
 async fn save(caller: AdminCaller, list: ListRequest, Form(change): Form<ModelPartChange>) -> FormResult {
     let back = list.address.current_href();
     match set_model_part(&caller.store, &change).await {
-        Ok(()) => Ok(Notice::success(format!("Saved the part number for every {}.", change.model)).redirect(&back)),
+        Ok(()) => {
+            Ok(Notice::success(format!("Saved the part number for every {}.", change.model)).redirect(&back))
+        }
         Err(error) => refuse_at(&back, error),
     }
 }
@@ -70,7 +77,10 @@ async fn list_part_numbers(list: ListRequest) -> ListResult {
 #[utoipa::path(put, path = "/api/v1/supplies/parts", tag = "supplies", request_body = ModelPartChange,
     responses((status = 204, description = "It is set"),
               (status = 404, description = "No device has such a supply", body = ApiErrorBody)))]
-async fn set_part_number(caller: AdminCaller, Json(change): Json<ModelPartChange>) -> ManageResult<StatusCode> {
+async fn set_part_number(
+    caller: AdminCaller,
+    Json(change): Json<ModelPartChange>,
+) -> ManageResult<StatusCode> {
     set_model_part(&caller.store, &change).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -53,16 +53,22 @@ pub(crate) struct MeterRequestSchedule {
 }
 
 pub(crate) async fn request_schedule(store: &AdminStore) -> Result<MeterRequestSchedule, AdminStoreError> {
-    let days: i64 = sqlx::query_scalar("SELECT meter_request_days FROM console").fetch_one(&store.read).await?;
+    let days: i64 =
+        sqlx::query_scalar("SELECT meter_request_days FROM console").fetch_one(&store.read).await?;
     Ok(MeterRequestSchedule { days_before_end: u8::try_from(days).unwrap_or_default() })
 }
 
 /// Stores the schedule, and makes the requests that are due by it.
-pub(crate) async fn set_request_schedule(store: &AdminStore, schedule: &MeterRequestSchedule) -> Result<(), ActionError> {
+pub(crate) async fn set_request_schedule(
+    store: &AdminStore,
+    schedule: &MeterRequestSchedule,
+) -> Result<(), ActionError> {
     store.require_all_customers("change when meters are requested")?;
     let days = schedule.days_before_end;
     if days > MAX_DAYS_BEFORE_END {
-        return Err(ActionError::Invalid(format!("choose 1 to {MAX_DAYS_BEFORE_END} days before the end of a period, or 0 for never")));
+        return Err(ActionError::Invalid(format!(
+            "choose 1 to {MAX_DAYS_BEFORE_END} days before the end of a period, or 0 for never"
+        )));
     }
     if days > 0 && !has_relay(store).await? {
         return Err(ActionError::Conflict(NO_RELAY.to_owned()));
@@ -70,18 +76,29 @@ pub(crate) async fn set_request_schedule(store: &AdminStore, schedule: &MeterReq
     let mut tx = store.begin().await?;
     sqlx::query("UPDATE console SET meter_request_days = $1").bind(i64::from(days)).execute(&mut *tx).await?;
     let detail = if days == 0 { "never".to_owned() } else { format!("{days} days before a period ends") };
-    let event = AuditEvent { action: "meter.request-schedule", target: "Meter requests", detail: &detail, concerns: &CustomerScope::All };
+    let event = AuditEvent {
+        action: "meter.request-schedule",
+        target: "Meter requests",
+        detail: &detail,
+        concerns: &CustomerScope::All,
+    };
     store.audit_in(&mut tx, event).await?;
     tx.commit().await?;
     request_scheduled(store).await
 }
 
 /// Requests the meters that the checks of the open periods report as missing.
-pub(crate) async fn request_meters(store: &AdminStore, new: NewMeterRequests) -> Result<RequestedMeters, ActionError> {
+pub(crate) async fn request_meters(
+    store: &AdminStore,
+    new: NewMeterRequests,
+) -> Result<RequestedMeters, ActionError> {
     if new.email.is_some() && new.site.is_none() {
-        return Err(ActionError::Invalid("choose the site whose meters this address is asked for".to_owned()));
+        return Err(ActionError::Invalid(
+            "choose the site whose meters this address is asked for".to_owned(),
+        ));
     }
-    let email = new.email.as_deref().map(checked_mailbox).transpose()?.map(|mailbox| mailbox.email.to_string());
+    let email =
+        new.email.as_deref().map(checked_mailbox).transpose()?.map(|mailbox| mailbox.email.to_string());
     let query = UsageQuery { site: new.site, customer: new.customer, ..UsageQuery::new(UsagePeriod::Open) };
     let sites = usage_report(store, &query, clock::now()).await?.sites;
     if !has_relay(store).await? {
@@ -101,12 +118,19 @@ pub(super) async fn request_scheduled(store: &AdminStore) -> Result<(), ActionEr
     request_at(store, &sites, None, true).await.map(drop)
 }
 
-async fn request_at(store: &AdminStore, sites: &[SitePeriod], email: Option<&str>, is_scheduled: bool) -> Result<RequestedMeters, ActionError> {
+async fn request_at(
+    store: &AdminStore,
+    sites: &[SitePeriod],
+    email: Option<&str>,
+    is_scheduled: bool,
+) -> Result<RequestedMeters, ActionError> {
     let mut missing = devices_without_meter(store, sites, clock::now()).await?;
     let (details, mut done) = (store.effective_site_details().await?, RequestedMeters::default());
     for of in sites {
         let Some(devices) = missing.remove(&of.site.key) else { continue };
-        let contact = details.get(&of.site.key).and_then(|site| site.contacts.iter().find_map(|contact| contact.email.as_deref()));
+        let contact = details
+            .get(&of.site.key)
+            .and_then(|site| site.contacts.iter().find_map(|contact| contact.email.as_deref()));
         let Some(email) = email.or(contact) else {
             done.sites_without_contact.push(of.site.name.clone());
             continue;
@@ -119,21 +143,31 @@ async fn request_at(store: &AdminStore, sites: &[SitePeriod], email: Option<&str
 }
 
 /// Adds a request for those of `devices` that are not requested yet, and returns their number.
-async fn add_request(store: &AdminStore, of: &SitePeriod, email: &str, mut devices: Vec<String>, is_scheduled: bool) -> Result<u64, ActionError> {
+async fn add_request(
+    store: &AdminStore,
+    of: &SitePeriod,
+    email: &str,
+    mut devices: Vec<String>,
+    is_scheduled: bool,
+) -> Result<u64, ActionError> {
     let random = |length| secret::random_word(length).map_err(AdminStoreError::Random);
     let (id, code, now) = (random(12)?, random(32)?, clock::now());
     let encrypted = encrypt_to_server(store, &code_context(&id), &code).await?;
     let (site, customer, end_ms) = (of.site.key, of.site.customer_key, int(of.period.to.0)?);
     let mut tx = store.begin().await?;
     // The row lock keeps two servers from asking for the same machine.
-    sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1").bind(site).execute(&mut *tx).await?;
+    sqlx::query("UPDATE sites SET reading_count = reading_count WHERE key = $1")
+        .bind(site)
+        .execute(&mut *tx)
+        .await?;
     let asked = sqlx::query_scalar(AssertSqlSafe(format!(
         "SELECT x.device FROM meter_requests r JOIN meter_request_devices x ON x.request = r.id
          WHERE r.site = $1 AND r.customer = $2 AND ((r.expires_at_ms > $3 AND {WAITING_SQL})
              OR (r.period_end_ms = $4 AND r.created_at_ms >= $4 - $5))"
     )));
     let asked = asked.bind(site).bind(customer).bind(int(now.0)?).bind(is_scheduled.then_some(end_ms));
-    let asked: Vec<String> = asked.bind(int(u64::from(MAX_DAYS_BEFORE_END) * DAY_MS)?).fetch_all(&mut *tx).await?;
+    let asked: Vec<String> =
+        asked.bind(int(u64::from(MAX_DAYS_BEFORE_END) * DAY_MS)?).fetch_all(&mut *tx).await?;
     let asked: std::collections::HashSet<String> = asked.into_iter().collect();
     devices.retain(|device| !asked.contains(device));
     if devices.is_empty() {
@@ -145,14 +179,31 @@ async fn add_request(store: &AdminStore, of: &SitePeriod, email: &str, mut devic
              made_by)
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $8, $10)",
     );
-    let insert = insert.bind(&id).bind(site).bind(customer).bind(end_ms).bind(email).bind(secret::sha256(code.as_bytes()));
+    let insert = insert
+        .bind(&id)
+        .bind(site)
+        .bind(customer)
+        .bind(end_ms)
+        .bind(email)
+        .bind(secret::sha256(code.as_bytes()));
     let insert = insert.bind(encrypted).bind(int(now.0)?).bind(int(now.0 + LINK_LIFETIME_MS)?);
     insert.bind(store.grantor().filter(|_| !is_scheduled)).execute(&mut *tx).await?;
     for device in &devices {
-        sqlx::query("INSERT INTO meter_request_devices (request, device) VALUES ($1, $2)").bind(&id).bind(device).execute(&mut *tx).await?;
+        sqlx::query("INSERT INTO meter_request_devices (request, device) VALUES ($1, $2)")
+            .bind(&id)
+            .bind(device)
+            .execute(&mut *tx)
+            .await?;
     }
     let count = devices.len() as u64;
-    store.audit_site_in(&mut tx, site, "meter.request", &format!("{}, from {email}", quire_web::counted(&count, "machine"))).await?;
+    store
+        .audit_site_in(
+            &mut tx,
+            site,
+            "meter.request",
+            &format!("{}, from {email}", quire_web::counted(&count, "machine")),
+        )
+        .await?;
     tx.commit().await?;
     Ok(count)
 }

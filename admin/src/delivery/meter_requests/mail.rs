@@ -40,17 +40,28 @@ pub(crate) async fn run(store: &AdminStore, key: &ServerJobKey) {
 }
 
 /// Sends at most one mail, which keeps 300 requests within the rate limits of relays.
-async fn step(store: &AdminStore, key: &ServerJobKey, next_schedule: &mut Instant) -> Result<(), ActionError> {
+async fn step(
+    store: &AdminStore,
+    key: &ServerJobKey,
+    next_schedule: &mut Instant,
+) -> Result<(), ActionError> {
     if *next_schedule <= Instant::now() {
         *next_schedule = Instant::now() + SCHEDULE_INTERVAL;
-        store.execute(sqlx::query("DELETE FROM meter_requests WHERE expires_at_ms < $1").bind(now_ms() - RETENTION_MS)).await?;
+        store
+            .execute(
+                sqlx::query("DELETE FROM meter_requests WHERE expires_at_ms < $1")
+                    .bind(now_ms() - RETENTION_MS),
+            )
+            .await?;
         request_scheduled(store).await?;
     }
     let due = sqlx::query_as::<_, (String, Vec<u8>, i64, i64)>(
         "SELECT id, code, mails, due_ms FROM meter_requests r WHERE due_ms <= $1 AND code IS NOT NULL
          AND NOT EXISTS (SELECT 1 FROM privacy p WHERE p.site = r.site AND p.forget <> 0) ORDER BY due_ms LIMIT 1",
     );
-    let Some((id, code, mails, due_ms)) = due.bind(now_ms()).fetch_optional(&store.read).await? else { return Ok(()) };
+    let Some((id, code, mails, due_ms)) = due.bind(now_ms()).fetch_optional(&store.read).await? else {
+        return Ok(());
+    };
     // The server that moves `due_ms` sends the mail.
     let claim = sqlx::query("UPDATE meter_requests SET due_ms = $1 WHERE id = $2 AND due_ms = $3");
     if store.execute(claim.bind(now_ms() + RETRY_MS).bind(&id).bind(due_ms)).await?.rows_affected() == 0 {
@@ -64,19 +75,31 @@ async fn step(store: &AdminStore, key: &ServerJobKey, next_schedule: &mut Instan
         None => finish(0),
         Some(request) => match send(store, &request, &code, mails > 0).await {
             Ok(()) if mails > 0 => finish(1),
-            Ok(()) => sqlx::query("UPDATE meter_requests SET mails = 1, due_ms = $1, last_error = NULL WHERE id = $2").bind(now_ms() + REMINDER_MS),
+            Ok(()) => sqlx::query(
+                "UPDATE meter_requests SET mails = 1, due_ms = $1, last_error = NULL WHERE id = $2",
+            )
+            .bind(now_ms() + REMINDER_MS),
             Err(error @ ActionError::Store(_)) => return Err(error),
             // A relay's spam filter may quote the link.
-            Err(error) => sqlx::query("UPDATE meter_requests SET last_error = $1 WHERE id = $2").bind(strip_nul(&error.to_string().replace(&code, "…"))),
+            Err(error) => sqlx::query("UPDATE meter_requests SET last_error = $1 WHERE id = $2")
+                .bind(strip_nul(&error.to_string().replace(&code, "…"))),
         },
     };
     store.execute(record.bind(&id)).await?;
     Ok(())
 }
 
-async fn send(store: &AdminStore, request: &OpenMeterRequest, code: &str, is_reminder: bool) -> Result<(), ActionError> {
+async fn send(
+    store: &AdminStore,
+    request: &OpenMeterRequest,
+    code: &str,
+    is_reminder: bool,
+) -> Result<(), ActionError> {
     let (dealer, console) = (store.brand().await?.name, store.console_url().await?);
-    let mut text = format!("Hello,\n\nWe have no current page counts for these machines at {}, {}:\n\n", request.customer, request.site);
+    let mut text = format!(
+        "Hello,\n\nWe have no current page counts for these machines at {}, {}:\n\n",
+        request.customer, request.site
+    );
     for machine in request.machines.iter().take(MAX_LISTED_MACHINES) {
         text += &format!("- {}, {}", machine.title(), machine.marks()).replace(char::is_control, " ");
         text.push('\n');
@@ -85,7 +108,13 @@ async fn send(store: &AdminStore, request: &OpenMeterRequest, code: &str, is_rem
         text += &format!("- and {more} more\n");
     }
     let expires = period::long_day(Millis(uint(request.expires_at_ms)), &store.zone());
-    text += &format!("\nPlease enter their meters here. You need no login, and the link expires on {expires}.\n{console}/meters/{code}\n\n-- \n{dealer}\n");
-    let subject = format!("[{dealer}] {}Meter readings for {}", if is_reminder { "Reminder: " } else { "" }, request.site);
+    text += &format!(
+        "\nPlease enter their meters here. You need no login, and the link expires on {expires}.\n{console}/meters/{code}\n\n-- \n{dealer}\n"
+    );
+    let subject = format!(
+        "[{dealer}] {}Meter readings for {}",
+        if is_reminder { "Reminder: " } else { "" },
+        request.site
+    );
     mail_now(store, &request.email, &subject, &text).await
 }

@@ -13,7 +13,10 @@ use quire_web::JsonRow;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub(crate) use self::create::{MeterRequestSchedule, NewMeterRequests, RequestedMeters, request_meters, request_schedule, set_request_schedule};
+pub(crate) use self::create::{
+    MeterRequestSchedule, NewMeterRequests, RequestedMeters, request_meters, request_schedule,
+    set_request_schedule,
+};
 pub(super) use self::mail::run;
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
 use crate::model::{ActionError, format_time};
@@ -75,23 +78,41 @@ pub(crate) async fn meter_requests(store: &AdminStore) -> Result<Vec<MeterReques
             _ => "reminded",
         };
         let (created_at, expires_at) = (format_time(created_ms), format_time(expires_ms));
-        MeterRequestLine { id, customer, site, email, state, machines: uint(machines), waiting: uint(waiting), created_at, expires_at, error }
+        MeterRequestLine {
+            id,
+            customer,
+            site,
+            email,
+            state,
+            machines: uint(machines),
+            waiting: uint(waiting),
+            created_at,
+            expires_at,
+            error,
+        }
     };
     Ok(rows.fetch_all(&store.read).await?.into_iter().map(line).collect())
 }
 
 /// Lets the links of a site's requests expire now: one of them, or all.
-pub(crate) async fn withdraw_requests(store: &AdminStore, site: &str, id: Option<&str>) -> Result<(), ActionError> {
+pub(crate) async fn withdraw_requests(
+    store: &AdminStore,
+    site: &str,
+    id: Option<&str>,
+) -> Result<(), ActionError> {
     let open = sqlx::query_as(store.scoped(format!(
         "SELECT r.id, r.site FROM {REQUESTS_SQL} WHERE s.folded = $1 AND ($2 IS NULL OR r.id = $2) AND r.expires_at_ms > $3"
     )));
-    let open: Vec<(String, i64)> = open.bind(fold_case(site)).bind(id.map(strip_nul)).bind(now_ms()).fetch_all(&store.read).await?;
+    let open: Vec<(String, i64)> =
+        open.bind(fold_case(site)).bind(id.map(strip_nul)).bind(now_ms()).fetch_all(&store.read).await?;
     if open.is_empty() {
         return Err(ActionError::Conflict(format!("`{site}` has no such request, or it has expired")));
     }
     let mut tx = store.begin().await?;
     for (id, site) in open {
-        let expire = sqlx::query("UPDATE meter_requests SET expires_at_ms = $1, due_ms = NULL, code = NULL WHERE id = $2");
+        let expire = sqlx::query(
+            "UPDATE meter_requests SET expires_at_ms = $1, due_ms = NULL, code = NULL WHERE id = $2",
+        );
         expire.bind(now_ms()).bind(id).execute(&mut *tx).await?;
         store.audit_site_in(&mut tx, site, "meter.withdraw-request", "").await?;
     }
@@ -111,13 +132,22 @@ pub(crate) struct RequestedMachine {
 
 impl RequestedMachine {
     pub(crate) fn title(&self) -> String {
-        if self.model.is_some() || self.vendor.is_some() { JsonRow::of(self).title() } else { "Printer".to_owned() }
+        if self.model.is_some() || self.vendor.is_some() {
+            JsonRow::of(self).title()
+        } else {
+            "Printer".to_owned()
+        }
     }
 
     /// What helps the contact to find it.
     pub(crate) fn marks(&self) -> String {
-        let marks = [("serial number ", &self.serial), ("equipment ID ", &self.equipment_id), ("", &self.location)];
-        marks.iter().filter_map(|(label, mark)| Some(format!("{label}{}", mark.as_ref()?))).collect::<Vec<_>>().join(", ")
+        let marks =
+            [("serial number ", &self.serial), ("equipment ID ", &self.equipment_id), ("", &self.location)];
+        marks
+            .iter()
+            .filter_map(|(label, mark)| Some(format!("{label}{}", mark.as_ref()?)))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -136,7 +166,10 @@ pub(crate) struct OpenMeterRequest {
 }
 
 /// The request behind the code of a link; `None` if it is unknown or has expired.
-pub(crate) async fn open_request(store: &AdminStore, code: &str) -> Result<Option<OpenMeterRequest>, AdminStoreError> {
+pub(crate) async fn open_request(
+    store: &AdminStore,
+    code: &str,
+) -> Result<Option<OpenMeterRequest>, AdminStoreError> {
     let request = sqlx::query_as::<_, OpenMeterRequest>(store.scoped(format!(
         "SELECT r.id, c.key AS customer_key, c.name AS customer, s.name AS site, r.email, r.expires_at_ms
          FROM {REQUESTS_SQL} WHERE r.code_sha256 = $1 AND r.expires_at_ms > $2 AND {}",

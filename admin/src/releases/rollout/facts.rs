@@ -13,16 +13,27 @@ use crate::releases::catalog::StoredRelease;
 use crate::releases::rollout::progress::{RolloutSiteFacts, SiteProgress};
 use crate::store::AdminStore;
 
-pub(super) async fn load(store: &AdminStore, site: i64, is_offline: bool, progress: &SiteProgress, builds: &[StoredRelease]) -> Result<RolloutSiteFacts, AdminStoreError> {
+pub(super) async fn load(
+    store: &AdminStore,
+    site: i64,
+    is_offline: bool,
+    progress: &SiteProgress,
+    builds: &[StoredRelease],
+) -> Result<RolloutSiteFacts, AdminStoreError> {
     let mut facts = RolloutSiteFacts { is_offline, ..RolloutSiteFacts::default() };
     if let Some(id) = &progress.job {
-        facts.refusal = jobs::job(store, id).await?.filter(|job| job.state == "failed").map(|job| job.detail.unwrap_or_default());
+        facts.refusal = jobs::job(store, id)
+            .await?
+            .filter(|job| job.state == "failed")
+            .map(|job| job.detail.unwrap_or_default());
         facts.printers = printers(store, site).await?;
     }
     let Some(status) = site_status(store, site).await? else { return Ok(facts) };
-    facts.obstacle = obstacle(&status, builds).or_else(|| is_offline.then(|| "it is offline, and is updated when it is back".to_owned()));
+    facts.obstacle = obstacle(&status, builds)
+        .or_else(|| is_offline.then(|| "it is offline, and is updated when it is back".to_owned()));
     if let Some(report) = status.report {
-        facts.is_current = !report.nodes.is_empty() && report.nodes.iter().all(|node| has_release(&node.version, builds));
+        facts.is_current =
+            !report.nodes.is_empty() && report.nodes.iter().all(|node| has_release(&node.version, builds));
         facts.read_interval_ms = progress.job.as_ref().and_then(|_| read_interval_ms(&report)).unwrap_or(0);
         facts.update = report.update.filter(|update| Some(&update.job) == progress.job.as_ref());
     }
@@ -30,10 +41,17 @@ pub(super) async fn load(store: &AdminStore, site: i64, is_offline: bool, progre
 }
 
 /// The time of each printer's last reading; `None` if it is offline or gave no meter.
-pub(super) async fn printers(store: &AdminStore, site: i64) -> Result<BTreeMap<String, Option<u64>>, AdminStoreError> {
-    let rows = sqlx::query_as("SELECT id, heard_ms, total FROM device_list WHERE site = $1 AND expired_at_ms = 0");
+pub(super) async fn printers(
+    store: &AdminStore,
+    site: i64,
+) -> Result<BTreeMap<String, Option<u64>>, AdminStoreError> {
+    let rows =
+        sqlx::query_as("SELECT id, heard_ms, total FROM device_list WHERE site = $1 AND expired_at_ms = 0");
     let rows: Vec<(String, i64, Option<i64>)> = rows.bind(site).fetch_all(&store.read).await?;
-    Ok(rows.into_iter().map(|(id, heard_ms, total)| (id, (heard_ms > 0 && total.is_some()).then(|| uint(heard_ms)))).collect())
+    Ok(rows
+        .into_iter()
+        .map(|(id, heard_ms, total)| (id, (heard_ms > 0 && total.is_some()).then(|| uint(heard_ms))))
+        .collect())
 }
 
 fn read_interval_ms(report: &SiteReport) -> Option<u64> {
@@ -52,7 +70,9 @@ fn has_release(version: &str, builds: &[StoredRelease]) -> bool {
 fn obstacle(status: &SiteStatus, builds: &[StoredRelease]) -> Option<String> {
     let lists = |kinds: &[String]| kinds.iter().any(|kind| kind == UPDATE_JOB);
     let why = match status.report.as_ref().and_then(|report| report.update.as_ref()) {
-        _ if !lists(&status.jobs.kinds) => "its release cannot update itself: its admin must upgrade it by hand once",
+        _ if !lists(&status.jobs.kinds) => {
+            "its release cannot update itself: its admin must upgrade it by hand once"
+        }
         _ if lists(&status.jobs.denied) => "its settings deny updates: only its own admin can allow them",
         None => "it has not sent its report yet",
         Some(update) => {
@@ -66,13 +86,18 @@ fn obstacle(status: &SiteStatus, builds: &[StoredRelease]) -> Option<String> {
 fn node_obstacle(node: &ReportedNodeUpdate, builds: &[StoredRelease]) -> Option<String> {
     let ReportedNodeUpdate { name, platform, version, .. } = node;
     match builds.iter().find(|build| build.manifest.platform == *platform) {
-        _ if !node.enabled => Some(format!("node {name} has not opted in: its admin must run `quire-updater enable`")),
+        _ if !node.enabled => {
+            Some(format!("node {name} has not opted in: its admin must run `quire-updater enable`"))
+        }
         None => Some(format!("the release was not added for {platform}")),
-        Some(build) if build.is_expired => Some("the release has expired: add it again with a new manifest".to_owned()),
+        Some(build) if build.is_expired => {
+            Some("the release has expired: add it again with a new manifest".to_owned())
+        }
         Some(build) if !build.has_files => Some("the release's files are missing: add it again".to_owned()),
         Some(build) => {
             let oldest = &build.manifest.upgrades_from;
-            (!is_at_least(version, oldest)).then(|| format!("node {name} runs {version}: roll out {oldest} first"))
+            (!is_at_least(version, oldest))
+                .then(|| format!("node {name} runs {version}: roll out {oldest} first"))
         }
     }
 }

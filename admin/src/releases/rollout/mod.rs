@@ -20,7 +20,9 @@ use utoipa::ToSchema;
 pub(crate) use self::progress::RolloutSiteState;
 use self::record::RolloutRecord;
 pub(crate) use self::record::RolloutState;
-pub(crate) use self::status::{ROLLOUT_COLUMNS, RolloutSiteLine, RolloutStatus, rollout_status, stopped_version};
+pub(crate) use self::status::{
+    ROLLOUT_COLUMNS, RolloutSiteLine, RolloutStatus, rollout_status, stopped_version,
+};
 pub use self::waves::advance_rollout;
 pub(crate) use self::waves::run;
 use crate::database::int;
@@ -95,7 +97,9 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
     let builds = stored_releases(store, Some(version), now).await?;
     if !builds.iter().any(StoredRelease::is_ready) {
         let why = if builds.is_empty() { "is not known" } else { "has expired or lacks its files" };
-        return Err(ActionError::Invalid(format!("release `{version}` {why}: add it with `quire-admin release add`")));
+        return Err(ActionError::Invalid(format!(
+            "release `{version}` {why}: add it with `quire-admin release add`"
+        )));
     }
     let mut record = RolloutRecord {
         version: version.to_owned(),
@@ -112,7 +116,9 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
         if !waiting.contains(&site) {
             let why = match record.sites.get(&site) {
                 None => "it has not connected yet",
-                Some(site) if site.state == RolloutSiteState::Current => "it runs this release or a later one",
+                Some(site) if site.state == RolloutSiteState::Current => {
+                    "it runs this release or a later one"
+                }
                 Some(site) => &site.detail,
             };
             return Err(ActionError::Conflict(format!("`{name}` cannot be a canary, because {why}")));
@@ -124,7 +130,11 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
 }
 
 /// Starts a roll-out, in place of one that is done, stopped or cancelled.
-pub(crate) async fn start_rollout(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<(), ActionError> {
+pub(crate) async fn start_rollout(
+    store: &AdminStore,
+    new: &NewRollout,
+    now: Millis,
+) -> Result<(), ActionError> {
     store.require_all_customers("start a roll-out")?;
     let mut record = plan(store, new, now).await?;
     let earlier = RolloutRecord::load(store).await?;
@@ -132,7 +142,11 @@ pub(crate) async fn start_rollout(store: &AdminStore, new: &NewRollout, now: Mil
     let mut tx = store.begin().await?;
     if let Some(before) = earlier {
         if !before.state.is_replaceable() {
-            return Err(ActionError::Conflict(format!("the roll-out of {} is {}: cancel it first", before.version, word_of(&before.state))));
+            return Err(ActionError::Conflict(format!(
+                "the roll-out of {} is {}: cancel it first",
+                before.version,
+                word_of(&before.state)
+            )));
         }
         let state = if before.state == RolloutState::Done { before.state } else { RolloutState::Cancelled };
         let mut ended = RolloutRecord { state, ..before.clone() };
@@ -142,25 +156,41 @@ pub(crate) async fn start_rollout(store: &AdminStore, new: &NewRollout, now: Mil
         ended.withdraw_jobs(store, &mut tx, now).await?;
     }
     record.insert(&mut tx).await.map_err(ActionError::if_duplicate(changed_meanwhile().to_string()))?;
-    audit(store, &mut tx, "rollout.start", &record.version, &format!("waves of {}", record.wave_size)).await?;
+    audit(store, &mut tx, "rollout.start", &record.version, &format!("waves of {}", record.wave_size))
+        .await?;
     record.save(store, &mut tx, &RolloutRecord::default(), now).await?;
     Ok(commit_and_signal(store, tx, None).await?)
 }
 
 /// Pauses, resumes or cancels the latest roll-out.
-pub(crate) async fn act_on_rollout(store: &AdminStore, action: RolloutAction, now: Millis) -> Result<(), ActionError> {
+pub(crate) async fn act_on_rollout(
+    store: &AdminStore,
+    action: RolloutAction,
+    now: Millis,
+) -> Result<(), ActionError> {
     store.require_all_customers("change a roll-out")?;
     for _ in 0..MAX_ATTEMPTS {
-        let before = RolloutRecord::load(store).await?.ok_or_else(|| ActionError::Conflict("there is no roll-out: start one".to_owned()))?;
+        let before = RolloutRecord::load(store)
+            .await?
+            .ok_or_else(|| ActionError::Conflict("there is no roll-out: start one".to_owned()))?;
         let (verb, is_allowed, state, stopped_by) = match action {
             RolloutAction::Pause => ("pause", before.state.is_active(), RolloutState::Paused, 0),
             RolloutAction::Resume => ("resume", before.state.is_held(), RolloutState::Running, 0),
-            RolloutAction::Cancel => ("cancel", before.state != RolloutState::Cancelled, RolloutState::Cancelled, before.stopped_by),
+            RolloutAction::Cancel => (
+                "cancel",
+                before.state != RolloutState::Cancelled,
+                RolloutState::Cancelled,
+                before.stopped_by,
+            ),
         };
         if !is_allowed {
-            return Err(ActionError::Conflict(format!("cannot {verb} the roll-out: it is {}", word_of(&before.state))));
+            return Err(ActionError::Conflict(format!(
+                "cannot {verb} the roll-out: it is {}",
+                word_of(&before.state)
+            )));
         }
-        let (mut record, mut tx) = (RolloutRecord { state, stopped_by, ..before.clone() }, store.begin().await?);
+        let (mut record, mut tx) =
+            (RolloutRecord { state, stopped_by, ..before.clone() }, store.begin().await?);
         if record.save(store, &mut tx, &before, now).await? {
             audit(store, &mut tx, &format!("rollout.{verb}"), &record.version, "").await?;
             return Ok(commit_and_signal(store, tx, None).await?);

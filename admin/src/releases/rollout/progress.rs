@@ -152,12 +152,14 @@ impl SiteProgress {
             }
             return;
         };
-        let has_begun = update.nodes.iter().any(|node| matches!(node.state.as_str(), "installing" | "trial" | "updated"));
+        let has_begun =
+            update.nodes.iter().any(|node| matches!(node.state.as_str(), "installing" | "trial" | "updated"));
         if !has_begun && matches!(update.state.as_str(), "downloading" | "waiting") {
             // A printer that is switched off before the installation says nothing about the release.
             self.printers.retain(|id, _| facts.printers.get(id).is_some_and(Option::is_some));
         }
-        let is_complete = update.state == "updated" || (update.state == "cancelled" && facts.is_current && !facts.is_on_trial());
+        let is_complete = update.state == "updated"
+            || (update.state == "cancelled" && facts.is_current && !facts.is_on_trial());
         let pending = if is_late { Late } else { self.state };
         match update.state.as_str() {
             _ if is_complete => {
@@ -170,7 +172,9 @@ impl SiteProgress {
             }
             "rolled-back" => self.set(RolledBack, &update.detail),
             "failed" => self.set(Failed, &update.detail),
-            _ if is_late && facts.is_offline && has_begun => self.set(PrintersLost, "the site has not reported since it began to install"),
+            _ if is_late && facts.is_offline && has_begun => {
+                self.set(PrintersLost, "the site has not reported since it began to install")
+            }
             _ if self.is_withdrawn => self.state = pending,
             "cancelled" => self.set(Failed, "the update was cancelled at the site"),
             state => self.set(pending, if update.detail.is_empty() { state } else { &update.detail }),
@@ -182,7 +186,9 @@ impl SiteProgress {
         let elapsed_ms = timing.now.0.saturating_sub(self.since_ms);
         // A device that was merged or hidden is not listed any more, and does not count.
         let mut unread = self.printers.clone();
-        unread.retain(|id, before| facts.printers.get(id).is_some_and(|read| read.is_none_or(|at| at == *before)));
+        unread.retain(|id, before| {
+            facts.printers.get(id).is_some_and(|read| read.is_none_or(|at| at == *before))
+        });
         let printers = |count: usize| counted(&(count as u64), "printer");
         let detail = match unread.len() {
             _ if facts.is_offline => "the site has gone offline since the update".to_owned(),
@@ -196,7 +202,10 @@ impl SiteProgress {
         let is_lost = |id: &String| facts.printers.get(id) == Some(&None);
         if self.printers.keys().any(is_lost) {
             self.printers.retain(|id, _| is_lost(id));
-            self.set(PrintersLost, &format!("{} offline or without a meter since the update", printers(self.printers.len())));
+            self.set(
+                PrintersLost,
+                &format!("{} offline or without a meter since the update", printers(self.printers.len())),
+            );
         } else if self.printers.is_empty() && !facts.is_offline {
             self.set(Updated, "");
         } else {
@@ -209,6 +218,9 @@ impl SiteProgress {
 impl RolloutSiteFacts {
     /// Whether a node may still roll back.
     pub(super) fn is_on_trial(&self) -> bool {
-        self.update.iter().flat_map(|update| &update.nodes).any(|node| node.state == "installing" || node.state == "trial")
+        self.update
+            .iter()
+            .flat_map(|update| &update.nodes)
+            .any(|node| node.state == "installing" || node.state == "trial")
     }
 }

@@ -83,7 +83,10 @@ impl RolloutRecord {
         let rows = sqlx::query_as(store.scoped("SELECT r.site, r.progress FROM rollout_sites r JOIN sites s ON s.key = r.site WHERE s.revoked_at_ms IS NULL"));
         let rows: Vec<(i64, String)> = rows.fetch_all(&store.read).await?;
         for (site, progress) in rows {
-            record.sites.insert(site, serde_json::from_str(&progress).map_err(|error| sqlx::Error::Decode(error.into()))?);
+            record.sites.insert(
+                site,
+                serde_json::from_str(&progress).map_err(|error| sqlx::Error::Decode(error.into()))?,
+            );
         }
         Ok(Some(record))
     }
@@ -106,9 +109,18 @@ impl RolloutRecord {
     }
 
     /// Writes what differs from `before`. False, with nothing written, if another writer came first.
-    pub(super) async fn save(&mut self, store: &AdminStore, tx: &mut Transaction<'_, Any>, before: &Self, now: Millis) -> Result<bool, AdminStoreError> {
-        let update = sqlx::query("UPDATE rollouts SET revision = revision + 1, state = $1, stopped_by = $2 WHERE number = $3 AND revision = $4");
-        let update = update.bind(word_of(&self.state)).bind(self.stopped_by).bind(self.number).bind(self.revision);
+    pub(super) async fn save(
+        &mut self,
+        store: &AdminStore,
+        tx: &mut Transaction<'_, Any>,
+        before: &Self,
+        now: Millis,
+    ) -> Result<bool, AdminStoreError> {
+        let update = sqlx::query(
+            "UPDATE rollouts SET revision = revision + 1, state = $1, stopped_by = $2 WHERE number = $3 AND revision = $4",
+        );
+        let update =
+            update.bind(word_of(&self.state)).bind(self.stopped_by).bind(self.number).bind(self.revision);
         if update.execute(&mut **tx).await?.rows_affected() == 0 {
             return Ok(false);
         }
@@ -118,7 +130,10 @@ impl RolloutRecord {
         for (site, progress) in &mut self.sites {
             if self.state == RolloutState::Cancelled && !progress.state.is_final() {
                 let is_installed = progress.state == RolloutSiteState::Observing;
-                progress.set(if is_installed { RolloutSiteState::Updated } else { RolloutSiteState::Cancelled }, "");
+                progress.set(
+                    if is_installed { RolloutSiteState::Updated } else { RolloutSiteState::Cancelled },
+                    "",
+                );
             }
             if progress.state.has_job() && progress.job.is_none() {
                 progress.job = Some(queue_update(store, tx, *site, Some(&self.version), now).await?);
@@ -135,9 +150,16 @@ impl RolloutRecord {
     }
 
     /// Keeps every site that has a job from installing on further nodes.
-    pub(super) async fn withdraw_jobs(&mut self, store: &AdminStore, tx: &mut Transaction<'_, Any>, now: Millis) -> Result<(), AdminStoreError> {
+    pub(super) async fn withdraw_jobs(
+        &mut self,
+        store: &AdminStore,
+        tx: &mut Transaction<'_, Any>,
+        now: Millis,
+    ) -> Result<(), AdminStoreError> {
         for (site, progress) in &mut self.sites {
-            if let Some(job) = progress.job.as_ref().filter(|_| progress.state.has_job() && !progress.is_withdrawn) {
+            if let Some(job) =
+                progress.job.as_ref().filter(|_| progress.state.has_job() && !progress.is_withdrawn)
+            {
                 withdraw_update(store, tx, *site, job, now).await?;
                 progress.is_withdrawn = true;
                 progress.set(progress.state, "on hold until the roll-out is resumed");

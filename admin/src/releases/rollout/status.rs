@@ -12,7 +12,14 @@ use crate::releases::rollout::progress::RolloutSiteState;
 use crate::releases::rollout::record::{RolloutRecord, RolloutState};
 use crate::store::AdminStore;
 
-pub(crate) const ROLLOUT_COLUMNS: &[Column] = &[("SITE", "site"), ("CUSTOMER", "customer"), ("VERSIONS", "versions"), ("WAVE", "wave"), ("STATE", "state"), ("DETAIL", "detail")];
+pub(crate) const ROLLOUT_COLUMNS: &[Column] = &[
+    ("SITE", "site"),
+    ("CUSTOMER", "customer"),
+    ("VERSIONS", "versions"),
+    ("WAVE", "wave"),
+    ("STATE", "state"),
+    ("DETAIL", "detail"),
+];
 
 /// The latest roll-out.
 #[serde_with::skip_serializing_none]
@@ -48,7 +55,10 @@ pub(crate) struct RolloutSiteLine {
     pub(crate) lost_devices: Vec<String>,
 }
 
-pub(crate) async fn rollout_status(store: &AdminStore, now: Millis) -> Result<RolloutStatus, AdminStoreError> {
+pub(crate) async fn rollout_status(
+    store: &AdminStore,
+    now: Millis,
+) -> Result<RolloutStatus, AdminStoreError> {
     let Some(mut record) = RolloutRecord::load(store).await? else { return Ok(RolloutStatus::default()) };
     // The site may be revoked, or outside the caller's scope.
     let mut reason = (record.stopped_by != 0).then(|| "the update failed at a site".to_owned());
@@ -56,7 +66,12 @@ pub(crate) async fn rollout_status(store: &AdminStore, now: Millis) -> Result<Ro
     for site in store.sites(now).await? {
         let Some(progress) = record.sites.remove(&site.key) else { continue };
         if site.key == record.stopped_by {
-            reason = Some(format!("{} at {}: {}", progress.state.label().0.to_lowercase(), site.name, progress.detail));
+            reason = Some(format!(
+                "{} at {}: {}",
+                progress.state.label().0.to_lowercase(),
+                site.name,
+                progress.detail
+            ));
         }
         let leader = site.version.filter(|_| site.node_versions.is_empty());
         sites.push(RolloutSiteLine {
@@ -66,7 +81,11 @@ pub(crate) async fn rollout_status(store: &AdminStore, now: Millis) -> Result<Ro
             wave: progress.wave,
             state: progress.state,
             detail: Some(progress.detail).filter(|detail| !detail.is_empty()),
-            lost_devices: progress.printers.into_keys().filter(|_| progress.state == RolloutSiteState::PrintersLost).collect(),
+            lost_devices: progress
+                .printers
+                .into_keys()
+                .filter(|_| progress.state == RolloutSiteState::PrintersLost)
+                .collect(),
         });
     }
     sites.sort_by_key(|site| (!site.state.is_failure(), site.wave.unwrap_or(u32::MAX)));

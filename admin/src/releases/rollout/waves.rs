@@ -46,7 +46,10 @@ pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn advance_rollout(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
-    let Some(before) = RolloutRecord::load(store).await?.filter(|it| it.state != RolloutState::Cancelled) else { return Ok(()) };
+    let Some(before) = RolloutRecord::load(store).await?.filter(|it| it.state != RolloutState::Cancelled)
+    else {
+        return Ok(());
+    };
     let (store, mut record) = (&store.acting_as("roll-out"), before.clone());
     let waiting = follow_sites(store, &mut record, now).await?;
     begin_due_wave(store, &mut record, &waiting, now).await?;
@@ -60,7 +63,9 @@ pub async fn advance_rollout(store: &AdminStore, now: Millis) -> Result<(), Admi
     if record.state == RolloutState::Stopped && before.state != RolloutState::Stopped {
         let why = record.sites.get(&record.stopped_by).map_or("", |site| site.state.label().0);
         tracing::warn!(version = record.version, why, "the roll-out has stopped: see the Updates page");
-        store.audit_site_in(&mut tx, record.stopped_by, "rollout.stop", &format!("{}: {why}", record.version)).await?;
+        store
+            .audit_site_in(&mut tx, record.stopped_by, "rollout.stop", &format!("{}: {why}", record.version))
+            .await?;
     } else if record.state == RolloutState::Done && before.state != RolloutState::Done {
         audit(store, &mut tx, "rollout.done", &record.version, "").await?;
     }
@@ -69,13 +74,18 @@ pub async fn advance_rollout(store: &AdminStore, now: Millis) -> Result<(), Admi
 
 /// Brings every enrolled site's progress up to date. Returns the waiting sites, smallest first. Those without printers come
 /// last, because they show little about a release.
-pub(super) async fn follow_sites(store: &AdminStore, record: &mut RolloutRecord, now: Millis) -> Result<Vec<i64>, AdminStoreError> {
+pub(super) async fn follow_sites(
+    store: &AdminStore,
+    record: &mut RolloutRecord,
+    now: Millis,
+) -> Result<Vec<i64>, AdminStoreError> {
     let sites = sqlx::query_scalar(
         "SELECT key FROM sites WHERE revoked_at_ms IS NULL AND cluster_id IS NOT NULL
          ORDER BY device_count = 0, device_count, folded",
     );
     let mut sites: Vec<i64> = sites.fetch_all(&store.read).await?;
-    let (absent, builds) = (store.absent_sites(now).await?, stored_releases(store, Some(&record.version), now).await?);
+    let (absent, builds) =
+        (store.absent_sites(now).await?, stored_releases(store, Some(&record.version), now).await?);
     let timing = RolloutTiming { now, observe_ms: uint(record.observe_ms), wait_ms: uint(record.wait_ms) };
     let mut resumable = Vec::new();
     for &site in &sites {
@@ -91,7 +101,8 @@ pub(super) async fn follow_sites(store: &AdminStore, record: &mut RolloutRecord,
             (record.state, record.stopped_by) = (RolloutState::Stopped, site);
         }
         // A new job would hide the outcome of a trial, so the site must first have reported the cancellation.
-        let is_settled = facts.is_offline || facts.update.as_ref().is_none_or(|update| update.state == "cancelled");
+        let is_settled =
+            facts.is_offline || facts.update.as_ref().is_none_or(|update| update.state == "cancelled");
         if progress.state.has_job() && progress.is_withdrawn && is_settled && !facts.is_on_trial() {
             resumable.push(site);
         }
@@ -104,7 +115,12 @@ pub(super) async fn follow_sites(store: &AdminStore, record: &mut RolloutRecord,
 }
 
 /// Begins the next wave once the one before has ended. Until a site has been updated, that is one more canary.
-pub(super) async fn begin_due_wave(store: &AdminStore, record: &mut RolloutRecord, waiting: &[i64], now: Millis) -> Result<(), AdminStoreError> {
+pub(super) async fn begin_due_wave(
+    store: &AdminStore,
+    record: &mut RolloutRecord,
+    waiting: &[i64],
+    now: Millis,
+) -> Result<(), AdminStoreError> {
     if !record.state.is_active() {
         return Ok(());
     }
@@ -115,7 +131,8 @@ pub(super) async fn begin_due_wave(store: &AdminStore, record: &mut RolloutRecor
     }
     let last = record.sites.values().filter_map(|site| site.wave).max().unwrap_or(0);
     let is_proven = record.sites.values().any(|site| site.state == RolloutSiteState::Updated);
-    let (wave, size) = if is_proven { (last + 1, usize::try_from(record.wave_size).unwrap_or(1)) } else { (0, 1) };
+    let (wave, size) =
+        if is_proven { (last + 1, usize::try_from(record.wave_size).unwrap_or(1)) } else { (0, 1) };
     for site in waiting.iter().take(size) {
         begin_site(store, record, *site, wave, now).await?;
     }
@@ -123,11 +140,19 @@ pub(super) async fn begin_due_wave(store: &AdminStore, record: &mut RolloutRecor
 }
 
 /// Puts a site into a wave, and notes the printers that it has read within a day of its latest reading.
-pub(super) async fn begin_site(store: &AdminStore, record: &mut RolloutRecord, site: i64, wave: u32, now: Millis) -> Result<(), AdminStoreError> {
+pub(super) async fn begin_site(
+    store: &AdminStore,
+    record: &mut RolloutRecord,
+    site: i64,
+    wave: u32,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
     let printers = facts::printers(store, site).await?;
-    let oldest_ms = printers.values().flatten().max().map_or(0, |latest| now.0.min(*latest).saturating_sub(DAY_MS));
+    let oldest_ms =
+        printers.values().flatten().max().map_or(0, |latest| now.0.min(*latest).saturating_sub(DAY_MS));
     let progress = record.sites.entry(site).or_default();
-    progress.printers = printers.into_iter().filter_map(|(id, at)| Some((id, at.filter(|at| *at >= oldest_ms)?))).collect();
+    progress.printers =
+        printers.into_iter().filter_map(|(id, at)| Some((id, at.filter(|at| *at >= oldest_ms)?))).collect();
     progress.wave = Some(wave);
     progress.begin(now);
     Ok(())

@@ -21,9 +21,12 @@ fn no_key() -> ActionError {
 impl AccountCipher {
     pub(crate) fn of(store: &AdminStore) -> Result<Self, ActionError> {
         // `AdminCa::open` would create a missing file.
-        let authority = store.dir.join(CA_FILE).exists().then(|| AdminCa::open(&store.dir, clock::now()).ok());
+        let authority =
+            store.dir.join(CA_FILE).exists().then(|| AdminCa::open(&store.dir, clock::now()).ok());
         let secret = authority.flatten().ok_or_else(no_key)?.derive_secret("quire account key");
-        Ok(AccountCipher(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &secret).map_err(|_| no_key())?)))
+        Ok(AccountCipher(LessSafeKey::new(
+            UnboundKey::new(&CHACHA20_POLY1305, &secret).map_err(|_| no_key())?,
+        )))
     }
 
     /// The result can be decrypted only with the same `context`.

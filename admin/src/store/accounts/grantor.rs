@@ -59,13 +59,20 @@ pub(super) async fn end_lapsed_grants(tx: &mut Transaction<'_, Any>) -> Result<(
 }
 
 /// Ends what was handed out for a site while it belonged to its previous customer.
-pub(crate) async fn end_grants_of_moved_site(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), AdminStoreError> {
+pub(crate) async fn end_grants_of_moved_site(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+) -> Result<(), AdminStoreError> {
     expire(tx, METER_LINKS, &format!("site = {site}")).await?;
     expire(tx, SITE_CODES, &format!("key = {site}")).await
 }
 
 /// The expiry is set a minute back, because the clocks of several servers differ.
-async fn expire(tx: &mut Transaction<'_, Any>, (table, expiry): (&str, &str), condition: &str) -> Result<(), AdminStoreError> {
+async fn expire(
+    tx: &mut Transaction<'_, Any>,
+    (table, expiry): (&str, &str),
+    condition: &str,
+) -> Result<(), AdminStoreError> {
     let update = format!("UPDATE {table} SET {expiry} = $1 WHERE {expiry} > $1 AND {condition}");
     sqlx::query(AssertSqlSafe(update)).bind(int(clock::now().0)? - 60_000).execute(&mut **tx).await?;
     Ok(())
@@ -85,7 +92,11 @@ impl AdminStore {
     }
 
     /// Makes a site's new one-time code depend on this handle's account.
-    pub(crate) async fn record_code_grantor(&self, tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+    pub(crate) async fn record_code_grantor(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        site: i64,
+    ) -> Result<(), sqlx::Error> {
         let update = sqlx::query("UPDATE sites SET code_made_by = $1 WHERE key = $2");
         update.bind(self.grantor()).bind(site).execute(&mut **tx).await.map(drop)
     }

@@ -35,7 +35,8 @@ impl ProviderIdentity {
     fn require_role(&self) -> Result<(), ActionError> {
         match self.role {
             ClaimedRole::Missing => Err(ActionError::Forbidden(
-                "your company account has no role for Quire: ask your admin to assign one at the provider".to_owned(),
+                "your company account has no role for Quire: ask your admin to assign one at the provider"
+                    .to_owned(),
             )),
             _ => Ok(()),
         }
@@ -44,9 +45,18 @@ impl ProviderIdentity {
 
 impl AdminStore {
     /// The user who logs in: the one with this identity, else an invited one, else a new one if `adds_users`.
-    pub(crate) async fn user_of_identity(&self, identity: &ProviderIdentity, adds_users: bool, now: Millis) -> Result<UserLine, ActionError> {
-        let known = sqlx::query_scalar::<_, String>("SELECT email FROM users WHERE sso_issuer = $1 AND sso_subject = $2");
-        if let Some(email) = known.bind(&identity.issuer).bind(&identity.subject).fetch_optional(&self.read).await? {
+    pub(crate) async fn user_of_identity(
+        &self,
+        identity: &ProviderIdentity,
+        adds_users: bool,
+        now: Millis,
+    ) -> Result<UserLine, ActionError> {
+        let known = sqlx::query_scalar::<_, String>(
+            "SELECT email FROM users WHERE sso_issuer = $1 AND sso_subject = $2",
+        );
+        if let Some(email) =
+            known.bind(&identity.issuer).bind(&identity.subject).fetch_optional(&self.read).await?
+        {
             return self.apply_claimed_role(&email, identity).await;
         }
         identity.require_role()?;
@@ -62,7 +72,10 @@ impl AdminStore {
         let mut tx = self.begin_account_change().await?;
         match (existing, identity.role) {
             (Some(user), _) if user.state == "invited" && identity.is_email_verified => {
-                let invitation = format!("SELECT 1 FROM password_links WHERE owner = $1 AND expires_at_ms > $2 AND NOT {}", lapsed_link_sql());
+                let invitation = format!(
+                    "SELECT 1 FROM password_links WHERE owner = $1 AND expires_at_ms > $2 AND NOT {}",
+                    lapsed_link_sql()
+                );
                 let invitation = sqlx::query(AssertSqlSafe(invitation)).bind(user.key).bind(int(now.0)?);
                 invitation.fetch_optional(&mut *tx).await?.ok_or_else(not_connected)?;
                 self.connect_in(&mut tx, &user, identity).await?;
@@ -81,7 +94,12 @@ impl AdminStore {
     }
 
     /// Spends an invitation or reset link to connect its user. Like a new password, that leaves two-step login on.
-    pub(crate) async fn connect_by_link(&self, code: &str, identity: &ProviderIdentity, now: Millis) -> Result<UserLine, ActionError> {
+    pub(crate) async fn connect_by_link(
+        &self,
+        code: &str,
+        identity: &ProviderIdentity,
+        now: Millis,
+    ) -> Result<UserLine, ActionError> {
         let first_admin = || ActionError::Conflict("the first admin needs a password".to_owned());
         let user = self.link_owner(code, now).await?.ok_or_else(first_admin)?;
         let mut tx = self.begin_account_change().await?;
@@ -92,7 +110,11 @@ impl AdminStore {
     }
 
     /// Connects a user who is logged in. Two-step login ends with the password, and is then the provider's task.
-    pub(crate) async fn connect_own_account(&self, user: &UserLine, identity: &ProviderIdentity) -> Result<UserLine, ActionError> {
+    pub(crate) async fn connect_own_account(
+        &self,
+        user: &UserLine,
+        identity: &ProviderIdentity,
+    ) -> Result<UserLine, ActionError> {
         let mut tx = self.begin_account_change().await?;
         let keeps_password = self.connect_in(&mut tx, user, identity).await?;
         if user.totp && !keeps_password {
@@ -104,12 +126,20 @@ impl AdminStore {
 
     /// Makes the identity the user's only credential, so that the provider can lock the user out. Returns true for the last
     /// admin with a password, who keeps it.
-    async fn connect_in(&self, tx: &mut Transaction<'_, Any>, user: &UserLine, identity: &ProviderIdentity) -> Result<bool, ActionError> {
+    async fn connect_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        user: &UserLine,
+        identity: &ProviderIdentity,
+    ) -> Result<bool, ActionError> {
         identity.require_role()?;
         put_identity(tx, user.key, identity).await?;
         let keeps_password = user.is_local_admin() && count_admins(tx).await? <= 1;
         if !keeps_password {
-            sqlx::query("UPDATE users SET password_hash = NULL WHERE key = $1").bind(user.key).execute(&mut **tx).await?;
+            sqlx::query("UPDATE users SET password_hash = NULL WHERE key = $1")
+                .bind(user.key)
+                .execute(&mut **tx)
+                .await?;
         }
         user.end_sessions_and_links(tx).await?;
         self.acting_as(&user.email).audit_user_in(tx, user, "user.sso-connect", &identity.issuer).await?;
@@ -117,7 +147,11 @@ impl AdminStore {
     }
 
     /// Stores the role of the claim. A user without one becomes a viewer, which ends the user's grants, and is logged out.
-    async fn apply_claimed_role(&self, email: &str, identity: &ProviderIdentity) -> Result<UserLine, ActionError> {
+    async fn apply_claimed_role(
+        &self,
+        email: &str,
+        identity: &ProviderIdentity,
+    ) -> Result<UserLine, ActionError> {
         let user = self.user(email).await?;
         let role = match identity.role {
             ClaimedRole::NotUsed => return Ok(user),
@@ -143,7 +177,11 @@ impl AdminStore {
 /// The audit log's name for changes that follow from a claim.
 const PROVIDER_ACTOR: &str = "single sign-on";
 
-async fn put_identity(tx: &mut Transaction<'_, Any>, user: i64, identity: &ProviderIdentity) -> Result<(), ActionError> {
+async fn put_identity(
+    tx: &mut Transaction<'_, Any>,
+    user: i64,
+    identity: &ProviderIdentity,
+) -> Result<(), ActionError> {
     let taken = "this company account belongs to another user already".to_owned();
     let update = sqlx::query("UPDATE users SET sso_issuer = $1, sso_subject = $2 WHERE key = $3");
     let update = update.bind(&identity.issuer).bind(&identity.subject).bind(user);

@@ -29,7 +29,8 @@ pub(crate) struct PasswordLink {
 
 fn invalid_link() -> ActionError {
     ActionError::NotFound(
-        "this link was used already or has expired, or it was cancelled: ask your admin for a new one".to_owned(),
+        "this link was used already or has expired, or it was cancelled: ask your admin for a new one"
+            .to_owned(),
     )
 }
 
@@ -43,8 +44,9 @@ async fn insert_link(
     let code = secret::random_word(32).map_err(AdminStoreError::Random)?;
     let earlier = sqlx::query("DELETE FROM password_links WHERE coalesce(owner, 0) = $1");
     earlier.bind(owner.unwrap_or(0)).execute(&mut **tx).await?;
-    let link =
-        sqlx::query("INSERT INTO password_links (secret_sha256, owner, expires_at_ms, made_by) VALUES ($1, $2, $3, $4)");
+    let link = sqlx::query(
+        "INSERT INTO password_links (secret_sha256, owner, expires_at_ms, made_by) VALUES ($1, $2, $3, $4)",
+    );
     link.bind(secret::sha256(code.as_bytes()))
         .bind(owner)
         .bind(int(expires_at.0)?)
@@ -101,7 +103,10 @@ impl AdminStore {
     ) -> Result<PasswordLink, ActionError> {
         self.refuse_own_credentials(user)?;
         if user.is_disabled() {
-            return Err(ActionError::Conflict(format!("the user {} is disabled: enable the user first", user.email)));
+            return Err(ActionError::Conflict(format!(
+                "the user {} is disabled: enable the user first",
+                user.email
+            )));
         }
         let (action, ttl_ms) = match user.state {
             "invited" => ("user.invite", INVITATION_TTL_MS),
@@ -150,7 +155,8 @@ impl AdminStore {
         match &owner {
             Some(user) => {
                 // The password replaces the company account, which may be the credential that was lost.
-                let disconnect = sqlx::query("UPDATE users SET sso_issuer = NULL, sso_subject = NULL WHERE key = $1");
+                let disconnect =
+                    sqlx::query("UPDATE users SET sso_issuer = NULL, sso_subject = NULL WHERE key = $1");
                 disconnect.bind(user.key).execute(&mut *tx).await?;
                 store.set_password_in(&mut tx, user, &password, "").await?;
             }

@@ -71,7 +71,12 @@ fn hash_password(password: &str, salt: &[u8], params: Params) -> argon2::passwor
     let mut memory = Vec::with_capacity(RESERVED_BLOCKS);
     memory.resize(params.block_count(), Block::default());
     let (encoded, mut output) = (ParamsString::try_from(&params)?, [0; Params::DEFAULT_OUTPUT_LEN]);
-    Argon2::new(algorithm, version, params).hash_password_into_with_memory(password.as_bytes(), salt, &mut output, memory)?;
+    Argon2::new(algorithm, version, params).hash_password_into_with_memory(
+        password.as_bytes(),
+        salt,
+        &mut output,
+        memory,
+    )?;
     Ok(PasswordHash {
         algorithm: algorithm.ident(),
         version: Some(version.into()),

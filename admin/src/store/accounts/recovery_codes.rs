@@ -13,11 +13,18 @@ const CODES_PER_USER: usize = 10;
 const CODE_CHARS: usize = 20;
 
 pub(super) async fn delete_codes(tx: &mut Transaction<'_, Any>, user: &UserLine) -> Result<(), sqlx::Error> {
-    sqlx::query("DELETE FROM recovery_codes WHERE owner = $1").bind(user.key).execute(&mut **tx).await.map(drop)
+    sqlx::query("DELETE FROM recovery_codes WHERE owner = $1")
+        .bind(user.key)
+        .execute(&mut **tx)
+        .await
+        .map(drop)
 }
 
 /// Replaces a user's codes, and returns the new ones.
-pub(super) async fn replace_codes(tx: &mut Transaction<'_, Any>, user: &UserLine) -> Result<Vec<String>, AdminStoreError> {
+pub(super) async fn replace_codes(
+    tx: &mut Transaction<'_, Any>,
+    user: &UserLine,
+) -> Result<Vec<String>, AdminStoreError> {
     delete_codes(tx, user).await?;
     let mut codes = Vec::new();
     for _ in 0..CODES_PER_USER {
@@ -48,7 +55,11 @@ impl AdminStore {
     }
 
     /// Whether `code` was one of the user's unused codes.
-    pub(crate) async fn spend_recovery_code(&self, user: &UserLine, code: &str) -> Result<bool, AdminStoreError> {
+    pub(crate) async fn spend_recovery_code(
+        &self,
+        user: &UserLine,
+        code: &str,
+    ) -> Result<bool, AdminStoreError> {
         let mut tx = self.begin().await?;
         let delete = sqlx::query("DELETE FROM recovery_codes WHERE owner = $1 AND code_sha256 = $2");
         let delete = delete.bind(user.key).bind(secret::sha256(secret::ungrouped(code).as_bytes()));

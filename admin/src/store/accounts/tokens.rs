@@ -224,7 +224,8 @@ impl AdminStore {
         let update = sqlx::query("UPDATE api_tokens SET owner = $1 WHERE id = $2");
         update.bind(self.account.user).bind(&token.id).execute(&mut *tx).await?;
         let (target, concerns) = (&token.label(), &token.granted.scope());
-        self.audit_in(&mut tx, AuditEvent { action: "token.take-over", target, detail: "", concerns }).await?;
+        self.audit_in(&mut tx, AuditEvent { action: "token.take-over", target, detail: "", concerns })
+            .await?;
         tx.commit().await?;
         self.api_token(id, now).await
     }
@@ -237,14 +238,14 @@ impl AdminStore {
     ) -> Result<Option<Principal>, AdminStoreError> {
         let Some(secret) = BearerSecret::parse(PREFIX, text) else { return Ok(None) };
         let token = self.find_tokens(Some(&secret.id), now).await?.pop();
-        Ok(token.filter(|token| secret.matches(&token.secret_sha256) && !token.expired && !token.suspended).map(|token| {
-            Principal {
+        Ok(token
+            .filter(|token| secret.matches(&token.secret_sha256) && !token.expired && !token.suspended)
+            .map(|token| Principal {
                 name: token.label(),
                 role: if token.read_only { AdminRole::Viewer } else { token.role },
                 scope: token.granted.scope(),
                 account: ActingAccount { user: token.owner_key, token: Some(token.id) },
                 session: None,
-            }
-        }))
+            }))
     }
 }

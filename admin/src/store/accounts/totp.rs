@@ -63,7 +63,10 @@ impl AdminStore {
             DatabaseKind::Postgres => self.write.execute("VACUUM FULL users").await.map(|_| true),
         };
         if !matches!(erased, Ok(true)) {
-            tracing::warn!(?erased, "unencrypted TOTP secrets may remain in unused parts of the database's files");
+            tracing::warn!(
+                ?erased,
+                "unencrypted TOTP secrets may remain in unused parts of the database's files"
+            );
         }
         Ok(())
     }
@@ -90,7 +93,11 @@ impl AdminStore {
     }
 
     /// The secret that waits for its confirmation.
-    pub(crate) async fn pending_totp(&self, user: &UserLine, session: &str) -> Result<Option<TotpEnrollment>, ActionError> {
+    pub(crate) async fn pending_totp(
+        &self,
+        user: &UserLine,
+        session: &str,
+    ) -> Result<Option<TotpEnrollment>, ActionError> {
         Ok(self.pending_secret(user, session).await?.map(|secret| {
             let key = data_encoding::BASE32_NOPAD.encode(&secret);
             let url =
@@ -100,7 +107,13 @@ impl AdminStore {
     }
 
     /// Activates the pending secret if `code` shows that the user's app has it. Returns the new recovery codes.
-    pub(crate) async fn confirm_totp(&self, user: &UserLine, session: &str, code: &str, now: Millis) -> Result<Vec<String>, ActionError> {
+    pub(crate) async fn confirm_totp(
+        &self,
+        user: &UserLine,
+        session: &str,
+        code: &str,
+        now: Millis,
+    ) -> Result<Vec<String>, ActionError> {
         let wrong = "this code is not right: enter the current one, and check the clock of your phone";
         let secret = self.pending_secret(user, session).await?.unwrap_or_default();
         let step =
@@ -116,10 +129,17 @@ impl AdminStore {
     }
 
     /// Whether `code` is valid now and was not used before.
-    pub(crate) async fn accept_totp(&self, user: &UserLine, code: &str, now: Millis) -> Result<bool, ActionError> {
+    pub(crate) async fn accept_totp(
+        &self,
+        user: &UserLine,
+        code: &str,
+        now: Millis,
+    ) -> Result<bool, ActionError> {
         let Some(stored) = self.totp_secrets(user).await?.0 else { return Ok(false) };
         let Some(secret) = AccountCipher::of(self)?.decrypt(&active_context(user.key), &stored) else {
-            tracing::warn!("a TOTP secret was not encrypted with this ca.pem: its user needs a recovery code");
+            tracing::warn!(
+                "a TOTP secret was not encrypted with this ca.pem: its user needs a recovery code"
+            );
             return Ok(false);
         };
         let Some(step) = matching_step(secret, code, now) else { return Ok(false) };
@@ -140,7 +160,11 @@ impl AdminStore {
         Ok(tx.commit().await?)
     }
 
-    pub(super) async fn remove_totp_in(&self, tx: &mut Transaction<'_, Any>, user: &UserLine) -> Result<(), AdminStoreError> {
+    pub(super) async fn remove_totp_in(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+        user: &UserLine,
+    ) -> Result<(), AdminStoreError> {
         let update = sqlx::query("UPDATE users SET totp_secret = NULL, totp_pending = NULL WHERE key = $1");
         update.bind(user.key).execute(&mut **tx).await?;
         delete_codes(tx, user).await?;

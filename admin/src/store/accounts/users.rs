@@ -58,11 +58,18 @@ impl UserLine {
 
     /// Whether [`COUNT_ADMINS_SQL`] counts this user.
     pub(super) fn is_local_admin(&self) -> bool {
-        self.role == AdminRole::Admin && self.granted.all_customers && self.password.is_some() && !self.is_disabled()
+        self.role == AdminRole::Admin
+            && self.granted.all_customers
+            && self.password.is_some()
+            && !self.is_disabled()
     }
 
-    pub(super) async fn end_sessions_and_links(&self, tx: &mut Transaction<'_, Any>) -> Result<(), sqlx::Error> {
-        for delete in ["DELETE FROM sessions WHERE owner = $1", "DELETE FROM password_links WHERE owner = $1"] {
+    pub(super) async fn end_sessions_and_links(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+    ) -> Result<(), sqlx::Error> {
+        for delete in ["DELETE FROM sessions WHERE owner = $1", "DELETE FROM password_links WHERE owner = $1"]
+        {
             sqlx::query(delete).bind(self.key).execute(&mut **tx).await?;
         }
         Ok(())
@@ -258,7 +265,12 @@ impl AdminStore {
     }
 
     /// Disables a user, which ends the user's sessions and grants, or enables one again with the same credentials.
-    pub(crate) async fn set_user_disabled(&self, email: &str, disabled: bool, now: Millis) -> Result<UserLine, ActionError> {
+    pub(crate) async fn set_user_disabled(
+        &self,
+        email: &str,
+        disabled: bool,
+        now: Millis,
+    ) -> Result<UserLine, ActionError> {
         let user = self.user(email).await?;
         if user.is_disabled() == disabled {
             return Ok(user);

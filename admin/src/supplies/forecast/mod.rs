@@ -9,9 +9,11 @@
 
 mod workload;
 
-use quire_coordinator::metering::levels::{CleanSample, LOW_LEVEL};
 use crate::supplies::forecast::workload::{WeeklyWork, WorkPoint, days};
-pub use quire_coordinator::metering::levels::{CleanLevels, LevelSample, SMALLEST_REPLACEMENT, UsedCartridge};
+pub use quire_coordinator::metering::levels::{
+    CleanLevels, LevelSample, SMALLEST_REPLACEMENT, UsedCartridge,
+};
+use quire_coordinator::metering::levels::{CleanSample, LOW_LEVEL};
 
 /// Milliseconds in a day.
 pub const DAY_MS: u64 = 86_400_000;

@@ -33,7 +33,14 @@ async fn is_stored(dir: &Path, secret: &[u8]) -> bool {
         secrets.fetch_all(&mut database::connect(dir).await).await.unwrap()
     } else {
         // Closing one of the files in this process would release the server's locks on it.
-        vec![std::process::Command::new("cat").current_dir(dir).args(["admin.db", "admin.db-wal"]).output().unwrap().stdout]
+        vec![
+            std::process::Command::new("cat")
+                .current_dir(dir)
+                .args(["admin.db", "admin.db-wal"])
+                .output()
+                .unwrap()
+                .stdout,
+        ]
     };
     stored.iter().any(|bytes| bytes.windows(secret.len()).any(|part| part == secret))
 }
@@ -41,7 +48,8 @@ async fn is_stored(dir: &Path, secret: &[u8]) -> bool {
 async fn run_command(dir: &Path, verb: &str, file: &Path) {
     let url = database::url_for(dir).await.map(|_| ("QUIRE_DATABASE", database::url(dir)));
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quire-admin"));
-    let output = command.env_clear().envs(url).arg("--data-dir").arg(dir).arg(verb).arg(file).output().await.unwrap();
+    let output =
+        command.env_clear().envs(url).arg("--data-dir").arg(dir).arg(verb).arg(file).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -55,7 +63,8 @@ async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() 
     };
     database::execute(dir.path(), as_released).await;
     admin.add_user("bob@example.com", AdminRole::Viewer, &[]).await;
-    let show_reset = post_to(&ann.expect(200, "POST /api/v1/users/bob@example.com/link", "").await).replace("POST", "GET");
+    let show_reset =
+        post_to(&ann.expect(200, "POST /api/v1/users/bob@example.com/link", "").await).replace("POST", "GET");
     admin.stop().await;
     assert!(is_stored(dir.path(), SECRET).await);
     let admin = AdminFixture::start(dir.path()).await;
@@ -71,7 +80,10 @@ async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() 
     let anonymous = ConsoleClient::new(&admin);
     anonymous.expect(200, "POST /login", &login_with("")).await;
     anonymous.expect(303, "POST /login", &login_with(&totp_code(SECRET))).await;
-    eventually("the reset link to end", async || (anonymous.send(&show_reset, "").await.status == 404).then_some(())).await;
+    eventually("the reset link to end", async || {
+        (anonymous.send(&show_reset, "").await.status == 404).then_some(())
+    })
+    .await;
     admin.stop().await;
 }
 
@@ -80,7 +92,9 @@ async fn recovery_codes_work_once_and_own_credentials_need_the_password() {
     let (dir, admin, ann) = start_with_ann().await;
     let (anonymous, password) = (ConsoleClient::new(&admin), format!("current={PASSWORD}"));
     let other_session = anonymous.log_in("ann@example.com").await;
-    let shown = |page: String| between(&page, "spellcheck=\"false\">", "</textarea>").lines().map(str::to_owned).collect::<Vec<_>>();
+    let shown = |page: String| {
+        between(&page, "spellcheck=\"false\">", "</textarea>").lines().map(str::to_owned).collect::<Vec<_>>()
+    };
     ann.expect(303, "POST /account/totp/begin", &password).await;
     other_session.expect(303, "GET /account/totp", "").await;
     let key = shown(ann.send("GET /account/totp", "").await.text).remove(0);
@@ -91,9 +105,16 @@ async fn recovery_codes_work_once_and_own_credentials_need_the_password() {
 
     anonymous.expect(303, "POST /login", &login_with(&codes[0].to_uppercase())).await;
     anonymous.expect(403, "POST /login", &login_with(&codes[0])).await;
-    let token = ann.expect(201, "POST /api/v1/tokens", r#"{"name": "own", "role": "admin", "all_customers": true}"#).await;
+    let token = ann
+        .expect(201, "POST /api/v1/tokens", r#"{"name": "own", "role": "admin", "all_customers": true}"#)
+        .await;
     for client in [&other_session, &anonymous.with_token(token["token"].as_str().unwrap())] {
-        for line in ["POST /users/ME/link", "POST /users/ME/remove-totp", "POST /api/v1/users/ME/link", "DELETE /api/v1/users/ME/totp"] {
+        for line in [
+            "POST /users/ME/link",
+            "POST /users/ME/remove-totp",
+            "POST /api/v1/users/ME/link",
+            "DELETE /api/v1/users/ME/totp",
+        ] {
             client.expect(403, &line.replace("ME", "ANN@example.com"), "").await;
         }
     }
@@ -137,7 +158,8 @@ async fn a_disabled_user_has_no_access_and_is_listed_if_a_restore_enables_the_us
 #[tokio::test]
 async fn links_are_mailed_where_there_is_a_relay() {
     let ((_dir, admin, ann), relay) = (start_with_ann().await, MockRelay::start().await);
-    let (anonymous, choose) = (ConsoleClient::new(&admin), format!("password={PASSWORD}&repeated={PASSWORD}"));
+    let (anonymous, choose) =
+        (ConsoleClient::new(&admin), format!("password={PASSWORD}&repeated={PASSWORD}"));
     let invitation = |email| json!({ "email": email, "role": "viewer", "all_customers": true }).to_string();
     assert_eq!(ann.expect(201, "POST /api/v1/users", &invitation("bob@example.com")).await["mailed"], false);
     ann.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
@@ -145,7 +167,10 @@ async fn links_are_mailed_where_there_is_a_relay() {
         let link = ann.expect(200, "POST /api/v1/users/bob@example.com/link", "").await;
         let mail = relay.mails.all().pop().unwrap();
         assert_eq!((&link["mailed"], &mail.recipients), (&json!(true), &vec!["bob@example.com".to_owned()]));
-        assert!(mail.text().contains(subject) && mail.text().contains(link["link"].as_str().unwrap()), "{mail:?}");
+        assert!(
+            mail.text().contains(subject) && mail.text().contains(link["link"].as_str().unwrap()),
+            "{mail:?}"
+        );
         anonymous.expect(303, &post_to(&link), &choose).await;
     }
     let link = ann.expect(201, "POST /api/v1/users", &invitation("unknown@example.com")).await;

@@ -16,7 +16,8 @@ async fn root_of(admin: &AdminFixture) -> ConsoleClient {
 }
 
 async fn assert_cancelled(admin: &AdminFixture, string: &Value) {
-    let refused = MockSiteCluster::new(8, 1).try_enroll(admin, string["code"].as_str().unwrap()).await.unwrap_err();
+    let refused =
+        MockSiteCluster::new(8, 1).try_enroll(admin, string["code"].as_str().unwrap()).await.unwrap_err();
     assert!(refused.message().contains("was cancelled"), "{refused}");
 }
 
@@ -29,7 +30,10 @@ async fn a_move_ends_the_connection_string_waiting_jobs_and_open_pages() {
     // Whoever made the string, the first customer has it.
     let string = root.expect(200, "POST /api/v1/sites/acme-berlin/code", "").await;
     let sweep = r#"{"site": "acme-berlin", "kind": "sweep"}"#;
-    let (lapsed, kept) = (ann.expect(202, "POST /api/v1/jobs", sweep).await, root.expect(202, "POST /api/v1/jobs", sweep).await);
+    let (lapsed, kept) = (
+        ann.expect(202, "POST /api/v1/jobs", sweep).await,
+        root.expect(202, "POST /api/v1/jobs", sweep).await,
+    );
     let page = ann.send("GET /sites/acme-berlin/manage", "").await.text;
     let check = format!("GET {}", between(&page, "data-access=\"", "\"").replace("&#38;", "&"));
     ann.expect(204, &check, "").await;
@@ -57,7 +61,12 @@ async fn what_an_admin_handed_out_ends_with_each_loss_of_rights() {
     admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
     let order = r#"{"name": "ci", "role": "admin", "all_customers": true}"#;
     let holder = |token: &Value| anonymous.with_token(token["token"].as_str().unwrap());
-    let losses = [("PATCH", r#"{"role": "operator"}"#), ("PATCH", r#"{"customers": ["Other"]}"#), ("PATCH", r#"{"disabled": true}"#), ("DELETE", "")];
+    let losses = [
+        ("PATCH", r#"{"role": "operator"}"#),
+        ("PATCH", r#"{"customers": ["Other"]}"#),
+        ("PATCH", r#"{"disabled": true}"#),
+        ("DELETE", ""),
+    ];
     for (method, loss) in losses {
         let ann = anonymous.log_in("ann@example.com").await;
         let token = holder(&ann.expect(201, "POST /api/v1/tokens", order).await);
@@ -72,7 +81,8 @@ async fn what_an_admin_handed_out_ends_with_each_loss_of_rights() {
         for suspended in [&token, &holder(&derived)] {
             suspended.expect(401, "GET /api/v1/sites", "").await;
         }
-        root.expect(200, &format!("POST /api/v1/tokens/{}/take-over", derived["id"].as_str().unwrap()), "").await;
+        root.expect(200, &format!("POST /api/v1/tokens/{}/take-over", derived["id"].as_str().unwrap()), "")
+            .await;
         holder(&derived).expect(200, "GET /api/v1/sites", "").await;
 
         if method == "DELETE" {
@@ -93,10 +103,13 @@ async fn grants_outlast_other_changes_but_not_their_token() {
     let (root, anonymous) = (root_of(&admin).await, ConsoleClient::new(&admin));
     admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
     let ann = anonymous.log_in("ann@example.com").await;
-    let token = ann.expect(201, "POST /api/v1/tokens", r#"{"name": "ci", "role": "admin", "customers": ["Default"]}"#).await;
+    let token = ann
+        .expect(201, "POST /api/v1/tokens", r#"{"name": "ci", "role": "admin", "customers": ["Default"]}"#)
+        .await;
     let token = anonymous.with_token(token["token"].as_str().unwrap());
     let invitation = r#"{"email": "bob@example.com", "role": "viewer", "customers": ["Default"]}"#;
-    let show_link = post_to(&token.expect(201, "POST /api/v1/users", invitation).await).replace("POST", "GET");
+    let show_link =
+        post_to(&token.expect(201, "POST /api/v1/users", invitation).await).replace("POST", "GET");
     let string = ann.expect(200, "POST /api/v1/sites/acme-berlin/code", "").await;
     root.expect(200, "PATCH /api/v1/users/ann@example.com", r#"{"customers": ["Default"]}"#).await;
     root.expect(200, "PATCH /api/v1/sites/acme-berlin", r#"{"site": "Berlin"}"#).await;

@@ -19,7 +19,8 @@ const SECRET: &str = "client~secret";
 
 fn new_key() -> EcdsaKeyPair {
     let random = SystemRandom::new();
-    EcdsaKeyPair::from_pkcs8(&ES256, EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap().as_ref(), &random).unwrap()
+    EcdsaKeyPair::from_pkcs8(&ES256, EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap().as_ref(), &random)
+        .unwrap()
 }
 
 fn merged(mut base: Value, more: &Value) -> String {
@@ -31,9 +32,15 @@ fn merged(mut base: Value, more: &Value) -> String {
 async fn exchange(Form(form): Form<HashMap<String, String>>) -> (StatusCode, Json<Value>) {
     if form["client_secret"] != SECRET {
         let why = format!("{} is wrong", form["client_secret"]);
-        return (StatusCode::UNAUTHORIZED, Json(json!({ "error": "invalid_client", "error_description": why })));
+        return (
+            StatusCode::UNAUTHORIZED,
+            Json(json!({ "error": "invalid_client", "error_description": why })),
+        );
     }
-    (StatusCode::OK, Json(json!({ "access_token": "unused", "token_type": "Bearer", "id_token": form["code"] })))
+    (
+        StatusCode::OK,
+        Json(json!({ "access_token": "unused", "token_type": "Bearer", "id_token": form["code"] })),
+    )
 }
 
 /// A provider, and a Web Admin whose only user is the admin Ann.
@@ -75,25 +82,40 @@ impl SsoWorld {
     }
 
     async fn configure(&self, status: u16, settings: &Value) -> Value {
-        let body = merged(json!({ "issuer": self.issuer, "client_id": "quire", "client_secret": SECRET }), settings);
+        let body =
+            merged(json!({ "issuer": self.issuer, "client_id": "quire", "client_secret": SECRET }), settings);
         self.root.expect(status, "PUT /api/v1/sso", &body).await
     }
 
     /// The request with which the browser returns from the provider.
     fn callback(&self, begun: &ConsoleReply, claims: &Value) -> String {
-        let url = reqwest::Url::parse(begun.headers["refresh"].to_str().unwrap().strip_prefix("0; url=").unwrap()).unwrap();
+        let url =
+            reqwest::Url::parse(begun.headers["refresh"].to_str().unwrap().strip_prefix("0; url=").unwrap())
+                .unwrap();
         let (asked, seconds): (HashMap<_, _>, _) = (url.query_pairs().collect(), now().0 / 1000);
         let usual = json!({ "iss": self.issuer, "aud": "quire", "iat": seconds, "exp": seconds + 600, "nonce": asked["nonce"] });
-        let signed = [r#"{"alg":"ES256"}"#, &merged(usual, claims)].map(|part| BASE64URL_NOPAD.encode(part.as_bytes())).join(".");
-        let signature = BASE64URL_NOPAD.encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap().as_ref());
+        let signed = [r#"{"alg":"ES256"}"#, &merged(usual, claims)]
+            .map(|part| BASE64URL_NOPAD.encode(part.as_bytes()))
+            .join(".");
+        let signature =
+            BASE64URL_NOPAD.encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap().as_ref());
         format!("GET /login/sso/callback?state={}&code={signed}.{signature}", asked["state"])
     }
 
     /// Sends a form, and returns from the provider. Gives the new session, or the page of the refusal.
-    async fn through(&self, client: &ConsoleClient, (line, body): (&str, &str), claims: Value) -> Result<ConsoleClient, String> {
+    async fn through(
+        &self,
+        client: &ConsoleClient,
+        (line, body): (&str, &str),
+        claims: Value,
+    ) -> Result<ConsoleClient, String> {
         let begun = client.send(line, body).await;
         let reply = client.with("cookie", &begun.cookies()).send(&self.callback(&begun, &claims), "").await;
-        if reply.cookies().contains("quire_admin=qs_") { Ok(self.anonymous.with("cookie", &reply.cookies())) } else { Err(reply.text) }
+        if reply.cookies().contains("quire_admin=qs_") {
+            Ok(self.anonymous.with("cookie", &reply.cookies()))
+        } else {
+            Err(reply.text)
+        }
     }
 
     async fn log_in(&self, claims: Value) -> Result<ConsoleClient, String> {
@@ -118,14 +140,24 @@ async fn name_and_role(client: &ConsoleClient) -> Value {
 
 #[tokio::test]
 async fn the_role_follows_the_claim_and_the_user_the_subject() {
-    let world = SsoWorld::new(json!({ "role_claim": "roles", "admin_value": "Quire.Admin", "add_users": true })).await;
-    world.assert_refused(json!({ "sub": "1", "email": "bob@example.com", "roles": ["admin"] }), "has no role").await;
-    let claims = json!({ "sub": "1", "preferred_username": "bob@example.com", "roles": ["viewer", "Quire.Admin"] });
+    let world =
+        SsoWorld::new(json!({ "role_claim": "roles", "admin_value": "Quire.Admin", "add_users": true }))
+            .await;
+    world
+        .assert_refused(json!({ "sub": "1", "email": "bob@example.com", "roles": ["admin"] }), "has no role")
+        .await;
+    let claims =
+        json!({ "sub": "1", "preferred_username": "bob@example.com", "roles": ["viewer", "Quire.Admin"] });
     let bob = world.log_in(claims.clone()).await.unwrap();
     assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "admin"]));
     bob.expect(409, "DELETE /api/v1/users/ann@example.com", "").await;
     for email in ["ann@example.com", "bob@example.com"] {
-        world.assert_refused(json!({ "sub": "2", "email": email, "email_verified": true, "roles": "viewer" }), "not connected").await;
+        world
+            .assert_refused(
+                json!({ "sub": "2", "email": email, "email_verified": true, "roles": "viewer" }),
+                "not connected",
+            )
+            .await;
     }
     world.log_in(json!({ "sub": "1", "email": "ann@example.com", "roles": "operator" })).await.unwrap();
     assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "operator"]));
@@ -139,7 +171,8 @@ async fn the_role_follows_the_claim_and_the_user_the_subject() {
 #[tokio::test]
 async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     let world = SsoWorld::new(json!({})).await;
-    let (anonymous, bob) = (&world.anonymous, json!({ "sub": "1", "email": "Bob@example.com", "email_verified": true }));
+    let (anonymous, bob) =
+        (&world.anonymous, json!({ "sub": "1", "email": "Bob@example.com", "email_verified": true }));
     world.assert_refused(bob.clone(), "not connected").await;
     world.invite("bob@example.com").await;
     world.assert_refused(json!({ "sub": "1", "email": "bob@example.com" }), "not connected").await;
@@ -161,8 +194,14 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     for (email, status) in [("di@example.com", 403), ("ann@example.com", 303)] {
         let user = anonymous.log_in(email).await;
         user.expect(303, "POST /account/sso", "current=guessing").await;
-        world.through(&user, ("POST /account/sso", &format!("current={PASSWORD}")), json!({ "sub": email })).await.unwrap();
-        assert_eq!(name_and_role(&world.log_in(json!({ "sub": email })).await.unwrap()).await, json!([email, "admin"]));
+        world
+            .through(&user, ("POST /account/sso", &format!("current={PASSWORD}")), json!({ "sub": email }))
+            .await
+            .unwrap();
+        assert_eq!(
+            name_and_role(&world.log_in(json!({ "sub": email })).await.unwrap()).await,
+            json!([email, "admin"])
+        );
         anonymous.expect(status, "POST /login", &format!("email={email}&password={PASSWORD}")).await;
     }
     world.configure(200, &json!({ "role_claim": "roles", "client_secret": null })).await;
@@ -176,17 +215,32 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
 #[tokio::test]
 async fn wrong_tokens_callbacks_and_settings_are_refused() {
     let mut world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
-    let (good, other) = (json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer" }), format!("{}/other", world.issuer));
-    for wrong in [json!({ "aud": "other" }), json!({ "iss": other }), json!({ "exp": 1 }), json!({ "nonce": "other" }), json!({ "sub": "" })] {
+    let (good, other) = (
+        json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer" }),
+        format!("{}/other", world.issuer),
+    );
+    for wrong in [
+        json!({ "aud": "other" }),
+        json!({ "iss": other }),
+        json!({ "exp": 1 }),
+        json!({ "nonce": "other" }),
+        json!({ "sub": "" }),
+    ] {
         world.assert_refused(merged(good.clone(), &wrong).parse().unwrap(), "is not valid").await;
     }
-    let (begun, another) = (world.anonymous.send("POST /login/sso", "to=/usage").await, world.anonymous.send("POST /login/sso", "").await);
+    let (begun, another) = (
+        world.anonymous.send("POST /login/sso", "to=/usage").await,
+        world.anonymous.send("POST /login/sso", "").await,
+    );
     let callback = world.callback(&begun, &good);
     for cookie in ["", "quire_admin_sso=AAAA", &another.cookies()] {
         let reply = world.anonymous.with("cookie", cookie).send(&callback, "").await;
         assert!(reply.status == 403 && reply.text.contains("start again"), "{reply:?}");
     }
-    assert_eq!(world.anonymous.with("cookie", &begun.cookies()).send(&callback, "").await.headers["location"], "/usage");
+    assert_eq!(
+        world.anonymous.with("cookie", &begun.cookies()).send(&callback, "").await.headers["location"],
+        "/usage"
+    );
     world.key = new_key();
     world.assert_refused(good.clone(), "is not valid").await;
 

@@ -49,9 +49,14 @@ async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() 
     let all = feed("max_age_days=30").await.text;
     assert!(all.contains(&format!("\nK-100,Acme,Berlin,,OLD-00001,,{},100,70,30,0,,", day(20))), "{all}");
     assert_eq!(feed("max_age_days=0").await.status, 400);
-    let bytes = world.root.open("GET /api/v1/meter-feed?layout=ERP&format=xlsx", "").await.bytes().await.unwrap();
+    let bytes =
+        world.root.open("GET /api/v1/meter-feed?layout=ERP&format=xlsx", "").await.bytes().await.unwrap();
     let sheet = Xlsx::new(Cursor::new(bytes)).unwrap().worksheet_range_at(0).unwrap().unwrap();
-    assert!(matches!(sheet[1], [Data::String(_), _, _, Data::DateTime(_), _, Data::Float(1250.0)]), "{:?}", &sheet[1]);
+    assert!(
+        matches!(sheet[1], [Data::String(_), _, _, Data::DateTime(_), _, Data::Float(1250.0)]),
+        "{:?}",
+        &sheet[1]
+    );
 
     finalize_month(&world.admin.store, now()).await.unwrap();
     let moved = json!({"site": "Berlin", "device": "OLD-00001", "kind": "moved", "to_site": "Bonn", "total": 150, "color": 40});
@@ -59,8 +64,14 @@ async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() 
     let credit = json!({"site": "Berlin", "device": SERIAL, "mono": -300, "reason": "test prints"});
     world.root.expect(200, "POST /api/v1/billing/adjustments", &credit.to_string()).await;
     let all = feed("max_age_days=30").await.text;
-    assert!(all.lines().count() == 4 && all.contains(",Other,Bonn,,OLD-00001,") && all.contains(",1250,"), "{all}");
-    let bill = world.root.send(&format!("GET /api/v1/usage/export?from={}&layout=ERP&to={}", day(40), now().rfc3339()), "").await;
+    assert!(
+        all.lines().count() == 4 && all.contains(",Other,Bonn,,OLD-00001,") && all.contains(",1250,"),
+        "{all}"
+    );
+    let bill = world
+        .root
+        .send(&format!("GET /api/v1/usage/export?from={}&layout=ERP&to={}", day(40), now().rfc3339()), "")
+        .await;
     assert!(bill.text.contains(";BW;-300,00\n"), "{}", bill.text);
     database::execute(world.dir.path(), "UPDATE typed_meters SET total = 300 WHERE total = 540").await;
     let below_its_parts = feed("").await.text;
@@ -97,7 +108,9 @@ async fn missed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
     let rest = r#""sends": "meters", "layout": "ERP", "all_customers": true"#;
     world.add(&world.hook.destination("Hook", rest)).await;
     world.add(&format!(r#"{{"name": "Disk", "folder": "erp", {rest}}}"#)).await;
-    world.add(r#"{"name": "Mail", "mail": ["c@example.com"], "sends": "meters", "customers": ["Acme"]}"#).await;
+    world
+        .add(r#"{"name": "Mail", "mail": ["c@example.com"], "sends": "meters", "customers": ["Acme"]}"#)
+        .await;
     database::execute(world.dir.path(), "UPDATE destinations SET feed_after_ms = 1").await;
     world.log_when("state=sent", |log| log.len() == 3).await;
     let request = &world.hook.requests.all()[0];
@@ -112,7 +125,14 @@ async fn missed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
 
     // From Tuesday, 31 January 2096, 12:00.
     for (day, next) in [("daily", "02-01"), ("Monday", "02-06"), ("25", "02-25"), ("last", "02-29")] {
-        world.root.expect(200, "PATCH /api/v1/destinations/Disk", &json!({"feed": {"day": day, "hour": 9}}).to_string()).await;
+        world
+            .root
+            .expect(
+                200,
+                "PATCH /api/v1/destinations/Disk",
+                &json!({"feed": {"day": day, "hour": 9}}).to_string(),
+            )
+            .await;
         database::execute(world.dir.path(), "UPDATE destinations SET feed_after_ms = 3978849600000").await;
         let line = world.root.expect(200, "GET /api/v1/destinations/Disk", "").await;
         assert_eq!(line["next_feed_at"], format!("2096-{next}T09:00:00.000Z"));
@@ -126,7 +146,9 @@ async fn a_folder_stays_within_the_feed_directory() {
     let world = DeliveryWorld::new().await;
     let [feeds, outside] = ["feeds", "outside"].map(|name| world.dir.path().join(name));
     [&feeds, &outside].map(std::fs::create_dir).into_iter().for_each(Result::unwrap);
-    let into = |folder: &str| json!({"name": "Disk", "folder": folder, "sends": "meters", "customers": ["Acme"]}).to_string();
+    let into = |folder: &str| {
+        json!({"name": "Disk", "folder": folder, "sends": "meters", "customers": ["Acme"]}).to_string()
+    };
     for folder in ["", "..", "../outside", outside.to_str().unwrap()] {
         world.root.expect(400, "POST /api/v1/destinations", &into(folder)).await;
     }

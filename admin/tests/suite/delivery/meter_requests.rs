@@ -32,19 +32,31 @@ async fn mail(world: &DeliveryWorld, number: usize) -> (String, String) {
 }
 
 async fn newest_when(world: &DeliveryWorld, is_reached: impl Fn(&Value) -> bool) {
-    let look = async || is_reached(&world.root.expect(200, "GET /api/v1/meter-requests", "").await[0]).then_some(());
+    let look =
+        async || is_reached(&world.root.expect(200, "GET /api/v1/meter-requests", "").await[0]).then_some(());
     eventually("the state of the request", look).await;
 }
 
 #[tokio::test]
 async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
     let (world, [first, second]) = two_unread().await;
-    assert_eq!(world.root.expect(200, REQUEST, "{}").await, json!({"requests": 1, "machines": 2, "sites_without_contact": []}));
+    assert_eq!(
+        world.root.expect(200, REQUEST, "{}").await,
+        json!({"requests": 1, "machines": 2, "sites_without_contact": []})
+    );
     assert_eq!(world.root.expect(200, REQUEST, "{}").await["requests"], 0);
     let (text, path) = mail(&world, 1).await;
-    assert!(text.contains("To: ida@example.com") && text.contains("FIRST-001") && !text.contains(SERIAL), "{text}");
+    assert!(
+        text.contains("To: ida@example.com") && text.contains("FIRST-001") && !text.contains(SERIAL),
+        "{text}"
+    );
     let (contact, post) = (ConsoleClient::new(&world.admin), format!("POST {path}"));
-    for (status, counts) in [(400, "total=many"), (400, "total=1100"), (409, "mono=70&color=300&restarted=true"), (303, "mono=800&color=310")] {
+    for (status, counts) in [
+        (400, "total=many"),
+        (400, "total=1100"),
+        (409, "mono=70&color=300&restarted=true"),
+        (303, "mono=800&color=310"),
+    ] {
         contact.expect(status, &post, &format!("device={first}&{counts}")).await;
     }
     // Neither a second answer nor a machine that was not asked for is stored.
@@ -52,19 +64,31 @@ async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
         contact.expect(303, &post, &format!("device={device}&mono=900&color=310&confirm=true")).await;
     }
     let typed = world.root.expect(200, "GET /api/v1/billing/meters", "").await;
-    assert_eq!((typed.as_array().unwrap().len(), &typed[0]["total"], &typed[0]["by"]), (3, &json!(1110), &json!("ida@example.com (meter request)")));
+    assert_eq!(
+        (typed.as_array().unwrap().len(), &typed[0]["total"], &typed[0]["by"]),
+        (3, &json!(1110), &json!("ida@example.com (meter request)"))
+    );
 
     newest_when(&world, |request| request["state"] == "sent" && request["waiting"] == 1).await;
     database::execute(world.dir.path(), "UPDATE meter_requests SET due_ms = due_ms - 3 * 86400000").await;
     let (reminder, same) = mail(&world, 2).await;
-    assert!(same == path && reminder.contains("Reminder") && reminder.contains("SECOND-02") && !reminder.contains("FIRST"), "{reminder}");
+    assert!(
+        same == path
+            && reminder.contains("Reminder")
+            && reminder.contains("SECOND-02")
+            && !reminder.contains("FIRST"),
+        "{reminder}"
+    );
     contact.expect(303, &post, &format!("device={second}&mono=90000&color=30&confirm=true")).await;
     newest_when(&world, |request| request["state"] == "complete").await;
     assert!(contact.send(&format!("GET {path}"), "").await.text.contains("Thank you"));
     for listing in ["GET /api/v1/audit", "GET /api/v1/meter-requests", "GET /usage/requests"] {
         assert!(!world.root.send(listing, "").await.text.contains(&path["/meters/".len()..]), "{listing}");
     }
-    assert_eq!(world.client(AdminRole::Admin, "Other").await.expect(200, "GET /api/v1/meter-requests", "").await, json!([]));
+    assert_eq!(
+        world.client(AdminRole::Admin, "Other").await.expect(200, "GET /api/v1/meter-requests", "").await,
+        json!([])
+    );
     world.admin.stop().await;
 }
 
@@ -79,7 +103,13 @@ async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() 
         let (_, path) = mail(&world, number).await;
         contact.expect(200, &format!("GET {path}"), "").await;
         match number {
-            1 => database::execute(world.dir.path(), "UPDATE meter_requests SET expires_at_ms = expires_at_ms - 14 * 86400000").await,
+            1 => {
+                database::execute(
+                    world.dir.path(),
+                    "UPDATE meter_requests SET expires_at_ms = expires_at_ms - 14 * 86400000",
+                )
+                .await
+            }
             2 => drop(clerk.expect(204, "DELETE /api/v1/sites/Berlin/meter-requests", "").await),
             3 => drop(world.root.expect(204, "DELETE /api/v1/users/clerk@example.com", "").await),
             _ => drop(world.root.expect(200, "PATCH /api/v1/sites/Berlin", r#"{"customer": "Other"}"#).await),

@@ -18,14 +18,22 @@ async fn a_packing_list_counts_parts_by_the_numbers_of_their_model() {
     let mut world = DeliveryWorld::new().await;
     for seq in [2, 3] {
         let read = OutboxEntry::decode(&entry(seq)[..]).unwrap();
-        let row = read.row.map(|row| ReadingRow { device: format!("d{seq}"), at_ms: now().0, reading: convert::encode(&reading(seq)), ..row });
+        let row = read.row.map(|row| ReadingRow {
+            device: format!("d{seq}"),
+            at_ms: now().0,
+            reading: convert::encode(&reading(seq)),
+            ..row
+        });
         world.report(OutboxEntry { row, ..read }).await;
     }
     refresh_supplies(&world.admin.store, now()).await.unwrap();
     world.set_details().await;
     world.set_relay().await;
     let root = &world.root;
-    let part = |model: &str, number: &str| json!({"model": model, "index": 1, "kind": "toner", "color": "black", "part_number": number}).to_string();
+    let part = |model: &str, number: &str| {
+        json!({"model": model, "index": 1, "kind": "toner", "color": "black", "part_number": number})
+            .to_string()
+    };
     root.expect(404, "PUT /api/v1/supplies/parts", &part("HP M605", "CF281X")).await;
     root.expect(204, "PUT /api/v1/supplies/parts", &part("HP LaserJet M605", "CF281X")).await;
     let listed = &root.expect(200, "GET /api/v1/supplies/parts", "").await[0];
@@ -35,14 +43,28 @@ async fn a_packing_list_counts_parts_by_the_numbers_of_their_model() {
 
     let chosen = json!({"supplies": toners(&["d1", "d2", "d3", "d3"]), "mail_to": "store@example.com"});
     let list = root.expect(200, "POST /api/v1/supplies/packing-list", &chosen.to_string()).await;
-    let items: Value = list[0]["items"].as_array().unwrap().iter().map(|item| json!([item["part_number"], item["quantity"]])).collect();
+    let items: Value = list[0]["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|item| json!([item["part_number"], item["quantity"]]))
+        .collect();
     assert_eq!((list.as_array().unwrap().len(), items), (1, json!([[null, 1], ["CF281X", 2]])));
     let mail = world.relay.mails.all()[0].text();
-    assert!(["1 Main Street", "Contact: Gate, 555", "2 x CF281X"].iter().all(|text| mail.contains(text)), "{mail}");
+    assert!(
+        ["1 Main Street", "Contact: Gate, 555", "2 x CF281X"].iter().all(|text| mail.contains(text)),
+        "{mail}"
+    );
 
-    world.admin.store.set_site_details("Berlin", serde_json::from_str(r#"{"address": "=Dock 4"}"#).unwrap(), now()).await.unwrap();
+    world
+        .admin
+        .store
+        .set_site_details("Berlin", serde_json::from_str(r#"{"address": "=Dock 4"}"#).unwrap(), now())
+        .await
+        .unwrap();
     root.expect(204, "PUT /api/v1/supplies/parts", &part("HP LaserJet M605", "")).await;
-    let file = root.send("POST /supplies/packing-list", "do=csv&supply=Berlin/d2/1&supply=Berlin/d3/1").await.text;
+    let file =
+        root.send("POST /supplies/packing-list", "do=csv&supply=Berlin/d2/1&supply=Berlin/d3/1").await.text;
     assert!(file.contains("Acme,K-100,Berlin,'=Dock 4,\"Gate, 555\",,Black Cartridge,2,"), "{file}");
     world.admin.stop().await;
 }

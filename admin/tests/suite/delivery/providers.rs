@@ -45,18 +45,33 @@ async fn mail_logs_in_by_oauth_and_the_secret_stays_with_its_provider() {
 #[tokio::test]
 async fn slack_and_teams_get_their_own_bodies_and_device_text_stays_text() {
     let (mut world, teams) = (DeliveryWorld::new().await, WebhookReceiver::start().await);
-    let mut slack = json!({"name": "Slack", "url": world.hook.url, "payload": "slack", "all_customers": true});
+    let mut slack =
+        json!({"name": "Slack", "url": world.hook.url, "payload": "slack", "all_customers": true});
     assert_eq!(world.add(&slack.to_string()).await["payload"], "slack");
     world.root.expect(400, "PATCH /api/v1/destinations/Slack", r#"{"payload": "json"}"#).await;
     slack["sends"] = json!("bills");
     world.root.expect(400, "POST /api/v1/destinations", &slack.to_string()).await;
-    let form = format!("name=Teams&kind=webhook&sends=alerts&all_customers=true&secret=&payload=&url={}%23teams", teams.url);
+    let form = format!(
+        "name=Teams&kind=webhook&sends=alerts&all_customers=true&secret=&payload=&url={}%23teams",
+        teams.url
+    );
     world.root.expect(303, "POST /notifications/new", &form).await;
 
     let [id, rule, device, what] = ["a1", "jam", "d1", "<!here> \u{202e}a;=1+1;b"].map(str::to_owned);
-    let alert = AlertNews { id, rule, device, what, open: true, raises: 1, raised_at_ms: now().0, ..AlertNews::default() };
+    let alert = AlertNews {
+        id,
+        rule,
+        device,
+        what,
+        open: true,
+        raises: 1,
+        raised_at_ms: now().0,
+        ..AlertNews::default()
+    };
     world.report_alert(AlertNews { subject: "d1/1".to_owned(), ..alert }).await;
-    let body = async |hook: &WebhookReceiver| serde_json::from_slice::<Value>(&hook.requests.wait_for(1).await[0].body).unwrap();
+    let body = async |hook: &WebhookReceiver| {
+        serde_json::from_slice::<Value>(&hook.requests.wait_for(1).await[0].body).unwrap()
+    };
     let text = body(&world.hook).await["text"].as_str().unwrap().to_owned();
     assert!(text.starts_with("[Quire] Open: jam at Acme, Berlin\n  &lt;!here&gt; a;=1+1;b\n"), "{text}");
     let message = body(&teams).await;

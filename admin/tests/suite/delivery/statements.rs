@@ -29,7 +29,10 @@ async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
     world.root.expect(200, "PATCH /api/v1/users/moves@example.com", r#"{"customers": ["Other"]}"#).await;
     world.root.expect(204, "DELETE /api/v1/users/leaves@example.com", "").await;
     let books = r#""name": "Books", "mail": ["books@example.com"], "sends": "statements""#;
-    world.root.expect(400, "POST /api/v1/destinations", &format!(r#"{{{books}, "all_customers": true}}"#)).await;
+    world
+        .root
+        .expect(400, "POST /api/v1/destinations", &format!(r#"{{{books}, "all_customers": true}}"#))
+        .await;
     world.add(&format!(r#"{{{books}, "customers": ["Acme"]}}"#)).await;
     for _ in 0..4 {
         finalize_month(&world.admin.store, Millis(now().0 + 45 * 86_400_000)).await.unwrap();
@@ -37,10 +40,17 @@ async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
     assert_eq!(world.log_when("", |log| log.iter().all(|line| line["state"] != "pending")).await.len(), 2);
     let mut mails = world.relay.mails.all();
     mails.sort_by_key(|mail| mail.recipients.clone());
-    assert_eq!(mails.iter().flat_map(|mail| &mail.recipients).collect::<Vec<_>>(), ["books@example.com", "stays@example.com"]);
+    assert_eq!(
+        mails.iter().flat_map(|mail| &mail.recipients).collect::<Vec<_>>(),
+        ["books@example.com", "stays@example.com"]
+    );
     let text = mails[1].text();
-    assert!(text.contains("Subject: [Copy Corner] Statement for Acme, 1 ") && text.contains("Berlin: 250 pages"), "{text}");
-    let sheet = Xlsx::new(Cursor::new(mails[1].attachment())).unwrap().worksheet_range_at(0).unwrap().unwrap();
+    assert!(
+        text.contains("Subject: [Copy Corner] Statement for Acme, 1 ") && text.contains("Berlin: 250 pages"),
+        "{text}"
+    );
+    let sheet =
+        Xlsx::new(Cursor::new(mails[1].attachment())).unwrap().worksheet_range_at(0).unwrap().unwrap();
     assert_eq!(sheet[1][7..10], [1000.0, 1250.0, 250.0].map(Data::Float));
     world.admin.stop().await;
 }

@@ -11,7 +11,8 @@ use crate::site::http::ConsoleClient;
 const BOTH: [&str; 2] = ["equipment/import", "import"];
 
 async fn client(admin: &AdminFixture, role: AdminRole, customers: &[&str]) -> ConsoleClient {
-    ConsoleClient::new(admin).with_token(&admin.add_token(&format!("{role}{}", customers.len()), role, customers).await)
+    ConsoleClient::new(admin)
+        .with_token(&admin.add_token(&format!("{role}{}", customers.len()), role, customers).await)
 }
 
 async fn send(client: &ConsoleClient, route: &str, file: impl AsRef<[u8]>, mut options: Value) -> Value {
@@ -22,7 +23,12 @@ async fn send(client: &ConsoleClient, route: &str, file: impl AsRef<[u8]>, mut o
 /// Checks that exactly these rows are not used, each with these words in its reason.
 #[track_caller]
 fn assert_refused(result: &Value, wanted: &[(u64, &str)]) {
-    let refused: Vec<_> = result["rows"].as_array().unwrap().iter().filter_map(|row| Some((row["row"].as_u64()?, row["problem"].as_str()?))).collect();
+    let refused: Vec<_> = result["rows"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|row| Some((row["row"].as_u64()?, row["problem"].as_str()?)))
+        .collect();
     let fits = refused.iter().zip(wanted).all(|(row, wanted)| row.0 == wanted.0 && row.1.contains(wanted.1));
     assert!(fits && refused.len() == wanted.len(), "{refused:#?}");
 }
@@ -31,7 +37,11 @@ fn assert_refused(result: &Value, wanted: &[(u64, &str)]) {
 async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_tables() {
     let mut workbook = Workbook::new();
     let sheet = workbook.add_worksheet().set_name("Fleet").unwrap();
-    sheet.write_row(0, 0, ["Serial", "Managed", "Unter Vertrag"]).unwrap().write_column(1, 0, ["CNB-100", "R4P2"]).unwrap();
+    sheet
+        .write_row(0, 0, ["Serial", "Managed", "Unter Vertrag"])
+        .unwrap()
+        .write_column(1, 0, ["CNB-100", "R4P2"])
+        .unwrap();
     sheet.merge_range(1, 1, 2, 1, "no", &Format::new()).unwrap().write(1, 4, "stray").unwrap();
     sheet.write_row(4, 0, ["Serial", "Equipment ID", "Manged"]).unwrap().write(5, 1, 1).unwrap();
     sheet.write_with_format(5, 0, 4711, &Format::new().set_num_format("000000")).unwrap();
@@ -42,7 +52,8 @@ async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_
     for route in BOTH {
         let dir = tempfile::tempdir().unwrap();
         let (admin, _) = dealer(dir.path()).await;
-        let result = send(&client(&admin, AdminRole::Admin, &["Default"]).await, route, &file, json!({})).await;
+        let result =
+            send(&client(&admin, AdminRole::Admin, &["Default"]).await, route, &file, json!({})).await;
         assert_refused(&result, &[(8, "further table"), (9, "further table")]);
         assert_eq!(records(&admin.store).await, ["a false ", "b true 1", "d false "], "{route}");
         for named in ["`Unter Vertrag`", "`Manged`", "column E", "`Prices`", "`Old`"] {
@@ -67,7 +78,11 @@ async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disag
     ];
     for (rows, wanted) in cases {
         for route in BOTH {
-            assert_refused(&send(&ours, route, format!("Serial;Equipment ID;Site\n{rows}"), json!({"preview": true})).await, wanted);
+            assert_refused(
+                &send(&ours, route, format!("Serial;Equipment ID;Site\n{rows}"), json!({"preview": true}))
+                    .await,
+                wanted,
+            );
         }
     }
     admin.stop().await;
@@ -85,27 +100,68 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
                 Acme,A-7,Depot,CNB74,,,,,\nCargo,,,CNB75,,,,500,\nCargo,,,CNB76,,,2999-01-01,5,\n\
                 Acme,,HQ,CNB77,,,,,\nBolt,,HQ,CNB77,,,,,\nPrinted on Monday\n";
     let preview = send(&root, "import", file, json!({"preview": true})).await;
-    let wanted = [(3, "date order"), (5, "account number of `Acme`"), (6, "no date"), (7, "future"), (8, "disagree"), (9, "disagree"), (10, "no serial")];
+    let wanted = [
+        (3, "date order"),
+        (5, "account number of `Acme`"),
+        (6, "no date"),
+        (7, "future"),
+        (8, "disagree"),
+        (9, "disagree"),
+        (10, "no serial"),
+    ];
     assert_refused(&preview, &wanted);
     assert_eq!(admin.store.customers().await.unwrap().len(), 1);
     for counts in [[2, 2, 3, 2, 3, 0], [0, 0, 0, 0, 0, 3]] {
-        let result = send(&root, "import", file, json!({"columns": {"mail TO": "email"}, "date_order": "month-first"})).await;
+        let result = send(
+            &root,
+            "import",
+            file,
+            json!({"columns": {"mail TO": "email"}, "date_order": "month-first"}),
+        )
+        .await;
         assert_refused(&result, &wanted[1..]);
-        assert_eq!(["customers", "sites", "machines", "meters", "changed", "unchanged"].map(|key| result[key].as_u64().unwrap()), counts);
+        assert_eq!(
+            ["customers", "sites", "machines", "meters", "changed", "unchanged"]
+                .map(|key| result[key].as_u64().unwrap()),
+            counts
+        );
     }
     let report = root.expect(200, "GET /api/v1/import/report", "").await;
-    assert_eq!(json!([report[0]["imported_total"], report[1]["imported_date"], report[2]["site"]]), json!([1200, "2023-06-02", "HQ (Bolt)"]));
+    assert_eq!(
+        json!([report[0]["imported_total"], report[1]["imported_date"], report[2]["site"]]),
+        json!([1200, "2023-06-02", "HQ (Bolt)"])
+    );
     let networks = root.expect(200, "GET /api/v1/sites/HQ/proposed-networks", "").await;
-    assert_eq!(networks, json!([{"network": "10.1.2.0/24", "machines": 1}, {"network": "192.0.2.9/32", "machines": 1}]));
-    assert_eq!(root.expect(200, "GET /api/v1/sites/HQ/details", "").await, json!({"contacts": [{"email": "ann@example.com"}]}));
+    assert_eq!(
+        networks,
+        json!([{"network": "10.1.2.0/24", "machines": 1}, {"network": "192.0.2.9/32", "machines": 1}])
+    );
+    assert_eq!(
+        root.expect(200, "GET /api/v1/sites/HQ/details", "").await,
+        json!({"contacts": [{"email": "ann@example.com"}]})
+    );
     assert_eq!(root.expect(200, "GET /api/v1/sites/HQ", "").await["problems"], Value::Null);
 
-    let doubtful = send(&root, "import", "Customer;Account No\nAcme.;10 042", json!({"preview": true})).await["notes"].to_string();
-    assert!(doubtful.contains("nearly the same name") && doubtful.contains("`10 042` in row 2"), "{doubtful}");
+    let doubtful = send(&root, "import", "Customer;Account No\nAcme.;10 042", json!({"preview": true})).await
+        ["notes"]
+        .to_string();
+    assert!(
+        doubtful.contains("nearly the same name") && doubtful.contains("`10 042` in row 2"),
+        "{doubtful}"
+    );
 
     let bolt = client(&admin, AdminRole::Admin, &["Bolt"]).await;
-    let result = send(&bolt, "import", "Customer,Serial,Managed\nAcme,CNB71,no\nNew,CNB80,no\n,CNB72,no\nBolt,CNB73,no", json!({})).await;
-    assert_refused(&result, &[(2, "you have no customer"), (3, "you have no customer"), (4, "names no customer")]);
+    let result = send(
+        &bolt,
+        "import",
+        "Customer,Serial,Managed\nAcme,CNB71,no\nNew,CNB80,no\n,CNB72,no\nBolt,CNB73,no",
+        json!({}),
+    )
+    .await;
+    assert_refused(
+        &result,
+        &[(2, "you have no customer"), (3, "you have no customer"), (4, "names no customer")],
+    );
     assert_eq!(bolt.expect(200, "GET /api/v1/import/report", "").await.as_array().unwrap().len(), 1);
     admin.stop().await;
 }
@@ -114,7 +170,8 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
 async fn a_sites_name_is_unique_within_its_customer_and_its_details_stay_with_it() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, operator) = dealer(dir.path()).await;
-    let (root, viewer) = (client(&admin, AdminRole::Admin, &[]).await, client(&admin, AdminRole::Viewer, &[]).await);
+    let (root, viewer) =
+        (client(&admin, AdminRole::Admin, &[]).await, client(&admin, AdminRole::Viewer, &[]).await);
     let (add, site) = (r#"{"site": "South", "customer": "Other"}"#, "/api/v1/sites/South%20(Other)");
     assert_eq!(root.expect(201, "POST /api/v1/sites", add).await["site"], "South (Other)");
     root.expect(409, "POST /api/v1/sites", add).await;
@@ -132,7 +189,8 @@ async fn a_sites_name_is_unique_within_its_customer_and_its_details_stay_with_it
 
     operator.expect(400, "POST /customers/Default/details", "contact=&email=ann&phone=").await;
     operator.expect(303, "POST /customers/Default/details", "address=1+Quay&notes=pays+late").await;
-    for path in ["/customers/Default", "/api/v1/customers/Default/details", "/sites/South%20(Buyer)/details"] {
+    for path in ["/customers/Default", "/api/v1/customers/Default/details", "/sites/South%20(Buyer)/details"]
+    {
         for (client, sees_notes) in [(&root, true), (&viewer, false)] {
             let text = client.send(&format!("GET {path}"), "").await.text;
             assert!(text.contains("1 Quay") && text.contains("pays late") == sees_notes, "{path}");

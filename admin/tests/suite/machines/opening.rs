@@ -10,29 +10,50 @@ use crate::suite::bills::{BillingFixture, at};
 impl BillingFixture {
     /// Imports the machine `SN41` of the default customer.
     async fn import(&self, now: &str, site: &str, (date, total): (&str, u64)) -> FleetImport {
-        let file = format!("Customer,Site,Serial,Equipment ID,Meter Date,Total\nDefault,{site},SN41,EQ-1,{date},{total}\n");
+        let file = format!(
+            "Customer,Site,Serial,Equipment ID,Meter Date,Total\nDefault,{site},SN41,EQ-1,{date},{total}\n"
+        );
         import_file(&self.store, file.as_bytes(), at(now)).await.unwrap()
     }
 
     /// The first meter and the pages of each line that has pages.
     async fn billed(&self, month: &str) -> Vec<(u64, i64)> {
         let lines = self.lines("Default", month).await;
-        lines.iter().map(|it| (it.start.counters.total.unwrap(), it.used.total.unwrap())).filter(|it| it.1 != 0).collect()
+        lines
+            .iter()
+            .map(|it| (it.start.counters.total.unwrap(), it.used.total.unwrap()))
+            .filter(|it| it.1 != 0)
+            .collect()
     }
 
     async fn findings(&self) -> String {
-        format!("{:?}", compare_import(&self.store).await.unwrap().iter().map(|line| line.state).collect::<Vec<_>>())
+        format!(
+            "{:?}",
+            compare_import(&self.store).await.unwrap().iter().map(|line| line.state).collect::<Vec<_>>()
+        )
     }
 }
 
 #[tokio::test]
 async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_the_readings() {
-    let readings = [("2023-11-25", 9_800), ("2023-12-06", 10_000), ("2023-12-10", 10_100), ("2023-12-20", 10_500)];
+    let readings =
+        [("2023-11-25", 9_800), ("2023-12-06", 10_000), ("2023-12-10", 10_100), ("2023-12-20", 10_500)];
     // Before all readings, before billing began, between two, and lower or higher than the readings around its day.
-    let meters = [("2023-10-31", 9_000), ("2023-10-31", 9_900), ("2023-11-28", 9_850), ("2023-12-08", 10_040), ("2023-12-08", 9_700), ("2023-12-08", 10_300), ("2023-12-20", 10_550)];
-    let rows: Vec<String> = meters.iter().zip(0..).map(|((day, total), n)| format!("acme,SN4{n},{day},{total}")).collect();
+    let meters = [
+        ("2023-10-31", 9_000),
+        ("2023-10-31", 9_900),
+        ("2023-11-28", 9_850),
+        ("2023-12-08", 10_040),
+        ("2023-12-08", 9_700),
+        ("2023-12-08", 10_300),
+        ("2023-12-20", 10_550),
+    ];
+    let rows: Vec<String> =
+        meters.iter().zip(0..).map(|((day, total), n)| format!("acme,SN4{n},{day},{total}")).collect();
     let file = format!("Site,Serial,Meter Date,Total\n{}", rows.join("\n"));
-    let import = async |world: &BillingFixture, now: &str| import_file(&world.store, file.as_bytes(), at(now)).await.unwrap();
+    let import = async |world: &BillingFixture, now: &str| {
+        import_file(&world.store, file.as_bytes(), at(now)).await.unwrap()
+    };
     let read = async |world: &mut BillingFixture, day: &str, total| {
         for n in 0..meters.len() {
             world.read_total(day, &format!("sn4{n}"), total).await;
@@ -51,7 +72,10 @@ async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_th
         assert!(world.end_month("2024-01-05").await);
         assert_eq!(import(&world, "2024-01-06").await.unchanged, 7);
         read(&mut world, "2024-01-20", 10_900).await;
-        assert_eq!(world.billed("2023-12").await, meters.map(|(_, total): (_, u64)| (total, 10_600 - total.cast_signed())));
+        assert_eq!(
+            world.billed("2023-12").await,
+            meters.map(|(_, total): (_, u64)| (total, 10_600 - total.cast_signed()))
+        );
         assert_eq!(world.billed("2024-01").await, [(10_600, 300); 7]);
     }
 }
@@ -65,7 +89,10 @@ async fn a_period_that_the_old_tool_billed_has_no_pages() {
     world.type_total("2024-01-02", ("sn41", "2024-01-01"), 1_450).await.unwrap();
     world.read_total("2024-01-03", "sn41", 1_500).await;
     for _ in 0..2 {
-        assert_eq!((world.billed("2023-12").await, world.billed("2024-01").await), (vec![], vec![(1_450, 50)]));
+        assert_eq!(
+            (world.billed("2023-12").await, world.billed("2024-01").await),
+            (vec![], vec![(1_450, 50)])
+        );
         world.end_month("2024-01-05").await;
     }
 }
@@ -105,17 +132,27 @@ async fn the_same_file_bills_nothing_again_after_the_collector_was_replaced() {
     assert_eq!(world.import("2024-01-11", "acme", meter).await.unchanged, 1);
     world.read_total("2024-01-20", "sn41", 1_700).await;
     assert_eq!(world.import("2024-01-21", "acme", meter).await.unchanged, 1);
-    assert_eq!([world.billed("2023-12").await, world.billed("2024-01").await], [[(1_000, 300)], [(1_300, 400)]]);
+    assert_eq!(
+        [world.billed("2023-12").await, world.billed("2024-01").await],
+        [[(1_000, 300)], [(1_300, 400)]]
+    );
 }
 
 #[tokio::test]
 async fn the_report_shows_a_machine_at_another_site_and_one_whose_counter_was_reset() {
-    for (site, total, pages, findings) in [("annex", 1_000, 400, "[OtherSite]"), ("acme", 90_000, 100, "[MeterDiffers, NotImported]")] {
+    for (site, total, pages, findings) in
+        [("annex", 1_000, 400, "[OtherSite]"), ("acme", 90_000, 100, "[MeterDiffers, NotImported]")]
+    {
         let mut world = BillingFixture::new().await;
         world.import("2023-12-06", site, ("2023-11-30", total)).await;
-        for (day, device, total) in [("2023-12-10", "sn41", 1_300), ("2023-12-20", "sn41", 1_400), ("2023-12-20", "own", 5)] {
+        for (day, device, total) in
+            [("2023-12-10", "sn41", 1_300), ("2023-12-20", "sn41", 1_400), ("2023-12-20", "own", 5)]
+        {
             world.read_total(day, device, total).await;
         }
-        assert_eq!((world.billed("2023-12").await, world.findings().await.as_str()), (vec![(total, pages)], findings));
+        assert_eq!(
+            (world.billed("2023-12").await, world.findings().await.as_str()),
+            (vec![(total, pages)], findings)
+        );
     }
 }

@@ -24,9 +24,17 @@ fn between<'t>(text: &'t str, start: &str, end: &str) -> &'t str {
 /// Runs the page's command, with scripts in place of the programs that change the machine. Returns their calls and input.
 async fn run_command(page: &str, dir: &Path) -> (bool, String) {
     let escaped = between(page, "id=\"debian\"", "</textarea>").split_once('>').unwrap().1.to_owned();
-    let command = ['"', '\'', '>', '&'].iter().fold(escaped, |text, it| text.replace(&format!("&#{};", u32::from(*it)), &it.to_string()));
+    let command = ['"', '\'', '>', '&']
+        .iter()
+        .fold(escaped, |text, it| text.replace(&format!("&#{};", u32::from(*it)), &it.to_string()));
     let log = r#"echo "${0##*/} $*"; cat; [ "$1" != install ] || cat "$3""#;
-    for (name, script) in [("id", "echo 1000"), ("sudo", r#"[ "$1" != test ] && exec "$@""#), ("apt-get", log), ("quire", log), ("quire-updater", log)] {
+    for (name, script) in [
+        ("id", "echo 1000"),
+        ("sudo", r#"[ "$1" != test ] && exec "$@""#),
+        ("apt-get", log),
+        ("quire", log),
+        ("quire-updater", log),
+    ] {
         std::fs::write(dir.join(name), format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
@@ -41,7 +49,8 @@ async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
     let (dir, admin, root) = dealer().await;
     let (visitor, relay) = (ConsoleClient::new(&admin), MockRelay::start().await);
     admin.add_site("Berlin").await;
-    let (request, mail) = ("POST /api/v1/sites/Berlin/install-link", r#"{"days": 30, "mail": "it@example.com"}"#);
+    let (request, mail) =
+        ("POST /api/v1/sites/Berlin/install-link", r#"{"days": 30, "mail": "it@example.com"}"#);
     root.expect(400, request, r#"{"days": 31}"#).await;
     assert!(root.expect(201, request, mail).await["mail_error"].as_str().unwrap().contains("relay"));
     root.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
@@ -53,7 +62,10 @@ async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
     let page = visitor.send(&open, "").await.text;
     assert_eq!(visitor.send(&open, "").await.text, page);
     let (is_ok, calls) = run_command(&page, dir.path()).await;
-    let steps = format!("./quire.deb\npackage 0.4.0\nquire-updater enable --key {}\nquire init ", publisher().public());
+    let steps = format!(
+        "./quire.deb\npackage 0.4.0\nquire-updater enable --key {}\nquire init ",
+        publisher().public()
+    );
     assert!(is_ok && calls.contains(&steps), "{calls}");
     let connect: EnrollmentString = between(&calls, "quire enroll --connect @-\n", "\n").parse().unwrap();
     assert_eq!(connect.upstream, format!("https://{}", admin.listen));
@@ -92,13 +104,26 @@ async fn page_download_and_code_end_together() {
         admin.add_site(site).await;
         let code = create(&clerk, site, "{}").await;
         let open = format!("GET /install/{code}");
-        let download = format!("GET /download/{}.deb", between(&visitor.send(&open, "").await.text, "/download/", ".deb"));
+        let download = format!(
+            "GET /download/{}.deb",
+            between(&visitor.send(&open, "").await.text, "/download/", ".deb")
+        );
         visitor.expect(200, &download, "").await;
         match request {
-            "" => database::execute(dir.path(), "UPDATE sites SET code_expires_ms = code_expires_ms - 14 * 86400000 WHERE name = 'd'").await,
+            "" => {
+                database::execute(
+                    dir.path(),
+                    "UPDATE sites SET code_expires_ms = code_expires_ms - 14 * 86400000 WHERE name = 'd'",
+                )
+                .await
+            }
             _ => assert!(root.send(request, body).await.status < 300, "{request}"),
         }
-        assert_eq!((visitor.send(&open, "").await.status, visitor.send(&download, "").await.status), (404, 404), "{site}");
+        assert_eq!(
+            (visitor.send(&open, "").await.status, visitor.send(&download, "").await.status),
+            (404, 404),
+            "{site}"
+        );
         let refused = MockSiteCluster::new(1, 1).try_enroll(&admin, &code).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{site}");
     }

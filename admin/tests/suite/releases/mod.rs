@@ -58,17 +58,30 @@ async fn dealer() -> (TempDir, AdminFixture, ConsoleClient) {
 async fn a_release_is_checked_stored_and_served_in_bounded_chunks() {
     let (dir, admin, cluster) = enrolled().await;
     let program: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();
-    let (good, other, damaged) = (release_directory("0.4.0", &program), release_directory("0.4.0", b"a"), release_directory("0.5.0", b"a"));
+    let (good, other, damaged) = (
+        release_directory("0.4.0", &program),
+        release_directory("0.4.0", b"a"),
+        release_directory("0.5.0", b"a"),
+    );
     std::fs::write(damaged.path().join("quire"), "b").unwrap();
     add_release(&admin.store, good.path(), now()).await.unwrap();
-    for (release, at, why) in [(&other, now(), "other files"), (&damaged, now(), "/quire"), (&good, Millis(now().0 + 101 * DAY_MS), "expired")] {
+    for (release, at, why) in [
+        (&other, now(), "other files"),
+        (&damaged, now(), "/quire"),
+        (&good, Millis(now().0 + 101 * DAY_MS), "expired"),
+    ] {
         let error = add_release(&admin.store, release.path(), at).await.unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
 
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let mut ask = async |version: &str, offset: u64| {
-        let request = ReleaseRequest { version: version.to_owned(), platform: PLATFORM.to_owned(), offset, length: u32::MAX };
+        let request = ReleaseRequest {
+            version: version.to_owned(),
+            platform: PLATFORM.to_owned(),
+            offset,
+            length: u32::MAX,
+        };
         link.send(5, from_site::What::ReleaseRequest(request)).await;
         let Some(to_site::What::ReleaseChunk(chunk)) = link.next().await else { panic!("no chunk") };
         assert_eq!(chunk.offset, offset);

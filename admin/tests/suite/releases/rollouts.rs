@@ -8,7 +8,9 @@ use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Reading, Status};
 use quire_proto::store::{OutboxEntry, ReadingRow};
-use quire_proto::upstream::{JobSupport, ReportedNode, ReportedNodeUpdate, ReportedUpdate, SiteReport, StatusUpdate, from_site, job};
+use quire_proto::upstream::{
+    JobSupport, ReportedNode, ReportedNodeUpdate, ReportedUpdate, SiteReport, StatusUpdate, from_site, job,
+};
 use quire_release::SignedManifest;
 use serde_json::{Value, json};
 
@@ -45,26 +47,51 @@ impl UpdatingSite {
             self.version = "0.4.0";
         }
         let (name, version, state) = ("n1".to_owned(), self.version.to_owned(), state.to_owned());
-        let nodes = vec![ReportedNode { name: name.clone(), version: version.clone(), ..ReportedNode::default() }];
-        let node = ReportedNodeUpdate { name, enabled: self.is_enabled, platform: PLATFORM.to_owned(), version, state: state.clone(), detail: String::new() };
-        let update = ReportedUpdate { job: self.job.clone(), state, detail: "<b>its words".to_owned(), nodes: vec![node], ..ReportedUpdate::default() };
-        let jobs = JobSupport { kinds: vec!["update".to_owned()], denied: self.denied.clone(), ..JobSupport::default() };
+        let nodes =
+            vec![ReportedNode { name: name.clone(), version: version.clone(), ..ReportedNode::default() }];
+        let node = ReportedNodeUpdate {
+            name,
+            enabled: self.is_enabled,
+            platform: PLATFORM.to_owned(),
+            version,
+            state: state.clone(),
+            detail: String::new(),
+        };
+        let update = ReportedUpdate {
+            job: self.job.clone(),
+            state,
+            detail: "<b>its words".to_owned(),
+            nodes: vec![node],
+            ..ReportedUpdate::default()
+        };
+        let jobs = JobSupport {
+            kinds: vec!["update".to_owned()],
+            denied: self.denied.clone(),
+            ..JobSupport::default()
+        };
         let report = SiteReport { nodes, update: Some(update), ..SiteReport::default() };
-        self.link.send(EPOCH, from_site::What::Status(StatusUpdate { jobs: Some(jobs), report: Some(report) })).await;
+        self.link
+            .send(EPOCH, from_site::What::Status(StatusUpdate { jobs: Some(jobs), report: Some(report) }))
+            .await;
     }
 
     /// Takes an update job, and reports this state.
     async fn update(&mut self, state: &str) {
         let sent = next_job(&mut self.link).await;
         let Some(job::What::Update(update)) = sent.what else { panic!("{sent:?}") };
-        let signed = SignedManifest { manifest: update.manifests[0].manifest.to_vec(), signature: update.manifests[0].signature.to_vec() };
+        let signed = SignedManifest {
+            manifest: update.manifests[0].manifest.to_vec(),
+            signature: update.manifests[0].signature.to_vec(),
+        };
         assert_eq!((update.cancel, signed.parse().unwrap().version.to_string()), (false, update.version));
         self.job = sent.id;
         self.report(state).await;
     }
 
     async fn cancel(&mut self) {
-        assert!(matches!(next_job(&mut self.link).await.what, Some(job::What::Update(update)) if update.cancel));
+        assert!(
+            matches!(next_job(&mut self.link).await.what, Some(job::What::Update(update)) if update.cancel)
+        );
         self.report("cancelled").await;
     }
 }
@@ -86,7 +113,14 @@ impl RolloutWorld {
         let mut cluster = MockSiteCluster::new(name.as_bytes()[0], 1);
         cluster.enroll(&self.admin, &self.admin.add_site(name).await).await;
         let (link, _) = cluster.welcomed(self.admin.listen, 1, EPOCH).await;
-        UpdatingSite { link, seq: 0, job: String::new(), version: "0.3.0", is_enabled: true, denied: Vec::new() }
+        UpdatingSite {
+            link,
+            seq: 0,
+            job: String::new(),
+            version: "0.3.0",
+            is_enabled: true,
+            denied: Vec::new(),
+        }
     }
 
     async fn site_with(&self, name: &str, change: fn(&mut UpdatingSite)) -> UpdatingSite {
@@ -107,7 +141,9 @@ impl RolloutWorld {
     }
 
     async fn act(&self, status: u16, action: &str) {
-        self.root.expect(status, "POST /api/v1/rollout/actions", &json!({"action": action}).to_string()).await;
+        self.root
+            .expect(status, "POST /api/v1/rollout/actions", &json!({"action": action}).to_string())
+            .await;
     }
 
     /// Steps with a clock that is `days` ahead, until the states of the roll-out and of its sites, by name, are these.
@@ -117,7 +153,8 @@ impl RolloutWorld {
             let mut status = self.root.expect(200, "GET /api/v1/rollout", "").await;
             let sites = status["sites"].as_array_mut().unwrap();
             sites.sort_by_key(|site| site["site"].to_string());
-            let states = sites.iter().map(|site| site["state"].as_str().unwrap()).collect::<Vec<_>>().join(" ");
+            let states =
+                sites.iter().map(|site| site["state"].as_str().unwrap()).collect::<Vec<_>>().join(" ");
             (format!("{}: {states}", status["state"].as_str().unwrap()) == wanted).then_some(status)
         })
         .await
@@ -129,7 +166,8 @@ async fn waves_follow_the_canary_and_a_roll_back_stops_them() {
     let world = RolloutWorld::new().await;
     let (admin, root) = (&world.admin, &world.root);
     add_release(&admin.store, release_directory("0.3.0", b"earlier").path(), now()).await.unwrap();
-    let [mut a, mut b, mut c, mut d] = [world.site("a").await, world.site("b").await, world.site("c").await, world.site("d").await];
+    let [mut a, mut b, mut c, mut d] =
+        [world.site("a").await, world.site("b").await, world.site("c").await, world.site("d").await];
     admin.add_site("new").await;
     let install = format!("GET /install/{}", install_links::create(root, "new", "{}").await);
     assert!(root.send(&install, "").await.text.contains("quire_0.4.0.deb"));
@@ -152,7 +190,8 @@ async fn waves_follow_the_canary_and_a_roll_back_stops_them() {
     assert!(root.send("GET /", "").await.text.contains("roll-out of 0.4.0 has stopped"));
     let page = root.send("GET /updates", "").await.text;
     assert!(page.contains("its words") && !page.contains("<b>"), "{page}");
-    let other = ConsoleClient::new(admin).with_token(&admin.add_token("other", AdminRole::Admin, &["Other"]).await);
+    let other =
+        ConsoleClient::new(admin).with_token(&admin.add_token("other", AdminRole::Admin, &["Other"]).await);
     let seen = other.expect(200, "GET /api/v1/rollout", "").await;
     assert_eq!((&seen["reason"], &seen["sites"]), (&json!("the update failed at a site"), &json!([])));
     other.expect(403, "POST /updates/actions", "action=resume").await;
@@ -172,7 +211,8 @@ async fn waves_follow_the_canary_and_a_roll_back_stops_them() {
 #[tokio::test]
 async fn lost_printers_a_lost_site_and_a_failed_canary_each_stop_it() {
     let world = RolloutWorld::new().await;
-    let [mut a, mut b, mut c, mut d] = [world.site("a").await, world.site("b").await, world.site("c").await, world.site("d").await];
+    let [mut a, mut b, mut c, mut d] =
+        [world.site("a").await, world.site("b").await, world.site("c").await, world.site("d").await];
     world.start(&[]).await;
     a.update("updated").await;
     world.reach(0, "running: observing waiting waiting waiting").await;
@@ -191,7 +231,10 @@ async fn lost_printers_a_lost_site_and_a_failed_canary_each_stop_it() {
     d.update("installing").await;
     d.read(Status::Idle).await;
     drop(d);
-    eventually("the end of the link", async || world.admin.store.links(Some("d")).await.unwrap().is_empty().then_some(())).await;
+    eventually("the end of the link", async || {
+        world.admin.store.links(Some("d")).await.unwrap().is_empty().then_some(())
+    })
+    .await;
     world.reach(4, "stopped: current current waiting printers-lost").await;
     world.act(200, "resume").await;
     c.update("failed").await;
@@ -207,7 +250,10 @@ async fn sites_that_cannot_update_are_shown_block_nothing_and_follow_later() {
     let mut opted_out = world.site_with("c", |site| site.is_enabled = false).await;
     let _too_old = world.site_with("d", |site| site.version = "0.2.9").await;
     drop(world.site("e").await);
-    eventually("the end of the link", async || world.admin.store.links(Some("e")).await.unwrap().is_empty().then_some(())).await;
+    eventually("the end of the link", async || {
+        world.admin.store.links(Some("e")).await.unwrap().is_empty().then_some(())
+    })
+    .await;
     database::execute(world.dir.path(), "UPDATE sites SET last_message_ms = 1 WHERE name = 'e'").await;
     let mut slow = world.site("f").await;
     world.root.expect(409, "POST /api/v1/rollout", r#"{"version": "0.4.0", "canaries": ["c"]}"#).await;
@@ -216,7 +262,9 @@ async fn sites_that_cannot_update_are_shown_block_nothing_and_follow_later() {
     // Switched off before the installation, so it is not expected afterwards.
     slow.read(Status::Offline).await;
     let status = world.reach(4, "done: skipped skipped skipped skipped skipped late").await;
-    for (at, why) in ["by hand", "deny", "not opted in", "roll out 0.3.0 first", "offline"].into_iter().enumerate() {
+    for (at, why) in
+        ["by hand", "deny", "not opted in", "roll out 0.3.0 first", "offline"].into_iter().enumerate()
+    {
         assert!(status["sites"][at]["detail"].as_str().unwrap().contains(why), "{status}");
     }
     assert_eq!(world.root.expect(200, "GET /api/v1/jobs", "").await.as_array().unwrap().len(), 1);

@@ -22,7 +22,8 @@ async fn a_customers_viewer_keeps_the_api_and_sees_no_staff_and_none_of_their_pa
     let world = ScopeWorld::new().await;
     world.admin.add_user(STAFF, AdminRole::Operator, &["Ours"]).await;
     world.admin.add_user("reader@example.com", AdminRole::Viewer, &["Ours"]).await;
-    let (staff, viewer) = (world.anonymous.log_in(STAFF).await, world.anonymous.log_in("reader@example.com").await);
+    let (staff, viewer) =
+        (world.anonymous.log_in(STAFF).await, world.anonymous.log_in("reader@example.com").await);
     staff.expect(303, "POST /alerts", "id=ours-alert&action=acknowledge&note=called").await;
     staff.expect(303, "POST /supplies/order", "supply=ours-site/ours-device/1").await;
     database::execute(world.dir.path(), AUTHORED_SQL).await;
@@ -40,7 +41,12 @@ async fn a_customers_viewer_keeps_the_api_and_sees_no_staff_and_none_of_their_pa
             masked += usize::from(full.text.contains(STAFF));
         } else if seen.status == 200 && seen.text.starts_with("<!doctype") {
             assert!(seen.text.contains(r#"src="/logo" alt="">Copy Corner"#), "{}", probe.line);
-            links.extend(seen.text.split("href=\"/").skip(1).map(|rest| rest.split(['"', '?', '#']).next().unwrap().to_owned()));
+            links.extend(
+                seen.text
+                    .split("href=\"/")
+                    .skip(1)
+                    .map(|rest| rest.split(['"', '?', '#']).next().unwrap().to_owned()),
+            );
         }
     }
     assert!(masked >= 5 && links.contains("usage/statement"), "{masked} {links:?}");

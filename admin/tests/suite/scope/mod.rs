@@ -221,7 +221,9 @@ async fn every_route_needs_its_role_and_no_other_site_can_post() {
         }
     }
     // A link on another site sends the cookie, so no GET may act. Only the download of a bundle is audited.
-    for probe in PROBES.iter().filter(|probe| probe.reads() && ![probe.line, probe.id].concat().contains("{bundle}")) {
+    for probe in
+        PROBES.iter().filter(|probe| probe.reads() && ![probe.line, probe.id].concat().contains("{bundle}"))
+    {
         probe.send(&forged[0], &world.ours).await;
     }
     assert_eq!(snapshot(&world).await, before);

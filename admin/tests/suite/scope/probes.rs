@@ -367,11 +367,13 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Admin, "GET /api/v1/meter-requests/schedule"),
     probe(Admin, "PUT /api/v1/meter-requests/schedule").body(r#"{"days_before_end": 3}"#),
     probe(Operator, "POST /supplies/packing-list").body("supply={site}/{device}/1"),
-    probe(Operator, "POST /api/v1/supplies/packing-list").body(r#"{"supplies": [{"site": "{site}", "device": "{device}", "index": 1}]}"#),
+    probe(Operator, "POST /api/v1/supplies/packing-list")
+        .body(r#"{"supplies": [{"site": "{site}", "device": "{device}", "index": 1}]}"#),
     probe(Viewer, "GET /supplies/parts"),
     probe(Operator, "POST /supplies/parts").body("model=m&index=1&kind=toner&part_number=p"),
     probe(Viewer, "GET /api/v1/supplies/parts"),
-    probe(Operator, "PUT /api/v1/supplies/parts").body(r#"{"model": "m", "index": 1, "kind": "toner", "part_number": "p"}"#),
+    probe(Operator, "PUT /api/v1/supplies/parts")
+        .body(r#"{"model": "m", "index": 1, "kind": "toner", "part_number": "p"}"#),
     probe(User, "POST /account/statements").body("by_mail=false"),
     probe(Public, "GET /logo"),
     probe(Admin, "GET /company/logo"),

@@ -7,7 +7,10 @@
 use quire_proto::reading::{AlternativeValue, Counters, Reading};
 use quire_proto::store::Meter;
 
-use super::{CounterSamples, FIELD_PATHS, SOURCE_TIMEOUT_MS, TOTAL, fields_mut, is_plausible, samples_of, stable_source};
+use super::{
+    CounterSamples, FIELD_PATHS, SOURCE_TIMEOUT_MS, TOTAL, fields_mut, is_plausible, samples_of,
+    stable_source,
+};
 
 /// For a reading in which a counter source failed: omits the counters that came from another source than the
 /// device's `meters` have. They stay in the reading's `others`.
@@ -51,17 +54,33 @@ pub fn defer_lower_counters(reading: &mut Reading, meters: &[Meter], read_ms: u6
 
 /// Counts the last pages of a source that this reading replaces, so that the change loses none. `outranked` has the field, the
 /// source and the value of each of the reading's `others`. On a black-only device, mono has the total's source.
-pub(crate) fn finish_replaced_sources<'r>(meters: &mut [Meter], told: &CounterSamples<'_>, outranked: impl Iterator<Item = (&'r str, &'r str, u64)>, at_ms: u64) {
+pub(crate) fn finish_replaced_sources<'r>(
+    meters: &mut [Meter],
+    told: &CounterSamples<'_>,
+    outranked: impl Iterator<Item = (&'r str, &'r str, u64)>,
+    at_ms: u64,
+) {
     // The pages would be booked in the new unit.
-    if told[0].is_some_and(|total| meters.iter().any(|meter| meter.field == TOTAL && meter.unit != total.unit)) {
+    if told[0]
+        .is_some_and(|total| meters.iter().any(|meter| meter.field == TOTAL && meter.unit != total.unit))
+    {
         return;
     }
     for (field, source, value) in outranked {
         for meter in meters.iter_mut().filter(|meter| meter.source == stable_source(source)) {
-            let Some(sample) = told.iter().flatten().find(|sample| sample.field == meter.field) else { continue };
-            let is_total = told[0].is_some_and(|total| (total.full, total.source, total.value) == (field, sample.source, sample.value));
+            let Some(sample) = told.iter().flatten().find(|sample| sample.field == meter.field) else {
+                continue;
+            };
+            let is_total = told[0].is_some_and(|total| {
+                (total.full, total.source, total.value) == (field, sample.source, sample.value)
+            });
             let is_replaced = (sample.full == field || is_total) && !sample.has_same_source(meter);
-            if is_replaced && meter.before.is_none() && !meter.ended && meter.value > 0 && is_plausible(meter, value, at_ms) {
+            if is_replaced
+                && meter.before.is_none()
+                && !meter.ended
+                && meter.value > 0
+                && is_plausible(meter, value, at_ms)
+            {
                 meter.value = value;
             }
         }

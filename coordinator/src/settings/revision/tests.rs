@@ -401,7 +401,10 @@ fn only_the_site_sets_the_window_for_updates() {
 
 /// For each webhook and mailbox: whether it gets masked text, and whether it needs a public address.
 fn restrictions(settings: &Settings) -> Vec<(bool, bool)> {
-    settings.targets().map(|target| (settings.masks_for(target), settings.needs_public_address(target))).collect()
+    settings
+        .targets()
+        .map(|target| (settings.masks_for(target), settings.needs_public_address(target)))
+        .collect()
 }
 
 #[test]

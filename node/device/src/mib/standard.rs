@@ -244,11 +244,20 @@ fn vendor_total(reading: &Reading) -> Option<MarkerTotal> {
 
 /// The source that says whether the total counts a large page once or twice. The total then exceeds the family's single count
 /// by nothing, or by the large pages; the nearer of the two holds.
-fn large_page_weight(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>], counters: &Counters) -> Option<(String, String)> {
+fn large_page_weight(
+    answers: &SnmpAnswers,
+    families: &[Arc<FamilyObjects>],
+    counters: &Counters,
+) -> Option<(String, String)> {
     let mut objects = families.iter().flat_map(|family| &family.single_count);
-    let (once, oid) = objects.find_map(|object| Some((total(answers.get(&object.0)?).filter(|once| *once > 0)?, &object.0)))?;
+    let (once, oid) = objects
+        .find_map(|object| Some((total(answers.get(&object.0)?).filter(|once| *once > 0)?, &object.0)))?;
     let is_twice = counters.total?.saturating_sub(once) > counters.large.filter(|large| *large > 0)? / 2;
-    Some((if is_twice { quire_proto::reading::LARGE_TWICE } else { quire_proto::reading::LARGE_ONCE }.to_owned(), oid.to_string()))
+    Some((
+        if is_twice { quire_proto::reading::LARGE_TWICE } else { quire_proto::reading::LARGE_ONCE }
+            .to_owned(),
+        oid.to_string(),
+    ))
 }
 
 /// Whether the vendor's counts by colour or by function add up to its total. That proves nothing if one is computed from the other.
@@ -259,9 +268,16 @@ fn is_confirmed(own: &MarkerTotal, life_count: u64, reading: &Reading) -> bool {
         return false;
     }
     let Counters { mono, color, prints, copies, faxes, .. } = reading.counters;
-    let is_derived = |key| reading.sources.get(key).is_some_and(|source| source.contains('-') || *source == own.source);
-    let by_color = if is_derived("counters.mono") || is_derived("counters.color") { [None; 3] } else { [mono, color, None] };
-    [by_color, [prints, copies, faxes]].into_iter().filter_map(|parts| parts.into_iter().flatten().reduce(u64::saturating_add))
+    let is_derived =
+        |key| reading.sources.get(key).is_some_and(|source| source.contains('-') || *source == own.source);
+    let by_color = if is_derived("counters.mono") || is_derived("counters.color") {
+        [None; 3]
+    } else {
+        [mono, color, None]
+    };
+    [by_color, [prints, copies, faxes]]
+        .into_iter()
+        .filter_map(|parts| parts.into_iter().flatten().reduce(u64::saturating_add))
         .any(|sum| sum.abs_diff(own.value) <= TOLERANCE && sum.abs_diff(life_count) > TOLERANCE)
 }
 
@@ -274,7 +290,10 @@ fn choose_total(standard: MarkerTotal, is_billed: bool, reading: &mut Reading) {
             let why = "prtMarkerLifeCount counts sheets here, and the vendor's total counts impressions";
             (own, Some(standard), why)
         }
-        Some(own) if ![0, standard.value].contains(&own.value) && (is_billed || is_confirmed(&own, standard.value, reading)) => {
+        Some(own)
+            if ![0, standard.value].contains(&own.value)
+                && (is_billed || is_confirmed(&own, standard.value, reading)) =>
+        {
             (own, Some(standard), "the vendor's total is the one that the device shows for billing")
         }
         own => {

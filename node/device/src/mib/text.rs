@@ -90,7 +90,10 @@ pub(crate) fn clean(bytes: &[u8], charset: Option<i64>) -> Option<String> {
         }
         Err(_) => decode(bytes, charset)?,
     };
-    let text: String = quire_proto::text::strip_bidi(&text).chars().map(|c| if c.is_control() { '\u{1}' } else { c }).collect();
+    let text: String = quire_proto::text::strip_bidi(&text)
+        .chars()
+        .map(|c| if c.is_control() { '\u{1}' } else { c })
+        .collect();
     // U+FFFD at an end is a character that a cut went through.
     let text = text
         .trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{1}' | '\u{feff}' | '\u{fffd}'))

@@ -487,7 +487,10 @@ fn register_setters(engine: &mut Engine, host: &Shared) {
     });
     let h = Arc::clone(host);
     engine.register_fn("meter", move |name: &str, value: Dynamic, source: &str, unit: &str| {
-        if name != "total" || !(1..=20).contains(&unit.len()) || !unit.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if name != "total"
+            || !(1..=20).contains(&unit.len())
+            || !unit.bytes().all(|byte| byte.is_ascii_graphic())
+        {
             return Err(script_error("meter: only the total has a unit, which is one word such as `labels`"));
         }
         let mut host = lock(&h);

@@ -102,6 +102,9 @@ fn the_makers_total_is_read_with_its_unit_and_the_weight_of_large_pages() {
     for (total, key) in [(1_002, "large_once"), (1_302, "large_twice")] {
         let objects = [&format!("1.1.0|2|{total}"), "1.10.0|2|1000", "2.1.7.1.2|2|100", "2.1.7.2.2|2|200"];
         let objects = objects.map(|object| format!("E.18334.1.1.1.5.7.2.{object}"));
-        assert!(read("18334.1.1.1.2.1.1", &objects.each_ref().map(String::as_str)).sources.contains_key(key), "{key}");
+        assert!(
+            read("18334.1.1.1.2.1.1", &objects.each_ref().map(String::as_str)).sources.contains_key(key),
+            "{key}"
+        );
     }
 }

@@ -249,7 +249,11 @@ fn a_total_in_impressions_outranks_one_in_sheets() {
             (counters.total, counters.unit)
         };
         assert_eq!(total(SHEETS), (Some(1500), None), "{make}");
-        assert_eq!(total(""), (Some(if make == "1347.41" { 1500 } else { 900 }), None), "{make}, in impressions");
+        assert_eq!(
+            total(""),
+            (Some(if make == "1347.41" { 1500 } else { 900 }), None),
+            "{make}, in impressions"
+        );
     }
     let counters = read("367.1.1", SHEETS).counters;
     assert_eq!((counters.total, counters.unit.as_deref()), (Some(900), Some("sheets")));

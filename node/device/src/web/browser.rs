@@ -238,7 +238,8 @@ impl Browser {
         // Never closed.
         let _place = inner.pages.acquire().await.map_err(|_| BrowserError::Off)?;
         let running = inner.ensure_running().await?;
-        match tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(GetVersionParams::default())).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(GetVersionParams::default())).await
+        {
             Ok(Ok(version)) => Ok(version.product),
             Ok(Err(error)) => Err(BrowserError::Broken(format!("ask for its version: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),

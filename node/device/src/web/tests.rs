@@ -96,7 +96,11 @@ fn compare(name: &str, meta: &Value, reading: &Reading, tally: &mut Score) {
         let number = |value: &Value| value.as_u64().map(|n| n.to_string());
         // That page counts copies, which its meta.json does not list.
         let copies = ((name, key) == ("hp-laserjet-100-colormfp-m175nw", "copies")).then(|| "107".to_owned());
-        check(&format!("counters.{key}"), number(&expected["counters"][key]).or(copies), number(&counters[key]));
+        check(
+            &format!("counters.{key}"),
+            number(&expected["counters"][key]).or(copies),
+            number(&counters[key]),
+        );
     }
     compare_supplies(name, expected, reading, tally);
 }

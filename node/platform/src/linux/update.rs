@@ -31,7 +31,10 @@ pub fn prepare_updater_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     let meta = fs::metadata(path)?;
     if meta.uid() != Uid::effective().as_raw() || meta.mode() & 0o022 != 0 {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "another user owns it or can write to it"));
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "another user owns it or can write to it",
+        ));
     }
     Ok(())
 }
@@ -99,7 +102,8 @@ pub fn log(line: &str) {
 
 fn systemctl(arguments: &[&str]) -> io::Result<String> {
     let failed = |problem: &str| io::Error::other(format!("systemctl {}: {problem}", arguments.join(" ")));
-    let output = Command::new("systemctl").args(arguments).output().map_err(|error| failed(&error.to_string()))?;
+    let output =
+        Command::new("systemctl").args(arguments).output().map_err(|error| failed(&error.to_string()))?;
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
     }

@@ -18,14 +18,17 @@ const CONSOLE_RULE: &str = "Quire console";
 /// Adds or updates the rules, and returns a message for each one that failed.
 pub(super) fn set_rules(ports: ServicePorts) -> Vec<String> {
     let tcp = |port| format!("protocol=TCP localport={port}");
-    let mut rules = vec![(CLUSTER_RULE, tcp(ports.cluster)), (SNMP_RULE, "protocol=UDP remoteport=161".to_owned())];
+    let mut rules =
+        vec![(CLUSTER_RULE, tcp(ports.cluster)), (SNMP_RULE, "protocol=UDP remoteport=161".to_owned())];
     match ports.console {
         Some(port) => rules.push((CONSOLE_RULE, tcp(port))),
         None => delete_rule(CONSOLE_RULE),
     }
     let failure = |(name, traffic): (&str, String)| {
         let error = set_rule(name, &traffic).err()?;
-        Some(format!("The firewall rule \"{name}\" was not added ({error}). Allow inbound {traffic} for quire.exe."))
+        Some(format!(
+            "The firewall rule \"{name}\" was not added ({error}). Allow inbound {traffic} for quire.exe."
+        ))
     };
     rules.into_iter().filter_map(failure).collect()
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use windows_service::service::{
     Service, ServiceAccess, ServiceAction, ServiceActionType, ServiceControlAccept, ServiceErrorControl,
-    ServiceExitCode, ServiceFailureActions, ServiceFailureResetPeriod, ServiceInfo, ServiceStartType, ServiceState,
-    ServiceStatus, ServiceType,
+    ServiceExitCode, ServiceFailureActions, ServiceFailureResetPeriod, ServiceInfo, ServiceStartType,
+    ServiceState, ServiceStatus, ServiceType,
 };
 use windows_service::service_control_handler::ServiceStatusHandle;
 use windows_service::service_manager::{ServiceManager, ServiceManagerAccess};
@@ -51,7 +51,10 @@ pub(super) fn open(name: &str, access: ServiceAccess) -> io::Result<Service> {
 
 /// Starts a service, unless it runs.
 pub(super) fn start(name: &str) -> io::Result<()> {
-    ignore(ERROR_SERVICE_ALREADY_RUNNING, open(name, ServiceAccess::START)?.start::<&str>(&[]).map_err(io_error))
+    ignore(
+        ERROR_SERVICE_ALREADY_RUNNING,
+        open(name, ServiceAccess::START)?.start::<&str>(&[]).map_err(io_error),
+    )
 }
 
 /// Registers the updater beside this program as a service of SYSTEM, unless that service exists. Windows Installer could not
@@ -74,18 +77,22 @@ pub(super) fn register_updater() -> io::Result<()> {
     };
     connect(ServiceManagerAccess::CREATE_SERVICE)?
         .create_service(&updater, ServiceAccess::CHANGE_CONFIG)
-        .and_then(|service| service.set_description("Installs releases of Quire that a trusted publisher has signed."))
+        .and_then(|service| {
+            service.set_description("Installs releases of Quire that a trusted publisher has signed.")
+        })
         .map_err(io_error)
 }
 
 pub(super) fn unregister_updater() -> io::Result<()> {
-    let deleted = open(UPDATER_SERVICE, ServiceAccess::DELETE).and_then(|service| service.delete().map_err(io_error));
+    let deleted =
+        open(UPDATER_SERVICE, ServiceAccess::DELETE).and_then(|service| service.delete().map_err(io_error));
     ignore(ERROR_SERVICE_DOES_NOT_EXIST, deleted)
 }
 
 /// Limits a service's privileges, gives it time to stop at a shutdown, and sets its recovery actions unless it has some.
 pub(super) fn configure(name: &str) -> io::Result<()> {
-    let service = open(name, ServiceAccess::QUERY_CONFIG | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START)?;
+    let service =
+        open(name, ServiceAccess::QUERY_CONFIG | ServiceAccess::CHANGE_CONFIG | ServiceAccess::START)?;
     let mut names = wide(PRIVILEGES);
     let privileges = SERVICE_REQUIRED_PRIVILEGES_INFOW { pmszRequiredPrivileges: names.as_mut_ptr() };
     // SAFETY: the handle is open, and the list ends with two zeros and outlives the call.
@@ -99,7 +106,10 @@ pub(super) fn configure(name: &str) -> io::Result<()> {
     if service.get_failure_actions().is_ok_and(|set| set.actions.is_some_and(|actions| !actions.is_empty())) {
         return Ok(());
     }
-    let restart = |seconds| ServiceAction { action_type: ServiceActionType::Restart, delay: Duration::from_secs(seconds) };
+    let restart = |seconds| ServiceAction {
+        action_type: ServiceActionType::Restart,
+        delay: Duration::from_secs(seconds),
+    };
     let actions = ServiceFailureActions {
         reset_period: ServiceFailureResetPeriod::After(Duration::from_secs(60 * 60)),
         reboot_msg: None,
@@ -131,9 +141,12 @@ pub(super) fn report(handle: ServiceStatusHandle, state: OwnServiceState) -> io:
         OwnServiceState::Running(controls_accepted) => {
             ServiceStatus { current_state: ServiceState::Running, controls_accepted, ..stopped }
         }
-        OwnServiceState::Stopping => {
-            ServiceStatus { current_state: ServiceState::StopPending, checkpoint: 1, wait_hint: STOP_TIMEOUT, ..stopped }
-        }
+        OwnServiceState::Stopping => ServiceStatus {
+            current_state: ServiceState::StopPending,
+            checkpoint: 1,
+            wait_hint: STOP_TIMEOUT,
+            ..stopped
+        },
         OwnServiceState::Stopped { succeeded: true } => stopped,
         OwnServiceState::Stopped { succeeded: false } => {
             ServiceStatus { exit_code: ServiceExitCode::ServiceSpecific(1), ..stopped }

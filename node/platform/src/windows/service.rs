@@ -18,7 +18,9 @@ use windows_sys::Win32::System::Power::{
     PowerCreateRequest, PowerRequestExecutionRequired, PowerRequestSystemRequired, PowerSetRequest,
 };
 use windows_sys::Win32::System::SystemServices::POWER_REQUEST_CONTEXT_VERSION;
-use windows_sys::Win32::System::Threading::{POWER_REQUEST_CONTEXT_SIMPLE_STRING, REASON_CONTEXT, REASON_CONTEXT_0};
+use windows_sys::Win32::System::Threading::{
+    POWER_REQUEST_CONTEXT_SIMPLE_STRING, REASON_CONTEXT, REASON_CONTEXT_0,
+};
 use windows_sys::Win32::UI::Shell::FOLDERID_ProgramData;
 
 use super::access::{self, FileAccess, PrivateAccess};
@@ -77,7 +79,9 @@ impl ServiceManager for WindowsService {
     fn configure(&self, ports: ServicePorts) -> io::Result<()> {
         // A copy in a user's folder would register a program that the user can replace.
         if !WindowsService::is_this_program() {
-            return Err(io::Error::other("this is not the program of the service Quire; run the installed quire.exe"));
+            return Err(io::Error::other(
+                "this is not the program of the service Quire; run the installed quire.exe",
+            ));
         }
         scm::register_updater()?;
         [NODE_SERVICE, UPDATER_SERVICE].into_iter().try_for_each(scm::configure)?;
@@ -141,7 +145,8 @@ fn supervise() -> io::Result<()> {
     let node = NODE.get().cloned().ok_or(io::ErrorKind::NotFound)?;
     let awake_node = move || {
         // Windows ends all power requests when a user puts the machine to sleep, so each start makes its own.
-        let _request = keep_awake().inspect_err(|error| tracing::warn!(%error, "the machine may sleep when it is idle"));
+        let _request =
+            keep_awake().inspect_err(|error| tracing::warn!(%error, "the machine may sleep when it is idle"));
         node()
     };
     let (supervisor, requests) = NodeSupervisor::new(Arc::new(awake_node), SERVICE_STOP.clone());
@@ -150,17 +155,21 @@ fn supervise() -> io::Result<()> {
             // Before a shutdown the network is still up, so the node can hand over.
             ServiceControl::Stop | ServiceControl::Preshutdown => requests.stop(),
             ServiceControl::PowerEvent(PowerEventParam::Suspend) => requests.suspend(),
-            ServiceControl::PowerEvent(PowerEventParam::ResumeAutomatic | PowerEventParam::ResumeSuspend) => requests.resume(),
+            ServiceControl::PowerEvent(PowerEventParam::ResumeAutomatic | PowerEventParam::ResumeSuspend) => {
+                requests.resume()
+            }
             ServiceControl::PowerEvent(_) | ServiceControl::Interrogate => {}
             _ => return ServiceControlHandlerResult::NotImplemented,
         }
         ServiceControlHandlerResult::NoError
     };
     let status = service_control_handler::register(NODE_SERVICE, handler).map_err(scm::io_error)?;
-    let accepted = ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN | ServiceControlAccept::POWER_EVENT;
+    let accepted =
+        ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN | ServiceControlAccept::POWER_EVENT;
     scm::report(status, OwnServiceState::Running(accepted))?;
     let ended = supervisor.run(|| drop(scm::report(status, OwnServiceState::Stopping)));
-    scm::report(status, OwnServiceState::Stopped { succeeded: matches!(ended, Ok(true)) }).and(ended.map(drop))
+    scm::report(status, OwnServiceState::Stopped { succeeded: matches!(ended, Ok(true)) })
+        .and(ended.map(drop))
 }
 
 /// Keeps an idle machine from sleeping until the handle is closed. The display may still turn off.

@@ -37,7 +37,9 @@ const REPLACED_EXTENSION: &str = "replaced";
 /// The updater's directory. It inherits the access rights of Program Files, where only administrators can write.
 #[must_use]
 pub fn updater_dir() -> PathBuf {
-    ffi::known_folder(&FOLDERID_ProgramFiles).unwrap_or_else(|_| r"C:\Program Files".into()).join(r"Quire\updater")
+    ffi::known_folder(&FOLDERID_ProgramFiles)
+        .unwrap_or_else(|_| r"C:\Program Files".into())
+        .join(r"Quire\updater")
 }
 
 /// The default data directory of the node's service.
@@ -104,10 +106,18 @@ pub fn replace_program(from: &Path, to: &Path) -> io::Result<()> {
 pub fn record_version(major: u64, minor: u64, patch: u64) -> io::Result<()> {
     // Conditions of Windows Installer compare 32-bit integers. `msi.sh` computes the same number.
     let number = wide((major.min(0x7f) << 24 | minor.min(0xff) << 16 | patch.min(0xffff)).to_string());
-    let (key, name, bytes) = (wide(NODE_SERVICE_KEY), wide("UpdatedVersion"), size_of_val(number.as_slice()) as u32);
+    let (key, name, bytes) =
+        (wide(NODE_SERVICE_KEY), wide("UpdatedVersion"), size_of_val(number.as_slice()) as u32);
     // SAFETY: the strings outlive the call, and the value has the size that is given.
     ffi::check_code(unsafe {
-        RegSetKeyValueW(HKEY_LOCAL_MACHINE, key.as_ptr(), name.as_ptr(), REG_SZ, number.as_ptr().cast(), bytes)
+        RegSetKeyValueW(
+            HKEY_LOCAL_MACHINE,
+            key.as_ptr(),
+            name.as_ptr(),
+            REG_SZ,
+            number.as_ptr().cast(),
+            bytes,
+        )
     })
 }
 
@@ -147,12 +157,14 @@ fn stop_service(name: &str) -> io::Result<()> {
 
 /// Starts the node's service, unless it runs.
 pub fn start_node() -> io::Result<()> {
-    scm::start(NODE_SERVICE).map_err(|error| io::Error::other(format!("the service Quire does not start: {error}")))
+    scm::start(NODE_SERVICE)
+        .map_err(|error| io::Error::other(format!("the service Quire does not start: {error}")))
 }
 
 /// The process id of the node's service, if it runs.
 pub fn node_process() -> io::Result<Option<u32>> {
-    let status = scm::open(NODE_SERVICE, ServiceAccess::QUERY_STATUS)?.query_status().map_err(scm::io_error)?;
+    let status =
+        scm::open(NODE_SERVICE, ServiceAccess::QUERY_STATUS)?.query_status().map_err(scm::io_error)?;
     Ok(status.process_id.filter(|id| *id != 0 && !has_exited(*id)))
 }
 
@@ -188,7 +200,10 @@ pub fn run_updater_service(body: fn() -> io::Result<()>) -> io::Result<()> {
     }
     BODY.get_or_init(|| body);
     windows_service::service_dispatcher::start(UPDATER_SERVICE, service_main).map_err(|error| {
-        io::Error::other(format!("{}; to start the service: net start {UPDATER_SERVICE}", scm::io_error(error)))
+        io::Error::other(format!(
+            "{}; to start the service: net start {UPDATER_SERVICE}",
+            scm::io_error(error)
+        ))
     })
 }
 
@@ -206,9 +221,14 @@ fn serve(body: fn() -> io::Result<()>) -> io::Result<()> {
     };
     let status = service_control_handler::register(UPDATER_SERVICE, handler).map_err(scm::io_error)?;
     // At a shutdown the updater stops together with the node, or it would take the node's stop for a crash.
-    scm::report(status, OwnServiceState::Running(ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN))?;
+    scm::report(
+        status,
+        OwnServiceState::Running(ServiceControlAccept::STOP | ServiceControlAccept::PRESHUTDOWN),
+    )?;
     std::thread::spawn(move || {
-        drop(end.try_send(std::panic::catch_unwind(body).unwrap_or_else(|_| Err(io::Error::other("it panicked")))));
+        drop(end.try_send(
+            std::panic::catch_unwind(body).unwrap_or_else(|_| Err(io::Error::other("it panicked"))),
+        ));
     });
     let succeeded = ended.recv().is_ok_and(|outcome| outcome.inspect_err(log_failure).is_ok());
     scm::report(status, OwnServiceState::Stopped { succeeded })

@@ -26,17 +26,32 @@ pub(crate) fn drop_later_commit(rpc: &mut AppendEntriesRequest<TypeConfig>) {
 pub(crate) struct ReplicationGuard(Arc<RwLock<()>>);
 
 impl ReplicationGuard {
-    pub(crate) async fn append(&self, raft: &Raft, mut rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    pub(crate) async fn append(
+        &self,
+        raft: &Raft,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
         drop_later_commit(&mut rpc);
         let _no_snapshot = self.0.read().await;
         raft.append_entries(rpc).await
     }
 
-    pub(crate) async fn install(&self, raft: &Raft, vote: Vote, snapshot: SnapshotOf<TypeConfig, SnapshotPayload>) -> Result<SnapshotResponse<TypeConfig>, RaftError<TypeConfig>> {
+    pub(crate) async fn install(
+        &self,
+        raft: &Raft,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, SnapshotPayload>,
+    ) -> Result<SnapshotResponse<TypeConfig>, RaftError<TypeConfig>> {
         let (exclusive, raft) = (Arc::clone(&self.0).write_owned().await, raft.clone());
         // Raft answers this heartbeat after all earlier commands, also those of cancelled requests. As a follower it then queues
         // none that waits, and if its vote changes it refuses the snapshot.
-        raft.append_entries(AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }).await?;
+        raft.append_entries(AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        })
+        .await?;
         // A task keeps the lock if the leader cancels the call.
         let installing = tokio::spawn(async move {
             let _exclusive = exclusive;

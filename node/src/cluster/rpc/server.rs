@@ -310,12 +310,13 @@ impl Service for RaftService {
         };
         self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
         use proto::append_reply::Result as Kind;
-        let (kind, matching, vote) = match self.replication.append(&self.raft, rpc).await.map_err(unavailable)? {
-            AppendEntriesResponse::Success => (Kind::Success, None, None),
-            AppendEntriesResponse::PartialSuccess(matching) => (Kind::Partial, matching, None),
-            AppendEntriesResponse::Conflict => (Kind::Conflict, None, None),
-            AppendEntriesResponse::HigherVote(vote) => (Kind::HigherVote, None, Some(vote)),
-        };
+        let (kind, matching, vote) =
+            match self.replication.append(&self.raft, rpc).await.map_err(unavailable)? {
+                AppendEntriesResponse::Success => (Kind::Success, None, None),
+                AppendEntriesResponse::PartialSuccess(matching) => (Kind::Partial, matching, None),
+                AppendEntriesResponse::Conflict => (Kind::Conflict, None, None),
+                AppendEntriesResponse::HigherVote(vote) => (Kind::HigherVote, None, Some(vote)),
+            };
         if kind != Kind::HigherVote {
             self.leader_contact.record(from);
             self.timing.heartbeat.set(beat_ms);

@@ -54,7 +54,11 @@ impl ReleaseCache {
         let disk = files::disk_stats(&self.0)?;
         let needed = file.length.saturating_sub(self.stored_bytes(file)) + resume_threshold(disk.size);
         if disk.free < needed {
-            let why = format!("{} MB of disk space are free, and it needs {} MB", disk.free >> 20, needed.div_ceil(1 << 20));
+            let why = format!(
+                "{} MB of disk space are free, and it needs {} MB",
+                disk.free >> 20,
+                needed.div_ceil(1 << 20)
+            );
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         let mut stored = File::options().create(true).append(true).open(self.path(&file.sha256)?)?;

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine as _};
 use openraft::testing::log::StoreBuilder as _;
 use openraft::type_config::alias::SnapshotOf;
@@ -16,7 +18,9 @@ use super::storage::Builder;
 use crate::cluster::raft::guard::ReplicationGuard;
 use crate::cluster::raft::log_writer::LogWriterJoiner;
 use crate::cluster::raft::snapshot::SnapshotPayload;
-use crate::cluster::raft::{Entry, LeaderId, LogId, LogReader, LogStore, Raft, RaftPeer, TypeConfig as C, Vote};
+use crate::cluster::raft::{
+    Entry, LeaderId, LogId, LogReader, LogStore, Raft, RaftPeer, TypeConfig as C, Vote,
+};
 
 /// A learner sends nothing.
 struct NoNetwork;
@@ -30,13 +34,23 @@ impl RaftNetworkFactory<C> for NoNetwork {
 
 impl RaftNetworkV2<C> for NoNetwork {
     type SnapshotData = SnapshotPayload;
-    async fn append_entries(&mut self, _: AppendEntriesRequest<C>, _: RPCOption) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    async fn append_entries(
+        &mut self,
+        _: AppendEntriesRequest<C>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
         unreachable!()
     }
     async fn vote(&mut self, _: VoteRequest<C>, _: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
         unreachable!()
     }
-    async fn full_snapshot(&mut self, _: Vote, _: SnapshotOf<C, SnapshotPayload>, _: impl Future<Output = ReplicationClosed> + Send + 'static, _: RPCOption) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+    async fn full_snapshot(
+        &mut self,
+        _: Vote,
+        _: SnapshotOf<C, SnapshotPayload>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         unreachable!()
     }
 }
@@ -55,7 +69,11 @@ impl RaftLogStorage<C> for SlowLog {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.0.save_vote(vote).await
     }
-    async fn append<I: IntoIterator<Item = Entry, IntoIter: Send> + Send>(&mut self, entries: I, flushed: IOFlushed<C>) -> io::Result<()> {
+    async fn append<I: IntoIterator<Item = Entry, IntoIter: Send> + Send>(
+        &mut self,
+        entries: I,
+        flushed: IOFlushed<C>,
+    ) -> io::Result<()> {
         *self.1.lock().unwrap() = Some(flushed);
         self.0.append(entries, IOFlushed::noop()).await
     }
@@ -73,7 +91,8 @@ fn id(term: u64, index: u64) -> LogId {
 
 /// The leader of term 1 sends its entries up to `last`.
 fn request(last: u64, leader_commit: Option<LogId>) -> AppendEntriesRequest<C> {
-    let entries = (0..=last).map(|index| Entry { log_id: id(1, index), payload: EntryPayload::Blank }).collect();
+    let entries =
+        (0..=last).map(|index| Entry { log_id: id(1, index), payload: EntryPayload::Blank }).collect();
     AppendEntriesRequest { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit }
 }
 
@@ -111,10 +130,14 @@ async fn a_snapshot_is_not_accepted_while_earlier_requests_wait_for_the_disk() {
         let (stores, guard, flush) = (Builder::default(), ReplicationGuard::default(), Arc::default());
         let (_leader_dir, _, mut leader) = stores.build().await.unwrap();
         let AppendEntriesRequest { vote, entries, .. } = request(9, None);
-        leader.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
+        leader
+            .apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None)))))
+            .await
+            .unwrap();
         let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
         let (_dir, log, machine) = stores.build().await.unwrap();
-        let raft = Raft::new(2, Arc::default(), NoNetwork, SlowLog(log, Arc::clone(&flush)), machine).await.unwrap();
+        let raft =
+            Raft::new(2, Arc::default(), NoNetwork, SlowLog(log, Arc::clone(&flush)), machine).await.unwrap();
         // The leader cancels its request, which Raft still works on.
         tokio::select! {
             biased;

@@ -174,7 +174,9 @@ impl StatusObject {
             cluster_version: meta.cluster_version,
             sweeps: SweepsObject::new(due, discovery, standing.quorum),
             upstream: upstream(&meta, &names, standing.quorum),
-            update: crate::update::status(cluster)?.filter(|_| meta.upstream.is_some()).map(UpdateObject::from),
+            update: crate::update::status(cluster)?
+                .filter(|_| meta.upstream.is_some())
+                .map(UpdateObject::from),
         })
     }
 }

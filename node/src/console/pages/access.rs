@@ -60,7 +60,14 @@ fn page(site: &ConsoleState, head: PageHeader, caller: &Caller, new_token: Strin
         name: session.name,
     });
     let tokens = site.cluster.view().all(Table::ApiTokens, &[])?;
-    Ok(render_page(&AccessPage { head, now, is_open: site.is_open, new_token, tokens, sessions: sessions.collect() }))
+    Ok(render_page(&AccessPage {
+        head,
+        now,
+        is_open: site.is_open,
+        new_token,
+        tokens,
+        sessions: sessions.collect(),
+    }))
 }
 
 async fn show(

@@ -30,7 +30,9 @@ const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_DELAY: Duration = Duration::from_millis(30);
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/events", get(events).layer(Extension(EventStreamLimit::default()))).route("/login/check", get(check_login))
+    Router::new()
+        .route("/events", get(events).layer(Extension(EventStreamLimit::default())))
+        .route("/login/check", get(check_login))
 }
 
 /// Answers a page that was rendered for a login. After 205 or a redirect, `app.js` empties the page.
@@ -95,7 +97,9 @@ async fn events(
     };
     let events = change_events(&site, query.of, permit);
     let has_access = move || caller.login == LoginKind::None || site.authenticate(&headers).is_some();
-    Sse::new(events.take_while(move |_| std::future::ready(has_access()))).keep_alive(KeepAlive::default()).into_response()
+    Sse::new(events.take_while(move |_| std::future::ready(has_access())))
+        .keep_alive(KeepAlive::default())
+        .into_response()
 }
 
 fn change_events(

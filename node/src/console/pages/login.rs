@@ -106,8 +106,11 @@ struct LoginPage {
 
 fn login_form(site: &ConsoleState, error: &'static str) -> Response {
     // The path helps a local user to type the command, and is nothing for strangers.
-    let data_dir =
-        if site.doctor.console.ip().is_loopback() { site.doctor.data_dir.display().to_string() } else { "DIR".to_owned() };
+    let data_dir = if site.doctor.console.ip().is_loopback() {
+        site.doctor.data_dir.display().to_string()
+    } else {
+        "DIR".to_owned()
+    };
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
     (status, render_page(&LoginPage { data_dir, error })).into_response()
 }

@@ -32,7 +32,10 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route(
             EDITOR_PATH,
-            get(show).post(submit).route_layer(axum::middleware::from_fn(settings_form::limit_work)).layer(DefaultBodyLimit::max(settings_form::MAX_FORM_BYTES)),
+            get(show)
+                .post(submit)
+                .route_layer(axum::middleware::from_fn(settings_form::limit_work))
+                .layer(DefaultBodyLimit::max(settings_form::MAX_FORM_BYTES)),
         )
         .route("/settings/adopt", post(adopt))
         .route(HISTORY_PATH, get(list_versions))

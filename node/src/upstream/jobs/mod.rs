@@ -27,8 +27,8 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Ask, DecideIdentity, DecideSegment, JobRow, SelfUpdate, SetDevice, SetUpstreamMode, Typed, UpdateUpstream,
-    update_upstream,
+    Ask, DecideIdentity, DecideSegment, JobRow, SelfUpdate, SetDevice, SetUpstreamMode, Typed,
+    UpdateUpstream, update_upstream,
 };
 use quire_proto::text::sanitize;
 use quire_proto::upstream::job::What as JobWhat;

@@ -1,7 +1,7 @@
 //! Validation of an `update` job before it enters the log. Each node decides later whether it trusts the publisher.
 
-use quire_proto::store::{StartUpdate, UpdateManifest};
 use quire_proto::store::self_update::What;
+use quire_proto::store::{StartUpdate, UpdateManifest};
 use quire_proto::text::sanitize;
 use quire_proto::upstream::{JobManifest, UpdateJob};
 
@@ -18,7 +18,8 @@ pub(super) fn validate(id: &str, job: UpdateJob) -> Result<What, JobFailure> {
     if !(1..=MAX_MANIFESTS).contains(&manifests.len()) {
         return Err(refusal(format!("a release needs 1 to {MAX_MANIFESTS} manifests")));
     }
-    let stored = |JobManifest { platform, manifest, signature }| UpdateManifest { platform, manifest, signature };
+    let stored =
+        |JobManifest { platform, manifest, signature }| UpdateManifest { platform, manifest, signature };
     let manifests: Vec<_> = manifests.into_iter().map(stored).collect();
     for sent in &manifests {
         let manifest = signed(sent).parse().map_err(|error| refusal(sanitize(&error.to_string())))?;

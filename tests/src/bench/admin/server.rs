@@ -74,8 +74,16 @@ impl AdminProcess {
         let client = client.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?;
         let file = format!("sqlite://{}", data.join("admin.db").display());
         let database = postgres.and(common.last()).cloned().unwrap_or(file);
-        let mut admin =
-            AdminProcess { process, listen, data, database, console, client, cookies: String::new(), _dir: dir };
+        let mut admin = AdminProcess {
+            process,
+            listen,
+            data,
+            database,
+            console,
+            client,
+            cookies: String::new(),
+            _dir: dir,
+        };
         let login = admin.submit("/login", format!("email={USER}&password={PASSWORD}")).await?;
         let cookies = login.headers().get_all(SET_COOKIE).iter();
         let cookies = cookies.filter_map(|line| line.to_str().ok()?.split(';').next());
@@ -122,7 +130,10 @@ impl AdminProcess {
     /// Enrols a cluster as a new site.
     pub(super) async fn enroll(&self, cluster: &TestCluster, site: &str) -> Result<()> {
         let connect = cluster.scratch("connect");
-        std::fs::write(&connect, self.add_site(site).await?["connect"].as_str().context("no connect string")?)?;
+        std::fs::write(
+            &connect,
+            self.add_site(site).await?["connect"].as_str().context("no connect string")?,
+        )?;
         cluster.quire_any(&["enroll", "--connect", &format!("@{}", connect.display())])?.ok().map(drop)
     }
 

@@ -29,9 +29,11 @@ pub fn rows(lab: &DirectLab) -> Result<Vec<BenchRow>> {
     let floor = one_packet_an_address(lab)?;
     let mut rows =
         vec![BenchRow::new(LISTED, "one packet an address, no reads", format!("{floor:.1} s"), LISTED_ON)];
-    for (who, seconds) in
-        [("quire discover", listed_by_discover(lab)?), ("three nodes, one zone", listed_by_cluster("zone")?), ("three nodes, rate_per = \"node\"", listed_by_cluster("node")?)]
-    {
+    for (who, seconds) in [
+        ("quire discover", listed_by_discover(lab)?),
+        ("three nodes, one zone", listed_by_cluster("zone")?),
+        ("three nodes, rate_per = \"node\"", listed_by_cluster("node")?),
+    ] {
         let times = seconds / floor;
         let ratio = format!("{times:.2} times as long; {}", goal(times, false, 1.5, " times"));
         rows.push(BenchRow::new(LISTED, who, format!("{seconds:.1} s"), LISTED_ON).against(ratio));

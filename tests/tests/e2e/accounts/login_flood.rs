@@ -14,16 +14,23 @@ fn wrong_logins_take_bounded_memory_and_admit_a_known_browser() -> Result<()> {
     dealer.add_admin()?;
     let server = dealer.serve("admin.log")?;
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).tls_certs_only([]).build()?;
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_certs_only([])
+        .build()?;
     let log_in = |email: &str, cookie: &str| {
-        let request = client.post(dealer.url("/login")).header("content-type", "application/x-www-form-urlencoded");
+        let request =
+            client.post(dealer.url("/login")).header("content-type", "application/x-www-form-urlencoded");
         request.header("cookie", cookie).body(format!("email={email}&password={PASSWORD}")).send()
     };
     tokio::runtime::Runtime::new()?.block_on(async {
         let first = log_in(ADMIN, "").await?;
-        let cookies: Vec<_> = first.headers().get_all("set-cookie").iter().filter_map(|line| line.to_str().ok()).collect();
+        let cookies: Vec<_> =
+            first.headers().get_all("set-cookie").iter().filter_map(|line| line.to_str().ok()).collect();
         let cap = MemoryCap::set(server.id(), MAX_GROWTH_MB);
-        let wrong = futures::future::try_join_all((0..100).map(|at| log_in(&format!("user{at}@example.com"), "")));
+        let wrong =
+            futures::future::try_join_all((0..100).map(|at| log_in(&format!("user{at}@example.com"), "")));
         let (wrong, known) = futures::try_join!(wrong, log_in(ADMIN, &cookies.join("; ")))?;
         let count = |status: u16| wrong.iter().filter(|reply| reply.status() == status).count();
         ensure!(count(403) >= 63 && count(403) + count(429) == 100, "{} and {}", count(403), count(429));

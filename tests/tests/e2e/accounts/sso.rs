@@ -30,9 +30,14 @@ fn start_provider(directory: &Path, callback: &str) -> Result<(ChildProcess, Str
     let address = SocketAddr::from((HOST, free_tcp_port(HOST.into())?));
     let place = directory.display().to_string();
     std::fs::create_dir(directory)?;
-    for (name, text) in [("provider.conf", include_str!("glewlwyd.conf")), ("provider.sql", include_str!("glewlwyd.sql"))] {
+    for (name, text) in
+        [("provider.conf", include_str!("glewlwyd.conf")), ("provider.sql", include_str!("glewlwyd.sql"))]
+    {
         let text = text.replace("HOST", &HOST.to_string()).replace("PORT", &address.port().to_string());
-        std::fs::write(directory.join(name), text.replace("SECRET", SECRET).replace("CALLBACK", callback).replace("DIRECTORY", &place))?;
+        std::fs::write(
+            directory.join(name),
+            text.replace("SECRET", SECRET).replace("CALLBACK", callback).replace("DIRECTORY", &place),
+        )?;
     }
     run(Path::new("/bin/sh"), &["-ec", PREPARE, &place], TRANSITION_TIMEOUT)?.ok()?;
     let args = ["-c", &format!("{place}/provider.conf")];
@@ -57,8 +62,14 @@ fn a_user_logs_in_through_the_provider() -> Result<()> {
     browser.goto(&dealer.url("/users"));
     log_in(&browser, ADMIN);
     browser.click("Single sign-on");
-    let (mut provider, issuer) = start_provider(&dealer.cluster.scratch("provider"), &browser.value("Redirect URI"))?;
-    for (label, text) in [("Issuer URL", issuer.as_str()), ("Client ID", "quire"), ("Client secret", SECRET), ("Role claim", "roles")] {
+    let (mut provider, issuer) =
+        start_provider(&dealer.cluster.scratch("provider"), &browser.value("Redirect URI"))?;
+    for (label, text) in [
+        ("Issuer URL", issuer.as_str()),
+        ("Client ID", "quire"),
+        ("Client secret", SECRET),
+        ("Role claim", "roles"),
+    ] {
         browser.fill(label, text);
     }
     browser.check("Add everybody", true);
@@ -74,7 +85,9 @@ fn a_user_logs_in_through_the_provider() -> Result<()> {
     let login_page = browser.url();
     // The provider's page ignores values that a script assigns.
     for (id, text) in [("username", "eve"), ("password", "password")] {
-        browser.eval(&format!("document.getElementById('{id}').focus(), document.execCommand('insertText', false, '{text}')"));
+        browser.eval(&format!(
+            "document.getElementById('{id}').focus(), document.execCommand('insertText', false, '{text}')"
+        ));
     }
     browser.click("OK");
     browser.click("Continue");
@@ -95,9 +108,23 @@ fn a_user_logs_in_through_the_provider() -> Result<()> {
     browser.wait_for_text("Your account is disabled.");
     dealer.command(&["user", "remove", EMPLOYEE])?.ok()?;
 
-    dealer.command(&["sso", "set", "--issuer", &issuer, "--client-id", "quire", "--client-secret", &dealer.file("secret", SECRET)?])?.ok()?;
+    dealer
+        .command(&[
+            "sso",
+            "set",
+            "--issuer",
+            &issuer,
+            "--client-id",
+            "quire",
+            "--client-secret",
+            &dealer.file("secret", SECRET)?,
+        ])?
+        .ok()?;
     let shown = dealer.command(&["sso", "show"])?.json()?;
-    ensure!(shown[0]["provider"] == json!({ "issuer": issuer, "client_id": "quire", "add_users": false }), "{shown:?}");
+    ensure!(
+        shown[0]["provider"] == json!({ "issuer": issuer, "client_id": "quire", "add_users": false }),
+        "{shown:?}"
+    );
     log_in(&browser, ADMIN);
     browser.inspect("admin-sso-connect");
     browser.fill("Your Quire password", PASSWORD);

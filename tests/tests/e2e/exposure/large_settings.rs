@@ -17,8 +17,12 @@ fn large_settings_take_bounded_memory() -> Result<()> {
     // The site's report precedes a job's result.
     cluster.job("acme", &["service-mode", "on"])?;
     let node = TokenClient::new(cluster.node("n1")?.console, cluster.quire_any(CREATE_TOKEN)?)?;
-    let admin = TokenClient::new(cluster.admin().context("no Web Admin")?.console, cluster.quire_admin(CREATE_TOKEN)?)?;
-    let caps: Vec<_> = cluster.process_ids().into_iter().map(|pid| MemoryCap::set(pid, MAX_GROWTH_MB)).collect();
+    let admin = TokenClient::new(
+        cluster.admin().context("no Web Admin")?.console,
+        cluster.quire_admin(CREATE_TOKEN)?,
+    )?;
+    let caps: Vec<_> =
+        cluster.process_ids().into_iter().map(|pid| MemoryCap::set(pid, MAX_GROWTH_MB)).collect();
     let lines = |line: &str| (0..8_000).map(|n| line.replace('N', &n.to_string())).collect::<String>();
     let nested = lines(&format!("kN{}=1\n", ".a".repeat(55)));
 
@@ -30,7 +34,11 @@ fn large_settings_take_bounded_memory() -> Result<()> {
             (format!("text={}", lines("kN=1\n")), 422),
         ] {
             let (status, page) = client.post(path, &format!("version=0&{form}"))?;
-            ensure!(status == wanted && page.len() < 300_000, "{path} {form:.30}: {status}, {} bytes", page.len());
+            ensure!(
+                status == wanted && page.len() < 300_000,
+                "{path} {form:.30}: {status}, {} bytes",
+                page.len()
+            );
         }
     }
     for (toml, wanted, words) in [

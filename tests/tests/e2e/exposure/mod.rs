@@ -33,7 +33,8 @@ impl TokenClient {
     fn post(&self, path: &str, body: &str) -> Result<(u16, String)> {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-        let kind = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
+        let kind =
+            if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
         let request = client.tls_certs_only([]).build()?.post(format!("http://{}{path}", self.console));
         let request = request.bearer_auth(&self.token).header("x-forwarded-for", Self::CLAIMED_ADDRESS);
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

@@ -35,7 +35,8 @@ impl Proxied {
         let place = TestCluster::empty(host, Ports::Free)?;
         let free = || free_tcp_port(host).map(|port| SocketAddr::new(host, port));
         let (front, console, listen) = (free()?, free()?, free()?);
-        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path tmp;"));
+        let temporary =
+            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path tmp;"));
         let config = format!(
             "daemon off; master_process off; pid nginx.pid; events {{}}
              http {{ access_log off; {} proxy_http_version 1.1; proxy_bind {PROXY};
@@ -55,9 +56,11 @@ impl Proxied {
 
     /// Starts the program with the variables of an environment file.
     fn start(&self, args: &[&str], environment: &str) -> Result<ChildProcess> {
-        let variables = environment.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
+        let variables =
+            environment.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
         let variables: Vec<_> = variables.map(|(name, value)| (name, Path::new(value))).collect();
-        let own = [self.data_dir(), format!("--console={}", self.console), format!("--listen={}", self.listen)];
+        let own =
+            [self.data_dir(), format!("--console={}", self.console), format!("--listen={}", self.listen)];
         let args: Vec<&str> = args.iter().copied().chain(own.iter().map(String::as_str)).collect();
         let (program, log) = (self.place.programs().path(self.program), self.place.scratch("program.log"));
         std::fs::write(&log, "")?;
@@ -91,7 +94,8 @@ impl Proxied {
 #[test]
 fn a_new_node_needs_a_login_behind_nginx_and_an_existing_one_warns() -> Result<()> {
     let Some(node) = Proxied::new("quire")? else { return Ok(()) };
-    let packaged = node.start(&["node", "--init", "acme"], include_str!("../../../../deploy/examples/node.env"))?;
+    let packaged =
+        node.start(&["node", "--init", "acme"], include_str!("../../../../deploy/examples/node.env"))?;
     node.check_refuses(303, &packaged)?;
     ensure!(http_get(node.front, "/api/v1/devices")?.0 == 401);
     let client = TokenClient::new(node.front, node.command(CREATE_TOKEN)?)?;

@@ -25,7 +25,8 @@ fn site(network: u8) -> Result<(TestCluster, Vec<SnmprecAgent>)> {
     };
     let printers = [(5, "SHOWN0005"), (6, "HIDDEN006")].into_iter().map(printer).collect::<Result<_>>()?;
     let cluster = TestCluster::start(&["n1"])?;
-    let text = settings(&[&format!("127.77.{network}.0/29")], port, 1000) + "ports = []\n[privacy]\nmask = ['location', 'address']\n";
+    let text = settings(&[&format!("127.77.{network}.0/29")], port, 1000)
+        + "ports = []\n[privacy]\nmask = ['location', 'address']\n";
     cluster.apply(&text.replace("local =", &format!("hide = ['127.77.{network}.6']\nlocal =")))?;
     wait("both printers", TRANSITION_TIMEOUT, || {
         ensure!(cluster.list(&["devices"])?.len() == 2);
@@ -35,7 +36,9 @@ fn site(network: u8) -> Result<(TestCluster, Vec<SnmprecAgent>)> {
 }
 
 fn rule(name: &str, targets: &[String]) -> String {
-    format!("[[alert]]\nname = '{name}'\nwhen = 'device.serial != \"x\" && device.location != \"x\"'\nnotify = {targets:?}\n")
+    format!(
+        "[[alert]]\nname = '{name}'\nwhen = 'device.serial != \"x\" && device.location != \"x\"'\nnotify = {targets:?}\n"
+    )
 }
 
 fn oauth_relay(relay: &MockRelay, provider: &MockTokenEndpoint) -> String {
@@ -70,19 +73,30 @@ fn await_listed(cluster: &TestCluster, words: &str, count: usize) -> Result<()> 
 
 /// All bodies, once there are `count`.
 fn bodies(runtime: &Runtime, hook: &WebhookReceiver, count: usize) -> String {
-    runtime.block_on(hook.requests.wait_for(count)).iter().map(|it| String::from_utf8_lossy(&it.body)).collect()
+    runtime
+        .block_on(hook.requests.wait_for(count))
+        .iter()
+        .map(|it| String::from_utf8_lossy(&it.body))
+        .collect()
 }
 
 #[test]
 fn targets_of_the_web_admin_get_masked_text_and_no_private_address() -> Result<()> {
     let (runtime, (mut cluster, _printers)) = (Runtime::new()?, site(61)?);
     let [own, dealer] = [(); 2].map(|()| runtime.block_on(WebhookReceiver::start()));
-    let (relay, provider) = (runtime.block_on(MockRelay::start()), runtime.block_on(MockTokenEndpoint::start()));
+    let (relay, provider) =
+        (runtime.block_on(MockRelay::start()), runtime.block_on(MockTokenEndpoint::start()));
     cluster.start_admin()?;
     cluster.enroll("acme")?;
-    merge_on_site(&cluster, &rule("own", &[format!("webhook:{}", own.url), "mailto:it@example.com".to_owned()]))?;
+    merge_on_site(
+        &cluster,
+        &rule("own", &[format!("webhook:{}", own.url), "mailto:it@example.com".to_owned()]),
+    )?;
     let by_name = dealer.url.replace("http://127.0.0.1", "https://localhost");
-    let job = merge_by_job(&cluster, &rule("dealer", &[&dealer.url, &by_name].map(|url| format!("webhook:{url}"))))?;
+    let job = merge_by_job(
+        &cluster,
+        &rule("dealer", &[&dealer.url, &by_name].map(|url| format!("webhook:{url}"))),
+    )?;
     ensure!(job["state"] == "done", "{job}");
     await_listed(&cluster, "private_targets", 2)?;
     ensure!(merge_by_job(&cluster, &oauth_relay(&relay, &provider))?["state"] == "done");
@@ -96,7 +110,10 @@ fn targets_of_the_web_admin_get_masked_text_and_no_private_address() -> Result<(
     let (full, masked) = (bodies(&runtime, &own, 2), bodies(&runtime, &dealer, 1));
     ensure!(masked.contains("SHOWN0005") && mail.contains("SHOWN0005"), "{masked} {mail}");
     for private in ["Payroll", "127.77.61.", "HIDDEN006"] {
-        ensure!(full.contains(private) && !masked.contains(private) && !mail.contains(private), "{full} {masked} {mail}");
+        ensure!(
+            full.contains(private) && !masked.contains(private) && !mail.contains(private),
+            "{full} {masked} {mail}"
+        );
     }
     cluster.finish()
 }
@@ -107,7 +124,8 @@ fn a_node_sends_by_oauth_and_to_chats_and_heeds_their_answers() -> Result<()> {
     let devices = Value::from(cluster.list(&["devices"])?).to_string();
     ensure!(devices.contains("Payroll;=1"), "{devices}");
     let [slack, teams, busy, gone] = [(); 4].map(|()| runtime.block_on(WebhookReceiver::start()));
-    let (relay, provider) = (runtime.block_on(MockRelay::start()), runtime.block_on(MockTokenEndpoint::start()));
+    let (relay, provider) =
+        (runtime.block_on(MockRelay::start()), runtime.block_on(MockTokenEndpoint::start()));
     busy.answer_with(429);
     gone.answer_with(410);
     let hooks = [(&slack, "#slack"), (&teams, "#teams"), (&busy, ""), (&gone, "")];
@@ -125,7 +143,9 @@ fn a_node_sends_by_oauth_and_to_chats_and_heeds_their_answers() -> Result<()> {
     cluster.enroll("acme")?;
     let job = merge_by_job(&cluster, &format!("[mail]\ntoken_url = '{}/other'\n", provider.url))?;
     ensure!(job.to_string().contains("client_secret was entered on site"), "{job}");
-    for shown in [cluster.quire_any(&["settings", "show"])?.ok()?, cluster.quire_admin(&["settings", "acme"])?.ok()?] {
+    for shown in
+        [cluster.quire_any(&["settings", "show"])?.ok()?, cluster.quire_admin(&["settings", "acme"])?.ok()?]
+    {
         ensure!(shown.contains("client_secret") && !shown.contains(CLIENT_SECRET), "{shown}");
     }
     ensure!([&busy, &gone].map(|hook| hook.requests.all().len()) == [1, 1]);

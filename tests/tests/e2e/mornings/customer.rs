@@ -63,7 +63,20 @@ fn receive_mail(listener: &TcpListener) -> Result<String> {
 fn request_meters(office: &Office, console: &str) -> Result<String> {
     let (browser, relay) = (&office.browser, TcpListener::bind("127.0.0.1:0")?);
     let port = relay.local_addr()?.port().to_string();
-    office.cluster.quire_admin(&["mail-relay", "set", "127.0.0.1", "--port", &port, "--security", "none", "--from", "q@example.com"])?.ok()?;
+    office
+        .cluster
+        .quire_admin(&[
+            "mail-relay",
+            "set",
+            "127.0.0.1",
+            "--port",
+            &port,
+            "--security",
+            "none",
+            "--from",
+            "q@example.com",
+        ])?
+        .ok()?;
     browser.goto(&format!("{console}/usage/devices"));
     browser.fill("Site", SITE);
     browser.fill("Serial number", UNREAD);
@@ -109,7 +122,10 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.within(serial).wait_for_text("Ordered");
 
     browser.goto(&format!("{console}/company/logo"));
-    browser.upload("Image", &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images/device.png").canonicalize()?);
+    browser.upload(
+        "Image",
+        &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/images/device.png").canonicalize()?,
+    );
     browser.click("Save logo");
     browser.wait_for_text("Saved the logo.");
     let link = request_meters(office, &console)?;
@@ -121,7 +137,20 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.wait_for_text("Saved the meters of");
 
     let password = format!("@{}", office.cluster.scratch("password").display());
-    office.cluster.quire_admin(&["user", "add", "reader@example.com", "--role", "viewer", "--customer", CUSTOMER, "--password", &password])?.ok()?;
+    office
+        .cluster
+        .quire_admin(&[
+            "user",
+            "add",
+            "reader@example.com",
+            "--role",
+            "viewer",
+            "--customer",
+            CUSTOMER,
+            "--password",
+            &password,
+        ])?
+        .ok()?;
     browser.goto(&format!("{console}/login"));
     browser.fill("Email", "reader@example.com");
     browser.fill("Password", PASSWORD);

@@ -23,16 +23,49 @@ fn write_workbook(file: &Path, billed_on: &str) -> Result<()> {
     let sheet = workbook.add_worksheet().set_name("Customers")?;
     sheet.write_row(0, 0, ["Customer", "Account Number", "Ship to", "Contact", "Email"])?;
     for n in 1..=50 {
-        sheet.write_row(n, 0, [format!("Firm {n:02}"), format!("00{n:02}"), format!("{n} Harbour Road"), format!("Pat Doe {n}"), format!("pat{n}@example.com")])?;
+        sheet.write_row(
+            n,
+            0,
+            [
+                format!("Firm {n:02}"),
+                format!("00{n:02}"),
+                format!("{n} Harbour Road"),
+                format!("Pat Doe {n}"),
+                format!("pat{n}@example.com"),
+            ],
+        )?;
     }
     let sheet = workbook.add_worksheet().set_name("Devices")?;
-    sheet.write_row(0, 0, ["Entity", "Site", "Serial Number", "Asset ID", "IP Address", "Model", "Latest Meter Timestamp", "Total", "Total Black", "Firmware"])?;
+    sheet.write_row(
+        0,
+        0,
+        [
+            "Entity",
+            "Site",
+            "Serial Number",
+            "Asset ID",
+            "IP Address",
+            "Model",
+            "Latest Meter Timestamp",
+            "Total",
+            "Total Black",
+            "Firmware",
+        ],
+    )?;
     let (day, format) = (ExcelDateTime::parse_from_str(billed_on)?, Format::new().set_num_format("m/d/yy"));
     for n in 1..=50 {
         sheet.merge_range(n * 3 - 2, 0, n * 3, 0, &format!("Firm {n:02}"), &Format::new())?;
         for (machine, row) in (1..=3).zip(n * 3 - 2..) {
-            let (serial, id, address) = (format!("VNB{n:02}K{machine}"), format!("EQ-{n}-{machine}"), format!("127.136.{n}.{machine}"));
-            sheet.write_row(row, 1, ["Head office", serial.as_str(), id.as_str(), address.as_str(), super::MODEL])?;
+            let (serial, id, address) = (
+                format!("VNB{n:02}K{machine}"),
+                format!("EQ-{n}-{machine}"),
+                format!("127.136.{n}.{machine}"),
+            );
+            sheet.write_row(
+                row,
+                1,
+                ["Head office", serial.as_str(), id.as_str(), address.as_str(), super::MODEL],
+            )?;
             sheet.write_with_format(row, 6, &day, &format)?.write_row(row, 7, [40_000, 40_000, 4])?;
         }
     }
@@ -63,7 +96,11 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     browser.set_timeout(TRANSITION_TIMEOUT);
     let (port, mut printers) = (free_udp_port([127, 136, 7, 1].into())?, Vec::new());
     for (host, pages) in [(1, 41_234), (2, 900)] {
-        let mut printer = DeskPrinter { address: SocketAddr::from(([127, 136, 7, host], port)), serial: format!("VNB07K{host}"), agent: None };
+        let mut printer = DeskPrinter {
+            address: SocketAddr::from(([127, 136, 7, host], port)),
+            serial: format!("VNB07K{host}"),
+            agent: None,
+        };
         printer.set(pages, 4)?;
         printers.push(printer);
     }
@@ -71,10 +108,13 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     cluster.start_admin()?;
     cluster.apply(&format!("[discovery]\nlocal = false\nport = {port}\n[http]\nports = []\nchromium = false\n[upstream]\ncheck_in = \"10s\"\n"))?;
     let (file, secret) = (cluster.scratch("fleet.xlsx"), cluster.scratch("secret"));
-    let (today, from_file) = (jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date(), format!("@{}", secret.display()));
+    let (today, from_file) =
+        (jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date(), format!("@{}", secret.display()));
     write_workbook(&file, &(today - 40.days()).to_string())?;
     std::fs::write(&secret, PASSWORD)?;
-    cluster.quire_admin(&["user", "add", "owner@example.com", "--role", "admin", "--password", &from_file])?.ok()?;
+    cluster
+        .quire_admin(&["user", "add", "owner@example.com", "--role", "admin", "--password", &from_file])?
+        .ok()?;
     let console = format!("http://{}", cluster.admin().context("no Web Admin")?.console);
     browser.goto(&format!("{console}/login"));
     browser.fill("Email", "owner@example.com");
@@ -104,12 +144,23 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     })?;
     browser.click("Customers");
     browser.click("Import report");
-    for text in ["Found (1)", "Not found (1)", "Meter differs (1)", "Site not connected (147)", "100 lower than the imported one"] {
+    for text in [
+        "Found (1)",
+        "Not found (1)",
+        "Meter differs (1)",
+        "Site not connected (147)",
+        "100 lower than the imported one",
+    ] {
         browser.wait_for_text(text);
     }
     browser.inspect("import-report");
 
-    ensure!(cluster.quire_admin(&["import", &file.display().to_string()])?.ok().is_err_and(|said| format!("{said:#}").contains("0 rows with a change")));
+    ensure!(
+        cluster
+            .quire_admin(&["import", &file.display().to_string()])?
+            .ok()
+            .is_err_and(|said| format!("{said:#}").contains("0 rows with a change"))
+    );
     let month = today.strftime("%Y-%m").to_string();
     browser.goto(&format!("{console}/usage/statement?customer=Firm%2007&month={month}"));
     browser.inspect("import-first-bill");
@@ -117,12 +168,21 @@ fn a_dealer_imports_a_fleet_and_bills_from_the_imported_meter() -> Result<()> {
     ensure!(["EQ-7-1", "40000", "41234"].iter().all(|text| bill.contains(text)), "{bill}");
     let lines = cluster.quire_admin(&["usage", "--month", &month, "--format", "json"])?.json()?;
     let used: Vec<_> = lines.iter().filter(|line| line["used"]["total"] != 0).collect();
-    ensure!(matches!(used[..], [line] if line["serial"] == SERIAL && line["used"]["total"] == 1_234), "{used:?}");
+    ensure!(
+        matches!(used[..], [line] if line["serial"] == SERIAL && line["used"]["total"] == 1_234),
+        "{used:?}"
+    );
 
     let feed = get_feed(&browser)?;
-    ensure!(feed.lines().any(|row| row.starts_with("0007,EQ-7-1,VNB07K1,") && row.contains(",41234,")), "{feed}");
+    ensure!(
+        feed.lines().any(|row| row.starts_with("0007,EQ-7-1,VNB07K1,") && row.contains(",41234,")),
+        "{feed}"
+    );
     ensure!(!feed.contains("VNB08K1"), "the feed has an old meter: {feed}");
     let list = get_packing_list(&browser, SERIAL);
-    ensure!(["7 Harbour Road", "Pat Doe 7", "555 0107", "TK-4000K"].iter().all(|text| list.contains(text)), "{list}");
+    ensure!(
+        ["7 Harbour Road", "Pat Doe 7", "555 0107", "TK-4000K"].iter().all(|text| list.contains(text)),
+        "{list}"
+    );
     cluster.finish()
 }

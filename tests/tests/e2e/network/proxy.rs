@@ -182,9 +182,13 @@ fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
     cluster.quire_any(&["proxy", "set", &proxy.url(ENCODED_PASSWORD), "--force"])?.ok()?;
     // The proxy admits the Web Admin's port. The site is not enrolled, so only a webhook can use the proxy.
     let port = cluster.admin().context("no Web Admin runs")?.listen.port();
-    let (allowed, refused) = (TcpListener::bind((unique_loopback(), port))?, TcpListener::bind((unique_loopback(), 0))?);
-    let targets = format!("'webhook:https://{}/', 'webhook:https://{}/'", allowed.local_addr()?, refused.local_addr()?);
-    cluster.apply(&format!("{BASE_SETTINGS}\n[[alert]]\nname = 'any'\nwhen = 'cluster.devices == 0'\nnotify = [{targets}]\n"))?;
+    let (allowed, refused) =
+        (TcpListener::bind((unique_loopback(), port))?, TcpListener::bind((unique_loopback(), 0))?);
+    let targets =
+        format!("'webhook:https://{}/', 'webhook:https://{}/'", allowed.local_addr()?, refused.local_addr()?);
+    cluster.apply(&format!(
+        "{BASE_SETTINGS}\n[[alert]]\nname = 'any'\nwhen = 'cluster.devices == 0'\nnotify = [{targets}]\n"
+    ))?;
     for receiver in [allowed, refused] {
         receiver.set_nonblocking(true)?;
         wait("a TLS handshake", TRANSITION_TIMEOUT, || {

@@ -95,7 +95,10 @@ impl DevToolsSession {
     }
 
     /// The session of a page.
-    pub(super) async fn attach(&self, page: TargetId) -> Result<(DevToolsSession, DevToolsEvents), DevToolsError> {
+    pub(super) async fn attach(
+        &self,
+        page: TargetId,
+    ) -> Result<(DevToolsSession, DevToolsEvents), DevToolsError> {
         let mut attach = AttachToTargetParams::new(page);
         attach.flatten = Some(true);
         let id = Some(self.execute(attach).await?.session_id.inner().clone());
@@ -106,7 +109,8 @@ impl DevToolsSession {
     /// Waits for the reply without a time limit.
     pub(super) async fn execute<C: Command>(&self, command: C) -> Result<C::Response, DevToolsError> {
         let (id, reply) = self.dispatcher.expect_reply();
-        let mut message = json!({ "id": id, "method": command.identifier(), "params": serde_json::to_value(&command)? });
+        let mut message =
+            json!({ "id": id, "method": command.identifier(), "params": serde_json::to_value(&command)? });
         if let Some(session) = &self.id {
             message["sessionId"] = session.as_str().into();
         }
@@ -114,7 +118,13 @@ impl DevToolsSession {
             self.commands.send(format!("{message}\0")).await.ok()?;
             reply.await.ok()
         };
-        let reply = self.dispatcher.closed.run_until_cancelled(exchange).await.flatten().ok_or(DevToolsError::Closed)?;
+        let reply = self
+            .dispatcher
+            .closed
+            .run_until_cancelled(exchange)
+            .await
+            .flatten()
+            .ok_or(DevToolsError::Closed)?;
         match reply.error {
             Some(error) => Err(DevToolsError::Refused(error["message"].to_string())),
             None => Ok(C::response_from_value(reply.params)?),
@@ -180,7 +190,8 @@ impl Dispatcher {
         let mut pipe = BufReader::new(pipe);
         loop {
             let mut bytes = Vec::new();
-            let Ok(length @ 1..) = pipe.by_ref().take(MAX_BYTES_PER_PAGE as u64).read_until(0, &mut bytes) else {
+            let Ok(length @ 1..) = pipe.by_ref().take(MAX_BYTES_PER_PAGE as u64).read_until(0, &mut bytes)
+            else {
                 break;
             };
             if length == MAX_BYTES_PER_PAGE || !self.count(length) || !self.deliver(&bytes[..length - 1]) {

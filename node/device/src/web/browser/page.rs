@@ -12,7 +12,7 @@ use chromiumoxide::cdp::browser_protocol::fetch::{
 use chromiumoxide::cdp::browser_protocol::inspector::{self, EventTargetCrashed};
 use chromiumoxide::cdp::browser_protocol::network::{ErrorReason, ResourceType};
 use chromiumoxide::cdp::browser_protocol::page::{
-    self, AddScriptToEvaluateOnNewDocumentParams, EventJavascriptDialogOpening, EventFrameNavigated,
+    self, AddScriptToEvaluateOnNewDocumentParams, EventFrameNavigated, EventJavascriptDialogOpening,
     EventLoadEventFired, HandleJavaScriptDialogParams, NavigateParams,
 };
 use chromiumoxide::cdp::js_protocol::runtime::EvaluateParams;
@@ -69,11 +69,12 @@ pub(super) async fn render(
     page.execute(fetch::EnableParams::default()).await?;
     page.execute(AddScriptToEvaluateOnNewDocumentParams::new(PRELOAD_SCRIPT)).await?;
     let requests = RequestHandler { visit, first: Some(first), refused: 0 };
-    let mut open = OpenPage { page, events, requests, navigations: 0, loaded_at: None, active_at: Instant::now() };
+    let mut open =
+        OpenPage { page, events, requests, navigations: 0, loaded_at: None, active_at: Instant::now() };
     open.execute(NavigateParams::new(first.url.as_str())).await?;
     let extracted = open.extract(most.saturating_add(1)).await?;
-    let (url, html, text): (String, String, String) =
-        serde_json::from_value(extracted).map_err(|error| BrowserError::Broken(format!("take the page: {error}")))?;
+    let (url, html, text): (String, String, String) = serde_json::from_value(extracted)
+        .map_err(|error| BrowserError::Broken(format!("take the page: {error}")))?;
     // A page that leads somewhere else ends on a page of Chromium's own.
     open.requests.visit.permits(&url).map_err(|_| BrowserError::LeftDevice)?;
     if html.len() + text.len() > most {
@@ -135,7 +136,9 @@ impl OpenPage<'_> {
                 Some(loaded_at) => (self.active_at + QUIET_PERIOD).min(loaded_at + SETTLE_TIMEOUT),
                 None => self.active_at + STALL_TIMEOUT,
             };
-            let Ok(message) = tokio::time::timeout_at(settled, self.events.recv()).await else { return Ok(()) };
+            let Ok(message) = tokio::time::timeout_at(settled, self.events.recv()).await else {
+                return Ok(());
+            };
             self.handle(message).await?;
         }
     }
@@ -168,7 +171,11 @@ struct RequestHandler<'a> {
 }
 
 impl RequestHandler<'_> {
-    async fn answer(&mut self, page: &DevToolsSession, event: &EventRequestPaused) -> Result<(), BrowserError> {
+    async fn answer(
+        &mut self,
+        page: &DevToolsSession,
+        event: &EventRequestPaused,
+    ) -> Result<(), BrowserError> {
         let id = event.request_id.clone();
         let url = event.request.url.as_str();
         // What the page carries in itself.

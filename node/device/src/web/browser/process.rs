@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chromiumoxide::cdp::browser_protocol::browser::BrowserContextId;
-use chromiumoxide::cdp::browser_protocol::fetch::{self, EventRequestPaused, FailRequestParams, RequestPattern};
+use chromiumoxide::cdp::browser_protocol::fetch::{
+    self, EventRequestPaused, FailRequestParams, RequestPattern,
+};
 use chromiumoxide::cdp::browser_protocol::network::ErrorReason;
 use chromiumoxide::cdp::browser_protocol::target::{
     CreateBrowserContextParams, CreateTargetParams, DisposeBrowserContextParams,
@@ -70,11 +72,20 @@ const FLAGS: &[&str] = &[
 
 /// Connects to a starting browser, and blocks `file:` in all its pages: it may run as the user who owns the node's keys.
 /// Without a timeout, a silent browser would block every page and every read that waits for one.
-pub(super) async fn connect_devtools(pipes: DevToolsPipes, timeout: Duration) -> Result<DevToolsSession, String> {
-    let (devtools, events) = DevToolsSession::connect(pipes).map_err(|error| format!("talk to it: {error}"))?;
+pub(super) async fn connect_devtools(
+    pipes: DevToolsPipes,
+    timeout: Duration,
+) -> Result<DevToolsSession, String> {
+    let (devtools, events) =
+        DevToolsSession::connect(pipes).map_err(|error| format!("talk to it: {error}"))?;
     tokio::spawn(refuse_requests(devtools.clone(), events));
     let files = RequestPattern::builder().url_pattern("file:*").build();
-    match tokio::time::timeout(timeout, devtools.execute(fetch::EnableParams::builder().pattern(files).build())).await {
+    match tokio::time::timeout(
+        timeout,
+        devtools.execute(fetch::EnableParams::builder().pattern(files).build()),
+    )
+    .await
+    {
         Ok(Ok(_)) => Ok(devtools),
         Ok(Err(DevToolsError::Closed)) => Err("it ended".to_owned()),
         Ok(Err(error)) => Err(error.to_string()),
@@ -87,7 +98,11 @@ async fn refuse_requests(devtools: DevToolsSession, mut events: DevToolsEvents) 
     while let Some(message) = events.recv().await {
         if let Some(paused) = message.event::<EventRequestPaused>() {
             metrics::counter!("quire_browser_refused_total").increment(1);
-            drop(devtools.execute(FailRequestParams::new(paused.request_id, ErrorReason::BlockedByClient)).await);
+            drop(
+                devtools
+                    .execute(FailRequestParams::new(paused.request_id, ErrorReason::BlockedByClient))
+                    .await,
+            );
         }
     }
 }
@@ -118,9 +133,11 @@ impl RunningBrowser {
         let log = std::fs::File::create(profile.path.join("log"))
             .map_err(|error| broken("open its log", &error))?;
         command.stderr(log);
-        let (process, pipes) = Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
-        let devtools =
-            connect_devtools(pipes, START_TIMEOUT).await.map_err(|what| broken(&what, &process.last_log_line()))?;
+        let (process, pipes) =
+            Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
+        let devtools = connect_devtools(pipes, START_TIMEOUT)
+            .await
+            .map_err(|what| broken(&what, &process.last_log_line()))?;
         tracing::info!(pid = process.pid, "Chromium runs for pages that need JavaScript");
         Ok(RunningBrowser { devtools, process, _proxy: proxy })
     }

@@ -345,8 +345,12 @@ async fn the_browser_listens_on_no_port_and_loads_no_file() {
     std::fs::write(&file, "secret").unwrap();
     for path in [file, running.profile()] {
         let (page, _events) = context.new_page().await.unwrap();
-        let navigated = page.execute(NavigateParams::new(format!("file://{}", path.display()))).await.unwrap();
-        assert!(navigated.error_text.as_ref().is_some_and(|text| text.contains("BLOCKED_BY_CLIENT")), "{navigated:?}");
+        let navigated =
+            page.execute(NavigateParams::new(format!("file://{}", path.display()))).await.unwrap();
+        assert!(
+            navigated.error_text.as_ref().is_some_and(|text| text.contains("BLOCKED_BY_CLIENT")),
+            "{navigated:?}"
+        );
     }
     assert!(listens_on_tcp(std::process::id()), "the check misses this process's proxy");
     assert!(running.processes().len() > 1 && !running.processes().into_iter().any(listens_on_tcp));
@@ -358,8 +362,10 @@ fn listens_on_tcp(process: u32) -> bool {
     const LISTEN: &str = "0A";
     let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
     let open: Vec<PathBuf> = descriptors.filter_map(|entry| entry.path().read_link().ok()).collect();
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default());
-    let mut sockets = tables.iter().flat_map(|table| table.lines()).map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let tables =
+        ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default());
+    let mut sockets =
+        tables.iter().flat_map(|table| table.lines()).map(|line| line.split_whitespace().collect::<Vec<_>>());
     sockets.any(|fields| fields[3] == LISTEN && open.contains(&format!("socket:[{}]", fields[9]).into()))
 }
 

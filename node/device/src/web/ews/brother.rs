@@ -53,7 +53,8 @@ fn read_csv(text: &str, draft: &mut ReadingBuilder) {
     for (counter, header) in [(PRINTS, "Print"), (COPIES, "Copy"), (FAXES, "Fax")] {
         draft.count(counter, number(value(header)).filter(|part| Some(*part) <= total));
     }
-    let scanned = columns.iter().filter(|(header, _)| ["ADF", "ADF(SX)", "ADF(DX)", "Flatbed"].contains(header));
+    let scanned =
+        columns.iter().filter(|(header, _)| ["ADF", "ADF(SX)", "ADF(DX)", "Flatbed"].contains(header));
     draft.count(SCANS, scanned.filter_map(|(_, value)| number(value)).reduce(u64::saturating_add));
     for (header, value) in &columns {
         // `% of Life Remaining(Drum Unit)`: 61.00 here, 40 there.

@@ -80,7 +80,11 @@ fn read_usage(root: Node<'_, '_>, draft: &mut ReadingBuilder) {
         draft.count(COLOR, count("ColorImpressions"));
         draft.count(DUPLEX, count("DuplexSheets"));
     }
-    for (counter, unit) in [(PRINTS, "PrintApplicationSubunit"), (COPIES, "CopyApplicationSubunit"), (FAXES, "FaxApplicationSubunit")] {
+    for (counter, unit) in [
+        (PRINTS, "PrintApplicationSubunit"),
+        (COPIES, "CopyApplicationSubunit"),
+        (FAXES, "FaxApplicationSubunit"),
+    ] {
         draft.count(counter, child_text(root, &[unit, "TotalImpressions"]).and_then(number));
     }
     if let Some(scanner) = child(root, &["ScannerEngineSubunit"]) {

@@ -6,8 +6,8 @@
 use quire_proto::reading::SupplyKind;
 
 use super::{
-    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, PageSupply, ReadingBuilder, SCANS, TOTAL,
-    number,
+    COLOR, COPIES, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PRINTS, PageSupply, ReadingBuilder, SCANS,
+    TOTAL, number,
 };
 
 const REFERER: Option<&str> = Some("/startwlm/Start_Wlm.htm");
@@ -61,7 +61,9 @@ fn assignments(text: &str) -> Vec<(&str, &str)> {
 /// The number in `name[index] = 12;`.
 fn element(text: &str, name: &str, index: usize) -> Option<u64> {
     let target = format!("{name}[{index}]");
-    let value = |rest: &str| number(rest.trim_start().strip_prefix('=')?.split(';').next()?.trim_matches([' ', '"', '\'']));
+    let value = |rest: &str| {
+        number(rest.trim_start().strip_prefix('=')?.split(';').next()?.trim_matches([' ', '"', '\'']))
+    };
     text.split(&target).skip(1).filter_map(value).last()
 }
 
@@ -69,7 +71,8 @@ fn element(text: &str, name: &str, index: usize) -> Option<u64> {
 fn read_arrays(sheet: &EwsPage, draft: &mut ReadingBuilder) {
     const MODES: [&str; 3] = ["counterBlackWhite", "counterFullColor", "counterSingleColor"];
     let sum = |modes: &[&str], functions: &[usize]| {
-        let cells = modes.iter().flat_map(|mode| functions.iter().filter_map(|at| element(&sheet.text, mode, *at)));
+        let cells =
+            modes.iter().flat_map(|mode| functions.iter().filter_map(|at| element(&sheet.text, mode, *at)));
         cells.reduce(u64::saturating_add)
     };
     let all = &[0, 1, 2];

@@ -184,5 +184,8 @@ fn older_kyocera_pages_count_by_colour_and_function() {
 fn syncthru_has_one_drum_for_all_colours() {
     let page = "{drum_black: {opt: 0, remaining: 9}, drum_color: {opt: 1, remaining: 70}}";
     let supplies = read(&samsung::SYNCTHRU, 0, page).supplies;
-    assert_eq!(supplies.iter().map(|it| (it.kind, it.percent)).collect::<Vec<_>>(), [(SupplyKind::Drum, Some(70))]);
+    assert_eq!(
+        supplies.iter().map(|it| (it.kind, it.percent)).collect::<Vec<_>>(),
+        [(SupplyKind::Drum, Some(70))]
+    );
 }
