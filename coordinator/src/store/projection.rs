@@ -135,22 +135,23 @@ impl ReadingView {
 
 /// The fields of a `reading::Supply` that replacement detection needs.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[allow(missing_docs, reason = "the fields are those of `reading::Supply`")]
 pub struct SupplyView {
     /// The supply's number in its device.
     #[prost(uint32, tag = "1")]
     pub index: u32,
     #[prost(uint32, tag = "3")]
-    pub(crate) kind: u32,
+    pub kind: u32,
     #[prost(bytes = "bytes", tag = "2")]
-    pub(crate) name: Bytes,
+    pub name: Bytes,
     #[prost(uint64, optional, tag = "5")]
-    pub(crate) level: Option<u64>,
+    pub level: Option<u64>,
     #[prost(uint64, optional, tag = "6")]
-    pub(crate) max: Option<u64>,
+    pub max: Option<u64>,
     #[prost(uint32, optional, tag = "8")]
-    pub(crate) percent: Option<u32>,
+    pub percent: Option<u32>,
     #[prost(uint32, tag = "9")]
-    pub(crate) state: u32,
+    pub state: u32,
 }
 
 /// The facts and the total counter of a `reading::Reading`.
