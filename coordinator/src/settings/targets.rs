@@ -50,7 +50,7 @@ impl Settings {
         }))
     }
 
-    /// Whether a target gets masked text and nothing of hidden devices. Whoever chose the relay, or the account there,
+    /// Whether a target gets masked text and nothing of hidden devices. The side that chose the relay, or the account there,
     /// can read the mail to every mailbox.
     pub fn masks_for(&self, target: &NotifyTarget) -> bool {
         let reads_mail = || self.has_remote_relay() || self.is_site_mail_login() == Some(false);

@@ -27,7 +27,7 @@ async fn a_move_ends_the_connection_string_waiting_jobs_and_open_pages() {
     let root = root_of(&admin).await;
     admin.add_user("ann@example.com", AdminRole::Admin, &["Default"]).await;
     let ann = ConsoleClient::new(&admin).log_in("ann@example.com").await;
-    // Whoever made the string, the first customer has it.
+    // The first customer has the string, whichever user made it.
     let string = root.expect(200, "POST /api/v1/sites/acme-berlin/code", "").await;
     let sweep = r#"{"site": "acme-berlin", "kind": "sweep"}"#;
     let (lapsed, kept) = (
