@@ -110,7 +110,8 @@ async fn page(
 ) -> FormResult {
     let (store, site, now) = (&caller.store, find_site(caller, name).await?, clock::now());
     let no_release = installable(store, now).await?.is_empty().then(|| {
-        "There is no release to download yet. The server's admin adds one with “quire-admin release add”.".to_owned()
+        "There is no release to download yet. The server's admin adds one with “quire-admin release add”."
+            .to_owned()
     });
     let warnings = [no_release, url_warning(caller.console_url()), public_address(console, caller).warning()];
     let (valid_until, can_mail) =
