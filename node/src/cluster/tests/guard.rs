@@ -99,7 +99,7 @@ fn request(last: u64, leader_commit: Option<LogId>) -> AppendEntriesRequest<C> {
 /// What Raft has accepted for its state machine, once it has handled everything that was sent to it.
 async fn accepted(raft: &Raft) -> Option<LogId> {
     for _ in 0..20 {
-        raft.with_raft_state(|_| ()).await.unwrap();
+        crate::cluster::raft::with_raft_state(raft, |_| ()).await.unwrap();
     }
     raft.watch_commit_progress().get()
 }
