@@ -54,7 +54,14 @@ pub use server::serve;
 use quire_proto::id::Millis;
 
 /// The stylesheet of every page.
-pub const STYLE: &str = include_str!("../assets/style.css");
+pub const STYLE: &str = concat!(
+    include_str!("../assets/style.css"),
+    include_str!("../assets/list.css"),
+    include_str!("../assets/billing.css"),
+    include_str!("../assets/device.css"),
+    include_str!("../assets/site.css"),
+    include_str!("../assets/settings.css"),
+);
 /// The picture by which browsers mark the pages' tabs.
 pub const ICON: &str = include_str!("../assets/icon.svg");
 /// The script of every page: it follows what is told live, and keeps ages true.
