@@ -1,4 +1,4 @@
-// Live refresh, the access check, relative times and Copy buttons. Every page also works without this script.
+// Live refresh, the access check, relative times, row selection and Copy buttons. Every page also works without it.
 //
 // When the server reports a change, the page is fetched again and only the differences are applied, so that typed
 // input, focus, open <details> and the scroll position stay.
@@ -24,6 +24,34 @@
       if (time.textContent !== age) time.textContent = age;
     }
   }
+
+  const rowBoxes = (parent) => [...parent.querySelectorAll("tbody .pick input:enabled")];
+
+  // Makes the select-all boxes and the count match the selected rows.
+  function updateSelection() {
+    for (const all of document.querySelectorAll("[data-pick-all]")) {
+      const boxes = rowBoxes(all.closest("table"));
+      const hasAny = boxes.some((box) => box.checked);
+      all.checked = hasAny && boxes.every((box) => box.checked);
+      all.indeterminate = hasAny && !all.checked;
+    }
+    const count = document.querySelector("[data-pick-pages]:checked")?.dataset.pickPages ??
+      rowBoxes(document).filter((box) => box.checked).length;
+    const label = document.querySelector("[data-picked]");
+    if (label && label.textContent !== `${count} selected`) label.textContent = `${count} selected`;
+  }
+
+  // `data-pick-pages` selects the rows of all pages, so it is cleared with any row.
+  document.addEventListener("change", ({ target }) => {
+    if (!target.matches(".pick input, [data-pick-pages]")) return;
+    if (!target.closest("tbody")) {
+      for (const box of rowBoxes(target.closest("table") ?? document)) box.checked = target.checked;
+    }
+    const allPages = document.querySelector("[data-pick-pages]");
+    if (allPages && !target.checked) allPages.checked = false;
+    updateSelection();
+  });
+  window.addEventListener("pageshow", updateSelection);
 
   // Forms that the user has typed in. They are not updated, so their hidden fields keep matching what the user saw.
   const edited = new WeakSet();
@@ -133,6 +161,7 @@
     const inUse = [...old.querySelectorAll("form")].filter(isInUse).map((form) => [form, counterpart(form)]);
     patch(old, fresh, inUse.filter(([, found]) => found));
     updateAges();
+    updateSelection();
   }
 
   // One fetch at a time; a change during a fetch causes one more.
