@@ -9,7 +9,7 @@ use quire_proto::reading::Condition;
 /// Words of a search beyond this number are ignored. Each word costs a pass over the searched texts.
 const MAX_TERMS: usize = 12;
 /// The rest of a longer word is ignored.
-const MAX_TERM_CHARS: usize = 256;
+pub const MAX_TERM_CHARS: usize = 256;
 
 /// The term for devices that are marked as not managed.
 pub const NOT_MANAGED: &str = " not-managed";
@@ -52,10 +52,89 @@ pub fn as_mac(term: &str) -> Option<String> {
     term.parse().ok().map(|mac: Mac| fold(&mac.to_string()))
 }
 
+/// Each letter, followed by the accented letters that it finds.
+const LETTER_FORMS: [&str; 17] = [
+    "aàáâãäåāăą",
+    "cçćčċ",
+    "dďđð",
+    "eèéêëēėęě",
+    "gğģġ",
+    "hħ",
+    "iìíîïīįı",
+    "kķ",
+    "lĺļľł",
+    "nñńņň",
+    "oòóôõöøōő",
+    "rŕř",
+    "sśşšș",
+    "tţťț",
+    "uùúûüūůűų",
+    "yýÿ",
+    "zźżž",
+];
+
+/// Letters that are also written as two, by language.
+const DIGRAPHS: [&[(&str, &str)]; 4] = [
+    &[("ä", "ae"), ("ö", "oe"), ("ü", "ue")],
+    &[("ß", "ss")],
+    &[("æ", "ae"), ("ø", "oe"), ("å", "aa")],
+    &[("œ", "oe")],
+];
+
+/// The letters that a letter of a term finds, if it finds others than itself.
+pub fn letter_forms(letter: char) -> Option<&'static str> {
+    LETTER_FORMS.into_iter().find(|forms| forms.starts_with(letter))
+}
+
+fn strip_accent(letter: char) -> char {
+    if letter.is_ascii() {
+        return letter;
+    }
+    LETTER_FORMS
+        .iter()
+        .find(|forms| forms.contains(letter))
+        .and_then(|forms| forms.chars().next())
+        .unwrap_or(letter)
+}
+
+/// The ways to write a term: `söhne` gives `sohne` and `soehne`. Each is compared by [`letter_forms`].
+pub fn spellings(term: &str) -> Vec<String> {
+    let expanded =
+        DIGRAPHS.into_iter().flatten().fold(term.to_owned(), |term, (one, two)| term.replace(one, two));
+    let contract = |pairs: &[(&str, &str)]| {
+        pairs.iter().fold(term.to_owned(), |term, (one, two)| term.replace(two, one))
+    };
+    let mut all: Vec<String> = [term, &expanded].map(|text| text.chars().map(strip_accent).collect()).into();
+    let contracted = DIGRAPHS.into_iter().map(contract).chain([contract(&DIGRAPHS.concat())]);
+    all.extend(contracted.filter(|spelling| spelling != term));
+    all.sort();
+    all.dedup();
+    all
+}
+
+/// Whether a text in lower case has a term in one of its [`spellings`].
+pub fn contains(text: &str, term: &str) -> bool {
+    if text.contains(term) {
+        return true;
+    }
+    if text.is_ascii() && term.is_ascii() {
+        return false;
+    }
+    let begins_with = |rest: &str, spelling: &str| {
+        let mut rest = rest.chars();
+        spelling
+            .chars()
+            .all(|wanted| rest.next().is_some_and(|found| found == wanted || strip_accent(found) == wanted))
+    };
+    spellings(term)
+        .iter()
+        .any(|spelling| text.char_indices().any(|(at, _)| begins_with(&text[at..], spelling)))
+}
+
 /// Whether all of [`device_terms`] occur in a [`DeviceSearchText`].
 pub fn matches(text: &str, terms: &[String]) -> bool {
     let text = format!(" {text}");
-    terms.iter().all(|term| text.contains(term) || as_mac(term).is_some_and(|mac| text.contains(&mac)))
+    terms.iter().all(|term| contains(&text, term) || as_mac(term).is_some_and(|mac| text.contains(&mac)))
 }
 
 /// The text in which a device is searched: each of its words once.
@@ -91,6 +170,20 @@ impl DeviceSearchText {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn accents_may_be_left_out_or_written_as_two_letters() {
+        for (text, term) in [
+            ("söhne", "sohne"),
+            ("söhne", "soehne"),
+            ("soehne", "söhne"),
+            ("ærø", "aero"),
+            ("größe", "groesse"),
+        ] {
+            assert!(contains(text, term), "{term}");
+        }
+        assert!(!contains("sohne ä", "soehne") && !contains("söhne", "sahne") && !contains("sö", "sohne"));
+    }
 
     #[test]
     fn words_are_found_in_any_order_and_a_condition_as_a_whole() {

@@ -376,7 +376,7 @@ impl UsageReport {
         let texts =
             [serial, vendor, model, name, location, asset, equipment_id, customer].map(Option::as_deref);
         let text = database::search_text(texts.into_iter().chain([Some(&*line.site), Some(&*line.id)]));
-        self.terms.iter().all(|term| text.contains(term.as_str()))
+        self.terms.iter().all(|term| quire_web::search::contains(&text, term))
     }
 }
 

@@ -8,17 +8,41 @@ use crate::model::href;
 use crate::store::AdminStore;
 use crate::store::brand::DealerBrand;
 
-/// A tab: its path, its label, and whether only admins see it. Pages below no tab's path belong to the first.
-const TABS: &[(&str, &str, bool)] = &[
-    ("/", "Home", false),
-    ("/devices", "Devices", false),
-    ("/supplies", "Supplies", false),
-    ("/alerts", "Alerts", false),
-    ("/usage", "Billing", false),
-    ("/sites", "Sites", false),
+/// A link of the navigation: its path, its label, and its icon as an SVG path on a grid of 16.
+type NavigationLink = (&'static str, &'static str, &'static str);
+
+const PRINTER_ICON: &str = "M4.5 5.5V2h7v3.5M4.5 11.5H2v-6h12v6h-2.5M4.5 9h7v5h-7z";
+const BILL_ICON: &str = "M3.5 2h9v12l-2.2-1.2L8 14l-2.3-1.2L3.5 14zM6 5.5h4M6 8.5h4";
+const SUPPLIES: NavigationLink =
+    ("/supplies", "Supplies", "M8 2c2 2.5 4.3 5 4.3 7.7a4.3 4.3 0 0 1-8.6 0C3.7 7 6 4.5 8 2z");
+const ALERTS: NavigationLink = ("/alerts", "Alerts", "M2.5 11.5h11L12 9V6a4 4 0 0 0-8 0v3zM6.5 14h3");
+
+/// Pages below no link's path belong to the first.
+const DAILY_LINKS: &[NavigationLink] = &[
+    ("/", "Home", "M2.5 7 8 2l5.5 5v7H10V9.5H6V14H2.5z"),
+    ("/devices", "Devices", PRINTER_ICON),
+    SUPPLIES,
+    ALERTS,
+    ("/usage", "Billing", BILL_ICON),
+    ("/customers", "Customers", "M8 2a2.7 2.7 0 1 0 0 5.4A2.7 2.7 0 0 0 8 2zM2.5 14c0-5.5 11-5.5 11 0z"),
+    ("/sites", "Sites", "M1.5 14h13M3 14V2h6.5v12M9.5 6.5H13V14M5.5 5H7M5.5 8H7M5.5 11H7"),
+];
+
+/// All links of a customer's viewer.
+const CUSTOMER_LINKS: &[NavigationLink] = &[
+    ("/usage/machines", "Machines", PRINTER_ICON),
+    ("/usage", "Usage", "M2 14h12M4 11.5V8M8 11.5v-9M12 11.5v-6"),
+    ("/usage/statement", "Statements", BILL_ICON),
+    SUPPLIES,
+    ALERTS,
+];
+
+/// The folded links: path, label, and whether only admins see it.
+const ADMINISTRATION_LINKS: &[(&str, &str, bool)] = &[
     ("/jobs", "Jobs", false),
     ("/settings", "Settings", false),
-    ("/customers", "Customers", false),
+    ("/updates", "Updates", true),
+    ("/import", "Import", true),
     ("/notifications", "Notifications", true),
     ("/company", "Company", true),
     ("/users", "Users", true),
@@ -26,25 +50,13 @@ const TABS: &[(&str, &str, bool)] = &[
     ("/audit", "Audit log", true),
 ];
 
-/// The tabs of a customer's viewer.
-const CUSTOMER_TABS: [(&str, &str); 5] = [
-    ("/usage/machines", "Machines"),
-    ("/usage", "Usage"),
-    ("/usage/statement", "Statements"),
-    ("/supplies", "Supplies"),
-    ("/alerts", "Alerts"),
-];
-
-/// So many of the first tabs are for the daily work. A phone shows the others under "More".
-const MAIN_TABS: usize = 6;
-/// Pages outside the path of their tab: their own path, and the tab's.
+/// Pages outside the path of their link: their own path, and the link's.
 const OTHER_PAGES: &[(&str, &str)] = &[
     ("/account", "/account"),
     ("/sso", "/users"),
     ("/add-site", "/sites"),
-    ("/updates", "/sites"),
+    ("/search", "/search"),
     ("/equipment", "/devices"),
-    ("/import", "/customers"),
     ("/exports", "/usage"),
 ];
 
@@ -83,21 +95,29 @@ impl PageFrame {
         disk.into_iter().chain(backup).chain(super::acme::warning(&store.dir)).collect()
     }
 
-    /// Path and label of each tab, and whether the page belongs to it.
-    pub(crate) fn tabs(&self) -> Vec<(&'static str, &'static str, bool)> {
-        if self.brand.is_some() {
-            return CUSTOMER_TABS.map(|(path, label)| (path, label, self.path == path)).into();
-        }
-        let paths = TABS.iter().map(|tab| (tab.0, tab.0)).chain(OTHER_PAGES.iter().copied());
-        let here = paths.filter(|(path, _)| self.path.starts_with(path)).max_by_key(|(path, _)| path.len());
-        let here = here.map(|(_, tab)| tab);
-        let visible = TABS.iter().filter(|(.., for_admins)| self.is_admin || !for_admins);
-        visible.map(|(path, label, _)| (*path, *label, here == Some(*path))).collect()
+    pub(crate) fn daily_links(&self) -> &'static [NavigationLink] {
+        if self.brand.is_some() { CUSTOMER_LINKS } else { DAILY_LINKS }
     }
 
-    /// Whether a tab is not among the main ones.
-    pub(crate) fn is_minor(&self, path: &str) -> bool {
-        TABS.iter().skip(MAIN_TABS).any(|tab| tab.0 == path)
+    /// Path and label of each folded link that the caller may open.
+    pub(crate) fn administration_links(&self) -> Vec<(&'static str, &'static str)> {
+        let visible = ADMINISTRATION_LINKS.iter().filter(|(.., for_admins)| self.is_admin || !for_admins);
+        visible.map(|(path, label, _)| (*path, *label)).collect()
+    }
+
+    pub(crate) fn is_in_administration(&self) -> bool {
+        ADMINISTRATION_LINKS.iter().any(|link| self.is_here(link.0))
+    }
+
+    /// Whether the page belongs to the link with this path.
+    pub(crate) fn is_here(&self, link_path: &str) -> bool {
+        if let ["", "sites", _, "devices", _, ..] = self.path.split('/').collect::<Vec<_>>()[..] {
+            return matches!(link_path, "/devices" | "/usage/machines");
+        }
+        let daily = self.daily_links().iter().map(|link| link.0);
+        let links = daily.chain(ADMINISTRATION_LINKS.iter().map(|link| link.0)).map(|path| (path, path));
+        let above = links.chain(OTHER_PAGES.iter().copied()).filter(|(path, _)| self.path.starts_with(path));
+        above.max_by_key(|(path, _)| path.len()).is_some_and(|(_, link)| link == link_path)
     }
 
     /// The login page, leading back to this one.

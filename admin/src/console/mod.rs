@@ -29,6 +29,7 @@ mod metrics;
 mod pages;
 mod recovery;
 mod releases;
+mod search;
 mod server;
 mod settings;
 mod site;

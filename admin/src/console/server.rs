@@ -89,6 +89,7 @@ fn route_table() -> RouteTable {
         .merge(super::access::logo::routes())
         .merge(super::access::meter_link::routes())
         .merge(fleet::routes())
+        .merge(super::search::routes())
         .merge(api::routes())
         .merge(alerts::routes())
         .merge(manage::routes())

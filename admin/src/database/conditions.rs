@@ -3,6 +3,7 @@
 //! A statement has only the conditions that are set, because neither database uses an index for one of the form
 //! `$1 IS NULL OR …`. Conditions consist of literals: what users type is bound.
 
+use quire_web::search;
 use sqlx::any::{AnyArguments, AnyRow};
 use sqlx::query::QueryAs;
 use sqlx::{Any, AssertSqlSafe, FromRow};
@@ -60,8 +61,35 @@ impl SqlConditions {
         }
     }
 
-    /// The expression that a text contains a search term, in the form that the database evaluates fastest.
+    /// [`search::contains`] as an expression. Its patterns are slow, so they run only on texts that are not ASCII.
     pub(crate) fn contains(&mut self, text: &str, term: &str) -> String {
+        let mut any = Vec::new();
+        for spelling in search::spellings(term) {
+            any.push(self.contains_exactly(text, &spelling));
+            if spelling.chars().any(|letter| search::letter_forms(letter).is_some()) {
+                let matches = self.contains_any_form(text, &spelling);
+                any.push(format!("(length({text}) < octet_length({text}) AND {matches})"));
+            }
+        }
+        format!("({})", any.join(" OR "))
+    }
+
+    fn contains_any_form(&mut self, text: &str, spelling: &str) -> String {
+        let class = |letter: char| match (search::letter_forms(letter), self.kind) {
+            (Some(forms), _) => format!("[{forms}]"),
+            (None, DatabaseKind::Sqlite) if matches!(letter, '*' | '?' | '[') => format!("[{letter}]"),
+            (None, DatabaseKind::Postgres) if letter.is_ascii_punctuation() => format!("\\{letter}"),
+            (None, _) => letter.to_string(),
+        };
+        let pattern: String = spelling.chars().take(search::MAX_TERM_CHARS).map(class).collect();
+        match self.kind {
+            DatabaseKind::Sqlite => format!("({text}) GLOB {}", self.bind(&*format!("*{pattern}*"))),
+            DatabaseKind::Postgres => format!("({text}) ~ {}", self.bind(&*pattern)),
+        }
+    }
+
+    /// In the form that the database evaluates fastest.
+    fn contains_exactly(&mut self, text: &str, term: &str) -> String {
         match self.kind {
             DatabaseKind::Sqlite => {
                 format!("({text}) LIKE {} ESCAPE '\\'", self.bind(&*escaped_pattern(term)))

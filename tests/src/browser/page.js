@@ -47,7 +47,7 @@
 
   return {
     field: (scope, label) => find(scope, [FIELDS], label),
-    value: (scope, label) => find(scope, [FIELDS], label).value,
+    value: (scope, label) => find(scope, [`main :is(${FIELDS})`, FIELDS], label).value,
     link: (scope, text) => find(scope, ["a[href]"], text).href,
 
     text(scope) {
@@ -57,7 +57,7 @@
     },
 
     fill(scope, label, text) {
-      const field = enabled(find(scope, [FIELDS], label));
+      const field = enabled(find(scope, [`main :is(${FIELDS})`, FIELDS], label));
       if (field.nodeName === "SELECT") {
         const options = [...field.options];
         const option = options.find((one) => one.text === text || one.value === text) ?? options.find((one) => one.text.includes(text));

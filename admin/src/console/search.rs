@@ -1,0 +1,93 @@
+//! The results of the header's search: the first matching customers, sites and devices, each with a link to its list.
+
+use askama::Template;
+use quire_web::search;
+
+use crate::billing::manual_devices::manual_devices;
+use crate::clock;
+use crate::console::list::ListRequest;
+use crate::console::pages::{DeviceOnPage, FormResult, render};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::database::fold_case;
+use crate::model::href::{customer_href, device_href, percent_encode, site_href};
+use crate::store::AdminStore;
+use crate::store::device_query::{DeviceOrder, DeviceQuery};
+
+const HITS_PER_GROUP: u32 = 8;
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default().get("/search", RouteAccess::Viewer, show)
+}
+
+struct Hit {
+    href: String,
+    title: String,
+    detail: String,
+}
+
+impl Hit {
+    fn new(href: String, title: String, details: impl IntoIterator<Item = Option<String>>) -> Self {
+        Hit { href, title, detail: details.into_iter().flatten().collect::<Vec<_>>().join(" · ") }
+    }
+}
+
+struct HitGroup {
+    title: &'static str,
+    list_path: &'static str,
+    total: u64,
+    first: Vec<Hit>,
+}
+
+#[derive(Template)]
+#[template(path = "search.html")]
+struct SearchPage {
+    frame: PageFrame,
+    query: String,
+    groups: Vec<HitGroup>,
+}
+
+async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let query = list.address.value("q").trim().to_owned();
+    let groups = if query.is_empty() { Vec::new() } else { find(list.store(), &query).await? };
+    render(&SearchPage { frame: caller.frame(), query, groups })
+}
+
+/// The groups that have a match. A customer's viewer has no lists of customers and sites.
+async fn find(store: &AdminStore, query: &str) -> Result<Vec<HitGroup>, PageError> {
+    let terms = search::terms(query);
+    let matching = |title, list_path, mut hits: Vec<Hit>| {
+        hits.retain(|hit| search::matches(&fold_case(&format!("{} {}", hit.title, hit.detail)), &terms));
+        let total = hits.len() as u64;
+        hits.truncate(HITS_PER_GROUP as usize);
+        HitGroup { title, list_path, total, first: hits }
+    };
+    let mut groups = Vec::new();
+    if store.customer_view.is_none() {
+        let customers = store.customers().await?.into_iter();
+        let customers =
+            customers.map(|line| Hit::new(customer_href(&line.name), line.name, [line.account_number]));
+        groups.push(matching("Customers", "/customers", customers.collect()));
+        let sites = store.current_sites(clock::now()).await?.into_iter();
+        let sites = sites.map(|line| Hit::new(site_href(&line.name), line.name, [Some(line.customer)]));
+        groups.push(matching("Sites", "/sites", sites.collect()));
+    }
+    groups.push(find_devices(store, query).await?);
+    let manual = manual_devices(store, None).await?.into_iter().map(|line| {
+        let href = format!("{}/machine", device_href(&line.site, &line.device));
+        Hit::new(href, line.serial, [line.model, line.equipment_id, Some(line.customer), Some(line.site)])
+    });
+    groups.push(matching("Machines that no collector reads", "/usage/machines", manual.collect()));
+    groups.retain(|group| group.total > 0);
+    Ok(groups)
+}
+
+async fn find_devices(store: &AdminStore, text: &str) -> Result<HitGroup, PageError> {
+    let (text, order) = (Some(text.to_owned()), DeviceOrder::Model);
+    let mut query = DeviceQuery { text, order, limit: HITS_PER_GROUP, ..DeviceQuery::default() };
+    let (lines, total) = store.device_page(&mut query).await?;
+    let hits = lines.iter().map(DeviceOnPage::of).map(|DeviceOnPage { row, href }| {
+        let details = ["serial", "equipment_id", "customer", "site", "location"];
+        Hit::new(href, row.title(), details.map(|key| row.known(key).then(|| row.text(key))))
+    });
+    Ok(HitGroup { title: "Devices", list_path: "/devices", total, first: hits.collect() })
+}
