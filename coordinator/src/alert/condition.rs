@@ -109,6 +109,11 @@ impl Operand {
 }
 
 impl AlertCondition {
+    /// Whether it uses the field with this name.
+    pub(crate) fn uses(&self, name: &str) -> bool {
+        self.fields.iter().any(|field| field.name() == name)
+    }
+
     /// Reads a condition such as `supply.kind == "toner" && supply.percent < 15`.
     ///
     /// # Errors

@@ -107,6 +107,7 @@ impl SettingsInForce<'_> {
         if is_remote {
             self.keep_site_sections(&mut next)?;
             self.keep_site_lists(&mut next)?;
+            self.check_masked_conditions(&next.settings)?;
         }
         next.settings.provenance = Some(self.provenance_after(file, &unmasked, &next)?);
         self.check_site_passwords(file, &next.settings)?;
@@ -165,6 +166,21 @@ impl SettingsInForce<'_> {
         let kept = only_sections(self.text, &missing)?;
         if !kept.is_empty() {
             next.add(&kept.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a new condition on a masked field: whether it raises an alert would reveal the value.
+    fn check_masked_conditions(&self, next: &Settings) -> Result<(), RevisionError> {
+        let (known, masked) = (&self.settings.alerts, self.settings.privacy.words());
+        for rule in next.alerts.iter().filter(|rule| known.iter().all(|old| old.condition != rule.condition))
+        {
+            if let Some(field) = masked.iter().find(|field| rule.condition.uses(&format!("device.{field}"))) {
+                return Err(RevisionError::Denied(format!(
+                    "the rule \"{}\" uses device.{field}, which the site keeps private: ask the site's administrator to set this rule",
+                    rule.name
+                )));
+            }
         }
         Ok(())
     }

@@ -243,6 +243,16 @@ fn the_history_is_bounded_and_a_stale_change_is_refused() {
 }
 
 #[test]
+fn the_web_admin_adds_no_condition_on_a_masked_field() {
+    let rule = |name, field| {
+        format!("[[alert]]\nname = '{name}'\nwhen = 'device.{field} == \"{name}\"'\nnotify = ['upstream']\n")
+    };
+    let mut site = TestSite::new(&format!("[privacy]\nmask = ['location']\n{}", rule("own", "location")));
+    assert!(site.merge(WebAdmin, &rule("guess", "location")).unwrap_err().contains("keeps private"));
+    site.merge(WebAdmin, &rule("open", "name")).unwrap();
+}
+
+#[test]
 fn the_web_admin_changes_neither_site_sections_nor_protected_lists() {
     let sections = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"mac\"]\n";
     let mut site = TestSite::new(&format!("{NETWORK}hide = [\"10.1.9.0/24\"]\n{sections}"));
