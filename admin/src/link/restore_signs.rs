@@ -26,6 +26,10 @@ pub(super) async fn check(store: &AdminStore) -> Result<(), AdminStoreError> {
     if let Some(sign) = sign {
         let mut tx = store.begin().await?;
         notice_restore(store, &mut tx, sign, clock::now()).await?;
+        if restored.is_some() {
+            // A session may have been ended after the backup.
+            sqlx::query("DELETE FROM sessions").execute(&mut *tx).await?;
+        }
         tx.commit().await?;
     }
     let removed = restored.map_or(Ok(()), |_| fs::remove_file(&restored_file)).map_err(anyhow::Error::from);

@@ -128,6 +128,8 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
     old.expect("alerts overdue-after acme-berlin 72h", 0, "3d").await;
     old.expect("customer add Gone", 0, "").await;
     old.expect("customer remove Gone", 0, "").await;
+    admin.add_user("ann@example.com", quire_admin::store::accounts::AdminRole::Admin, &[]).await;
+    crate::site::http::ConsoleClient::new(&admin).log_in("ann@example.com").await;
     let (before, file) = (now().0, scratch.path().join("file"));
     let sending = async {
         while !file.exists() && sent < 2000 {
@@ -153,7 +155,10 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
 
     let mark = sqlx::query_scalar::<_, i64>("SELECT through FROM clusters");
     let through = mark.fetch_one(&mut new.connect().await).await.unwrap().cast_unsigned();
+    let sessions = || sqlx::query_scalar::<_, i64>("SELECT count(*) FROM sessions");
+    assert_eq!(sessions().fetch_one(&mut new.connect().await).await.unwrap(), 1);
     let admin = AdminFixture::start(&new.dir).await;
+    assert_eq!(sessions().fetch_one(&mut new.connect().await).await.unwrap(), 0, "a restore ends them");
     let (mut link, told) = cluster.welcomed(admin.listen, 1, 6).await;
     assert_eq!(told, 0, "a site that cannot replay continues where its outbox begins");
     assert!(through >= 100);
