@@ -1,6 +1,7 @@
 //! The meter feed: the latest lifetime meters of each managed machine, with the date of that reading.
 //!
-//! It is the usage report of one instant, so a machine appears once, at the place where it is billed.
+//! It is the usage report of one instant, so a machine appears once, at the place where it is billed. A machine that was removed
+//! within the age limit follows with its last meter, which the accounting system would otherwise never get.
 
 use quire_proto::id::Millis;
 use serde_json::{Value, json};
@@ -8,6 +9,7 @@ use serde_json::{Value, json};
 use crate::billing::pages::UsedCounters;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::billing::usage::UsageLine;
+use crate::database::{int, uint};
 use crate::export::ExportStyle;
 use crate::export::spool::{ExportFile, export_lines};
 use crate::list::ManagedFilter;
@@ -69,6 +71,19 @@ fn lifetime_json(line: &UsageLine) -> Value {
     json
 }
 
+/// The machines that were removed between `$1` and `$2`, and stand nowhere else now.
+const ENDED_SQL: &str = "SELECT s.name, t.device, t.from_ms FROM contract_terms t JOIN sites s ON s.key = t.site
+    JOIN machine_sources m ON m.site = t.site AND m.device = t.device AND m.role = 0
+    WHERE t.state = 2 AND t.from_ms >= $1 AND t.from_ms =
+        (SELECT max(from_ms) FROM contract_terms l WHERE l.site = t.site AND l.device = t.device AND l.from_ms <= $2)
+    ORDER BY 1, 2";
+
+/// The machines that are managed in the last millisecond before `to`.
+fn managed_before(to: Millis) -> UsageQuery {
+    let instant = Period { from: Millis(to.0.saturating_sub(1)), to };
+    UsageQuery { managed: ManagedFilter::Yes, ..UsageQuery::new(UsagePeriod::Exact(instant)) }
+}
+
 /// Writes the feed of the customers in scope.
 pub(crate) async fn export_feed(
     store: &AdminStore,
@@ -76,14 +91,18 @@ pub(crate) async fn export_feed(
     max_age_days: u16,
     now: Millis,
 ) -> anyhow::Result<ExportFile> {
-    let instant = Period { from: now, to: Millis(now.0 + 1) };
-    let query = UsageQuery { managed: ManagedFilter::Yes, ..UsageQuery::new(UsagePeriod::Exact(instant)) };
-    let report = usage_report(store, &query, instant.to).await?;
     let oldest = Millis(now.0.saturating_sub(u64::from(max_age_days) * DAY_MS));
+    let until = Millis(now.0 + 1);
+    let mut reports = vec![usage_report(store, &managed_before(until), until).await?];
+    let ended = sqlx::query_as::<_, (String, String, i64)>(store.scoped(ENDED_SQL));
+    for (site, device, at_ms) in ended.bind(int(oldest.0)?).bind(int(now.0)?).fetch_all(&store.read).await? {
+        let query = UsageQuery { devices: Some(vec![(site, device)]), ..managed_before(Millis(uint(at_ms))) };
+        reports.push(usage_report(store, &query, until).await?);
+    }
     let recent = move |line: &UsageLine| {
         let meters = &line.end.counters;
         let has_meter = meters.total.or(meters.mono).or(meters.color).is_some();
         (has_meter && line.end.at.parse::<Millis>().is_ok_and(|at| at >= oldest)).then(|| lifetime_json(line))
     };
-    export_lines(store, &report, style, recent).await
+    export_lines(store, &reports, style, recent).await
 }

@@ -53,7 +53,10 @@ pub(crate) async fn export_usage(
     report: &UsageReport,
     style: ExportStyle,
 ) -> anyhow::Result<ExportFile> {
-    export_lines(store, report, style.or_columns(&columns::standard()), |line| Some(json!(line))).await
+    export_lines(store, std::slice::from_ref(report), style.or_columns(&columns::standard()), |line| {
+        Some(json!(line))
+    })
+    .await
 }
 
 /// The account numbers in scope.
@@ -86,10 +89,10 @@ impl AccountNumbers {
     }
 }
 
-/// Writes the lines of a report as `to_json` presents them, without those for which it returns `None`.
+/// Writes the lines of reports as `to_json` presents them, without those for which it returns `None`.
 pub(super) async fn export_lines(
     store: &AdminStore,
-    report: &UsageReport,
+    reports: &[UsageReport],
     style: ExportStyle,
     to_json: impl Fn(&UsageLine) -> Option<Value> + Send + 'static,
 ) -> anyhow::Result<ExportFile> {
@@ -116,7 +119,7 @@ pub(super) async fn export_lines(
         anyhow::Ok((file, bytes, left_out))
     });
     let (mut batch, mut lines) = (Vec::new(), 0);
-    let each = |line: UsageLine| {
+    let mut each = |line: UsageLine| {
         batch.push(line);
         lines += 1;
         if batch.len() == BATCH_LINES {
@@ -124,7 +127,13 @@ pub(super) async fn export_lines(
         }
         anyhow::Ok(())
     };
-    let read = report.each(each).await;
+    let mut read = Ok(());
+    for report in reports {
+        read = report.each(&mut each).await;
+        if read.is_err() {
+            break;
+        }
+    }
     // A writer that has stopped reports its own error.
     drop(batches.send(batch));
     drop(batches);

@@ -80,6 +80,22 @@ async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() 
 }
 
 #[tokio::test]
+async fn a_removed_machine_keeps_its_last_meter_in_the_feed_until_the_age_limit() {
+    let world = fleet().await;
+    finalize_month(&world.admin.store, now()).await.unwrap();
+    let removed =
+        json!({"site": "Berlin", "device": "OLD-00001", "kind": "removed", "total": 150, "color": 40});
+    world.root.expect(200, "POST /api/v1/billing/changes", &removed.to_string()).await;
+    let feed = async || world.root.send("GET /api/v1/meter-feed", "").await.text;
+    let text = feed().await;
+    assert!(text.matches("OLD-00001").count() == 1 && text.contains(",150,110,40,"), "{text}");
+    let earlier = "UPDATE contract_terms SET from_ms = from_ms - 864000000 WHERE state = 2";
+    database::execute(world.dir.path(), earlier).await;
+    assert!(!feed().await.contains("OLD-00001"));
+    world.admin.stop().await;
+}
+
+#[tokio::test]
 async fn a_layout_adds_up_as_proposed_and_refuses_what_an_import_would_misread() {
     let world = fleet().await;
     assert!(world.root.send("GET /exports/new-layout", "").await.text.contains(" selected>unclassified<"));
