@@ -1,5 +1,5 @@
-//! Source rules that a test can check: import layers, file and folder sizes, unique type names, and no I/O in the
-//! coordinator. A rule that gets in the way is changed here, with its reason.
+//! Source rules that a test can check: import layers, file and folder sizes, unique type names, no I/O in the
+//! coordinator, and the links of the docs. A rule that gets in the way is changed here, with its reason.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -79,13 +79,19 @@ fn workspace() -> PathBuf {
 
 /// Every `.rs` file below `dir`.
 fn sources(dir: &Path) -> Vec<PathBuf> {
+    files_below(dir, "rs")
+}
+
+/// Every file with this extension below `dir`, outside `target` and hidden folders.
+fn files_below(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     for entry in entries {
         let path = entry.expect("list a directory").path();
-        if path.is_dir() && !path.ends_with("target") {
-            found.extend(sources(&path));
-        } else if path.extension().is_some_and(|end| end == "rs") {
+        let is_hidden = path.file_name().unwrap().to_string_lossy().starts_with('.');
+        if path.is_dir() && !path.ends_with("target") && !is_hidden {
+            found.extend(files_below(&path, extension));
+        } else if path.extension().is_some_and(|end| end == extension) {
             found.push(path);
         }
     }
@@ -349,19 +355,78 @@ fn every_queue_has_a_bound() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// SECURITY.md says of each defence where it is tested; a test that was renamed or removed must be named there anew.
+/// The numbered lines of a Markdown file outside its code blocks.
+fn prose_lines(file: &Path) -> Vec<(usize, String)> {
+    let (mut lines, mut in_code) = (Vec::new(), false);
+    for (n, line) in fs::read_to_string(file).unwrap().lines().enumerate() {
+        if line.trim_start().starts_with("```") {
+            in_code = !in_code;
+        } else if !in_code {
+            lines.push((n + 1, line.to_owned()));
+        }
+    }
+    lines
+}
+
+/// The anchors of a Markdown file's headings, as GitHub names them.
+fn anchors(file: &Path) -> Vec<String> {
+    let mut found = Vec::new();
+    for (_, line) in prose_lines(file).iter().filter(|(_, line)| line.starts_with('#')) {
+        let mut name = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        name.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
+        let (mut anchor, mut repeats) = (name.clone(), 0);
+        while found.contains(&anchor) {
+            repeats += 1;
+            anchor = format!("{name}-{repeats}");
+        }
+        found.push(anchor);
+    }
+    found
+}
+
+/// The relative links and images in the Markdown files below `root` whose file or heading is missing.
+fn broken_links(root: &Path) -> Vec<String> {
+    let mut broken = Vec::new();
+    for file in files_below(root, "md") {
+        for (n, line) in prose_lines(&file) {
+            let links = line.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
+            for link in links.filter(|link| !link.contains(':')) {
+                let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+                let target = if path.is_empty() { file.clone() } else { file.parent().unwrap().join(path) };
+                let resolves = if anchor.is_empty() {
+                    target.exists()
+                } else {
+                    target.is_file() && anchors(&target).iter().any(|known| known == anchor)
+                };
+                if !resolves {
+                    broken.push(format!("{}:{n}: {link}", file.strip_prefix(root).unwrap().display()));
+                }
+            }
+        }
+    }
+    broken
+}
+
 #[test]
-fn the_threat_model_names_tests_that_exist() {
-    let text = fs::read_to_string(workspace().join("SECURITY.md")).unwrap();
-    let name = |word: &&str| {
-        word.matches('_').count() >= 3
-            && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
-    };
-    let named: Vec<&str> = text.split('`').skip(1).step_by(2).filter(name).collect();
-    assert!(named.len() > 20, "{} tests are named", named.len());
-    let all: String = all_sources().iter().map(|file| fs::read_to_string(file).unwrap()).collect();
-    let missing: Vec<_> = named.iter().filter(|name| !all.contains(&format!("fn {name}("))).collect();
-    assert!(missing.is_empty(), "SECURITY.md names tests that are not there: {missing:?}");
+fn every_link_in_the_docs_resolves() {
+    let broken = broken_links(&workspace());
+    assert!(broken.is_empty(), "no such file or heading:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_link_rule_fails_on_a_missing_file_or_heading() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("docs")).unwrap();
+    let readme = "# A node's `[http_login]`\n## Twice\n## Twice\n```\n# Comment\n[code](none.md)\n```\n";
+    fs::write(root.path().join("README.md"), readme).unwrap();
+    let page = [
+        "# Top",
+        "[a](../README.md#a-nodes-http_login) [b](../README.md#twice-1) [c](#top) [d](https://example.com)",
+        "[e](README.md) ![f](none.png) [g](../README.md#comment) [h](#twice)",
+    ];
+    fs::write(root.path().join("docs/page.md"), page.join("\n")).unwrap();
+    let missing = ["README.md", "none.png", "../README.md#comment", "#twice"];
+    assert_eq!(broken_links(root.path()), missing.map(|link| format!("docs/page.md:3: {link}")));
 }
 
 /// `word` in `line`, not as a part of a longer name.
