@@ -164,7 +164,7 @@ impl TestBrowser {
         serde_json::from_value(self.page().run("fetch", &[json!(path)])).expect("a status and a body")
     }
 
-    /// Presses `Tab`, `Enter`, `Escape` or `Space`, and waits for the next page if the key loads one.
+    /// Presses `Tab`, `Enter`, `Escape`, `Space` or `/`, and waits for the next page if the key loads one.
     #[track_caller]
     pub fn press(&self, key: &str) {
         let (name, code, text) = match key {
@@ -172,6 +172,7 @@ impl TestBrowser {
             "Enter" => (key, 13, "\r"),
             "Escape" => (key, 27, ""),
             "Space" => (" ", 32, " "),
+            "/" => (key, 191, key),
             _ => panic!("the harness does not know the key {key}"),
         };
         self.page().run("watch", &[]);
