@@ -15,8 +15,6 @@ const MAX_X_TICKS: usize = 4;
 const MAX_Y_STEPS: u64 = 4;
 /// The part of its slot that a bar fills.
 const BAR_FILL: f64 = 0.8;
-/// Below this length, a time axis shows hours.
-const SHORT_SPAN_MS: u64 = 4 * 86_400_000;
 
 /// A label on an axis.
 #[derive(Debug, PartialEq)]
@@ -126,17 +124,10 @@ impl TimeAxis<'_> {
     }
 
     fn ticks(self) -> Vec<ChartTick> {
-        let format = match self.span() {
-            ..600_000 => "%H:%M:%S",
-            600_000..86_400_000 => "%H:%M",
-            86_400_000..SHORT_SPAN_MS => "%a %H:%M",
-            SHORT_SPAN_MS..31_536_000_000 => "%-d %b",
-            _ => "%b %Y",
-        };
         let tick = |eighth: u64| {
             let at = Millis(self.from.0 + self.span() / 8 * eighth);
             let time = Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
-            let text = time.to_zoned(self.zone.clone()).strftime(format).to_string();
+            let text = crate::date::axis_label(&time.to_zoned(self.zone.clone()), self.span());
             Some(ChartTick { at: self.x(at), text })
         };
         [1, 3, 5, 7].into_iter().filter_map(tick).collect()
@@ -191,7 +182,7 @@ impl Chart {
         let values = totals.iter().map(|(_, total)| *total);
         let axis = ValueAxis::around(values.clone().min()?, values.max()?);
         let label = format!("Total from {} to {}", grouped(&first.1), grouped(&last.1));
-        let time = TimeAxis { from: first.0, to: last.0, zone: &TimeZone::UTC };
+        let time = TimeAxis { from: first.0, to: last.0, zone: &crate::date::page_zone() };
         (first.0 < last.0).then(|| Chart::line(label, time, (axis, ""), &totals))
     }
 

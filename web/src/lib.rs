@@ -4,6 +4,7 @@
 //!   their `askama.toml`.
 //! - `assets/`: stylesheet, script and icon.
 //! - This file: formatting of ages, durations and numbers.
+//! - `date`: the date format.
 //! - `row`, `chart`: the data that templates render.
 //! - `search`: the words of a search, and the text in which a device is found.
 //! - `columns`: the columns of listings.
@@ -28,6 +29,7 @@ mod chart;
 pub mod columns;
 mod conn_limit;
 pub mod csrf;
+pub mod date;
 mod escape;
 mod expiring;
 mod http_security;
@@ -44,6 +46,7 @@ pub mod stream_limit;
 
 pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
 pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
+pub use date::exact;
 pub use escape::PageEscaper;
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use notice::Notice;
@@ -65,7 +68,7 @@ pub const STYLE: &str = concat!(
 /// The picture by which browsers mark the pages' tabs.
 pub const ICON: &str = include_str!("../assets/icon.svg");
 /// The script of every page: it follows what is told live, and keeps ages true.
-pub const SCRIPT: &str = include_str!("../assets/app.js");
+pub const SCRIPT: &str = concat!(include_str!("../assets/app.js"), include_str!("../assets/frame.js"));
 
 /// How long ago, as people say it: `8 s ago`, `in 3 h`, `now`. Empty where `at` is no time.
 ///
@@ -81,14 +84,6 @@ pub fn ago(at: &str, now: &Millis) -> String {
         172_800.. => (seconds / 86_400, "days"),
     };
     if past { format!("{count} {unit} ago") } else { format!("in {count} {unit}") }
-}
-
-/// To the second, in UTC, as people read it; of what is no time the text itself.
-pub fn exact(at: &str) -> String {
-    match (at.parse::<Millis>(), at.get(..10), at.get(11..19)) {
-        (Ok(_), Some(day), Some(time)) => format!("{day} {time} UTC"),
-        _ => at.to_owned(),
-    }
 }
 
 /// 1234567 as `1 234 567`, with spaces that do not break.
@@ -188,12 +183,6 @@ mod tests {
         }
         assert_eq!(ago(&Millis(now.0 + 7_200_000).rfc3339(), &now), "in 2 h");
         assert_eq!(ago("", &now), "");
-    }
-
-    #[test]
-    fn exact_times_name_their_zone() {
-        assert_eq!(exact("2023-11-14T22:13:20.123Z"), "2023-11-14 22:13:20 UTC");
-        assert_eq!(exact("never"), "never");
     }
 
     #[test]

@@ -258,7 +258,7 @@ async fn guard(
         return response;
     }
     request.extensions_mut().insert(caller);
-    next.run(request).await
+    quire_web::date::with_page_zone(console.store.zone(), next.run(request)).await
 }
 
 /// Sends a browser to the login page, and answers a script with 401.
