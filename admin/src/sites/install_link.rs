@@ -85,7 +85,7 @@ pub(crate) async fn create(
         == 0
     {
         return Err(ActionError::Conflict(format!(
-            "`{}` is connected already: to replace its installation, revoke the site first",
+            "`{}` is connected already: to replace its installation, make a new connection string",
             site.name
         )));
     }
