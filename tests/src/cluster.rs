@@ -1,6 +1,6 @@
 //! Test harness for a cluster of real processes.
 //!
-//! It acts by the commands of docs/commands.md, and reads listings from the control socket and the HTTP API. Every wait
+//! It acts by the command line, and reads listings from the control socket and the HTTP API. Every wait
 //! polls; there are no fixed sleeps. Each cluster has its own loopback address, so parallel tests share no port.
 //! Dropping a cluster leaves no process behind.
 //!

@@ -6,6 +6,23 @@
 /// A heading, which files write in lower case, and the path of the value in a line's JSON, its steps joined by dots.
 pub type Column = (&'static str, &'static str);
 
+/// The headings of a table on a terminal. They use today's terms, while CSV keeps the names that scripts rely on.
+pub fn table_headings(columns: &[Column]) -> impl Iterator<Item = &'static str> {
+    // In other listings, a unit is a unit of measure.
+    let lists_ranges = columns.first() == Some(&("UNIT", "unit"));
+    columns.iter().map(move |(heading, _)| match *heading {
+        "UNIT" if lists_ranges => "ADDRESS RANGE",
+        "UNITS" => "RANGES",
+        "SEGMENT" => "NETWORK",
+        "ALIVE" => "ONLINE",
+        "NOT TOLD YET" => "PENDING NOTIFICATIONS",
+        "OCTETS" => "BYTES",
+        "THROUGH" => "LAST ENTRY",
+        "PUT" => "ADDED",
+        other => other,
+    })
+}
+
 /// A listing's columns.
 #[derive(Clone, Copy, Debug)]
 pub struct Columns {
@@ -85,6 +102,13 @@ pub const READINGS: Columns = columns!(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tables_say_unit_only_of_a_unit_of_measure() {
+        let headings = |columns: &[Column]| table_headings(columns).collect::<Vec<_>>();
+        assert_eq!(headings(&[("UNIT", "unit"), ("SEGMENT", "segment")]), ["ADDRESS RANGE", "NETWORK"]);
+        assert_eq!(headings(&[("LEVEL", "level"), ("UNIT", "unit")]), ["LEVEL", "UNIT"]);
+    }
 
     #[test]
     fn files_begin_as_tables_do_and_hold_every_counter() {

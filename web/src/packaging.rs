@@ -6,6 +6,10 @@ use std::path::PathBuf;
 use clap::{Command, Subcommand};
 use clap_complete::Shell;
 
+/// The conventions that the `--help` of both programs ends with.
+pub const HELP_FOOTER: &str = "An environment variable QUIRE_<OPTION>, such as QUIRE_DATA_DIR, can replace any long option.\n\
+                               Exit status: 0 on success, 1 on failure, 2 on wrong usage.";
+
 /// The commands that describe the command line itself. They need no data directory.
 #[derive(Debug, Subcommand)]
 pub enum ManualCommand {

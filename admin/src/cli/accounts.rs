@@ -22,7 +22,7 @@ use crate::store::accounts::{AccountRights, AdminRole};
 
 #[derive(Args, Debug)]
 pub(super) struct RightsOptions {
-    /// What it allows
+    /// The role
     #[arg(long, value_enum, ignore_case = true)]
     role: AdminRole,
     /// Only for this customer; may be repeated [default: all customers]
@@ -53,11 +53,11 @@ pub(super) enum UserCommand {
     },
     /// List users
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
-    /// Change a user's role or customers; what is not given stays
+    /// Change a user's role or customers; omitted options keep their values
     Change {
         /// The login name
         email: String,
@@ -98,7 +98,7 @@ pub(super) enum UserCommand {
     Remove {
         /// The login name
         email: String,
-        /// Also the last admin of all customers
+        /// Remove the user even if it is the last admin of all customers
         #[arg(long)]
         force: bool,
     },
@@ -120,7 +120,7 @@ pub(super) enum AdminTokenCommand {
     Create {
         #[command(flatten)]
         rights: RightsOptions,
-        /// What it is for [default: its role]
+        /// A name that says what the token is for [default: its role]
         #[arg(long, value_name = "TEXT")]
         name: Option<String>,
         /// How long it is valid: 90d, 12h, or never
@@ -129,18 +129,18 @@ pub(super) enum AdminTokenCommand {
     },
     /// List tokens, without their secrets
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
     /// Make a token independent of the user who owns it, which ends a suspension
     TakeOver {
-        /// As `api-token list` prints it
+        /// The token's id, from `api-token list`
         id: String,
     },
     /// Revoke a token, and every login with it
     Revoke {
-        /// As `api-token list` prints it
+        /// The token's id, from `api-token list`
         id: String,
     },
 }
@@ -150,7 +150,7 @@ pub(super) struct AuditOptions {
     /// Only entries that contain this text
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
 }

@@ -59,7 +59,7 @@ enum AlertCommand {
 
 #[derive(Args, Debug)]
 struct SelectedAlerts {
-    /// As `alerts` prints them
+    /// The alerts' ids, from `alerts`
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
     /// A note to add
@@ -101,7 +101,7 @@ pub(super) async fn run_alerts(store: &AdminStore, args: &AlertsArgs) -> anyhow:
 
 #[derive(Args, Debug)]
 pub(super) struct AlertRuleArgs {
-    /// How to print
+    /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     format: ListingFormat,
     #[command(subcommand)]

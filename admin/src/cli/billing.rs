@@ -31,8 +31,7 @@ use crate::store::AdminStore;
 
 #[derive(Args, Debug)]
 pub(super) struct BillingOptions {
-    /// By whose midnight days begin. A zone that `serve` has stored replaces the default
-    /// [default: UTC]
+    /// The time zone of billing days. A zone that `serve` has stored replaces the default [default: UTC]
     #[arg(verbatim_doc_comment)]
     #[arg(long, global = true, value_name = "ZONE", value_parser = period::parse_time_zone)]
     time_zone: Option<jiff::tz::TimeZone>,
@@ -44,7 +43,7 @@ pub(super) struct BillingOptions {
 enum BillingCommand {
     /// List each customer's billing day, period length and open period
     Periods {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
@@ -57,7 +56,7 @@ enum BillingCommand {
     },
     /// List what to check before the open periods become final
     Checks(List),
-    /// Accept a finding: the device is billed as it stands
+    /// Accept a finding: the device is billed without a correction
     Accept(CheckAcceptance),
     /// Credit or add pages in the open period
     Adjust(NewAdjustment),
@@ -70,9 +69,9 @@ enum BillingCommand {
         #[command(flatten)]
         end: ContractEnd,
     },
-    /// List each customer's pages, what is left to settle, and whether its bill was sent
+    /// List each customer's pages, open checks, and whether its bill was sent
     MonthEnd {
-        /// Such as 2026-12 [default: the last whole month]
+        /// The month, such as 2026-12 [default: the last whole month]
         #[arg(long)]
         month: Option<period::Month>,
         #[command(flatten)]

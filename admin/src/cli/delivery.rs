@@ -119,7 +119,7 @@ pub(super) struct DestinationOptions {
 pub(super) enum DestinationCommand {
     /// Add a mailbox, a webhook or a folder that receives alerts, bills, meters or statements
     Add {
-        /// What to call it
+        /// The destination's name
         name: String,
         /// What it receives
         #[arg(long, value_enum, ignore_case = true, default_value_t)]
@@ -129,13 +129,13 @@ pub(super) enum DestinationCommand {
     },
     /// List destinations, without URLs and secrets
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
-    /// Change a destination; what is not given stays
+    /// Change a destination; omitted options keep their values
     Change {
-        /// Its name or id
+        /// The destination's name or id
         destination: String,
         /// Its new name
         #[arg(long, value_name = "NAME")]
@@ -145,25 +145,25 @@ pub(super) enum DestinationCommand {
     },
     /// Have the running server send a test message; exit 1 if it is not accepted
     Test {
-        /// Its name or id
+        /// The destination's name or id
         destination: String,
     },
     /// Have the running server send a meter feed now
     Send {
-        /// Its name or id
+        /// The destination's name or id
         destination: String,
     },
-    /// Send its failed and failing messages again
+    /// Send a destination's failed and failing messages again
     Retry {
-        /// Its name or id
+        /// The destination's name or id
         destination: String,
-        /// Only this one, as `deliveries` numbers it
+        /// Only the delivery with this id, from `deliveries`
         #[arg(long, value_name = "ID")]
         delivery: Option<i64>,
     },
     /// Remove a destination with its queue and its log
     Remove {
-        /// Its name or id
+        /// The destination's name or id
         destination: String,
     },
 }
@@ -176,7 +176,7 @@ pub(super) struct DeliveriesOptions {
     /// Only those in this state
     #[arg(long, value_enum, ignore_case = true)]
     state: Option<DeliveryState>,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
 }

@@ -56,7 +56,7 @@ pub(super) enum EquipmentCommand {
         #[arg(long, group = "value", value_name = "TEXT")]
         equipment_id: Option<String>,
     },
-    /// Import both from a CSV or xlsx file, by serial number; exits with 1 if a row is not used
+    /// Import managed flags and equipment IDs from CSV or xlsx, by serial number; exits with 1 if a row is not used
     Import {
         /// The file, or - for standard input
         file: PathBuf,

@@ -22,11 +22,11 @@ use crate::store::AdminStore;
 /// How usage is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum UsageFormat {
-    /// For people.
+    /// Aligned columns.
     Table,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
-    /// With a head line.
+    /// Comma-separated with a header.
     Csv,
     /// An Excel workbook.
     Xlsx,
@@ -34,7 +34,7 @@ enum UsageFormat {
 
 #[derive(Args, Debug)]
 pub(super) struct UsageOutputOptions {
-    /// How to print [default: table]
+    /// Output format [default: table]
     #[arg(long, value_enum)]
     format: Option<UsageFormat>,
     /// Write to this file instead of standard output. Without --format it is CSV, or xlsx by its name
@@ -131,7 +131,7 @@ pub(super) struct LayoutOptions {
 pub(super) enum LayoutCommand {
     /// Save a choice of columns for exports of usage
     Add {
-        /// What to call it
+        /// The layout's name
         name: String,
         /// The customer that it belongs to [default: all customers share it]
         #[arg(long, value_name = "NAME")]
@@ -141,15 +141,15 @@ pub(super) enum LayoutCommand {
     },
     /// List layouts
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
     /// List the columns that a layout can have
     Columns,
-    /// Change a layout; what is not given stays
+    /// Change a layout; omitted options keep their values
     Change {
-        /// Its name or id
+        /// The layout's name or id
         layout: String,
         /// Its new name
         #[arg(long, value_name = "NAME")]
@@ -159,7 +159,7 @@ pub(super) enum LayoutCommand {
     },
     /// Remove a layout
     Remove {
-        /// Its name or id
+        /// The layout's name or id
         layout: String,
     },
 }

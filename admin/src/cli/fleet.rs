@@ -29,7 +29,7 @@ const EVENTS: &[Column] = &[("AT", "at"), ("KIND", "kind"), ("WHAT", "what")];
 
 #[derive(Args, Debug)]
 pub(super) struct HomeOptions {
-    /// How to print; JSON also has the first five of each kind
+    /// Output format; JSON also has the first five rows of each kind
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
     #[command(flatten)]
@@ -59,13 +59,13 @@ pub(super) struct HistoryOptions {
     site: String,
     /// The device's id or serial number
     device: String,
-    /// How far back
+    /// The period, which ends now
     #[arg(long, default_value = HISTORY_PERIODS[0].0, value_parser = HISTORY_PERIODS.map(|period| period.0))]
     period: String,
     /// What to list
     #[arg(long, value_enum, default_value_t)]
     show: HistoryPart,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
     #[command(flatten)]

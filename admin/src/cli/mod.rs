@@ -50,9 +50,14 @@ use crate::store::readings::ReadingFilter;
 use crate::store::{AdminStore, ListScope};
 
 #[derive(Debug, Parser)]
-#[command(name = "quire-admin", version, about = "The Web Admin: where the clusters of all sites report to")]
+#[command(
+    name = "quire-admin",
+    version,
+    about = "The Web Admin: collects the readings of all sites for billing, supplies and service"
+)]
+#[command(after_help = quire_web::packaging::HELP_FOOTER)]
 struct Cli {
-    /// Where the keys and the bundles are, and the database unless --database says otherwise [installed: /var/lib/quire-admin]
+    /// The directory for keys, support bundles and the SQLite database [installed: /var/lib/quire-admin]
     #[arg(long, global = true, value_name = "D")]
     data_dir: Option<PathBuf>,
     /// A PostgreSQL server in place of SQLite: postgres://USER:PASSWORD@HOST/NAME, or @FILE that holds it
@@ -77,7 +82,7 @@ enum LogFormat {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Receive the sites' clusters, and serve the console
+    /// Run the server: receive the sites' readings, and serve the console and the API
     Serve(Serve),
     /// Add, list, rename and remove customers
     Customer {
@@ -89,17 +94,17 @@ enum Command {
         #[command(subcommand)]
         command: sites::SiteCommand,
     },
-    /// The pages that devices used in a period: what customers are billed for
+    /// List the pages that each device printed in a billing period
     Usage(usage::UsageOptions),
-    /// List machines where they stand now
+    /// List machines with their current site
     Machines(List),
     /// Set billing periods, check them, type in meters, and record moves and adjustments
     Billing(billing::BillingOptions),
-    /// What needs attention: sites, silent printers, alerts, supplies, missing meters and new devices
+    /// Show what needs attention: sites, silent printers, alerts, supplies, missing meters and new devices
     Home(fleet::HomeOptions),
     /// List devices with their latest reading
     Devices(fleet::DeviceListOptions),
-    /// One device over time: pages a day or a month, supply levels, or events
+    /// Show a device's history: pages per day or month, supply levels, or events
     History(fleet::HistoryOptions),
     /// Import customers, sites, machines and their last billed meters; exits with 1 if a row is not used
     Import(import::ImportArgs),
@@ -112,7 +117,7 @@ enum Command {
     },
     /// List supplies with their forecasts, by default of managed devices, or mark them as ordered
     Supplies(supplies::SuppliesArgs),
-    /// List readings, each once, in the order of their arrival; after 90 days, the last of each device and day
+    /// List readings in order of arrival; after 90 days, only the last of each device and day is kept
     Readings {
         #[command(flatten)]
         list: List,
@@ -125,7 +130,7 @@ enum Command {
     Alerts(alerts::AlertsArgs),
     /// List, preview, set and remove the sites' alert rules
     AlertRule(alerts::AlertRuleArgs),
-    /// List the live streams, one a site
+    /// List the open connections of sites
     Links(List),
     /// List jobs
     Jobs(List),
@@ -146,7 +151,7 @@ enum Command {
     /// Update the sites to a release
     #[command(subcommand)]
     Rollout(releases::RolloutCommand),
-    /// Ask a site to do something
+    /// Send a job to a site, such as reading a device or changing its settings
     Job(jobs::JobArgs),
     /// Print a site's settings as TOML, with secrets masked
     Settings {
@@ -158,7 +163,7 @@ enum Command {
         /// The site's name
         site: String,
     },
-    /// Make, list and revoke tokens for the console and its API
+    /// Create, list and revoke tokens for the console and its API
     ApiToken {
         #[command(subcommand)]
         command: accounts::AdminTokenCommand,
@@ -178,29 +183,29 @@ enum Command {
         #[command(subcommand)]
         command: delivery::RelayCommand,
     },
-    /// Add, list, change, test and remove the mailboxes and webhooks that receive alerts and bills
+    /// Manage the mailboxes, webhooks and folders that receive alerts, bills, meters or statements
     Destination {
         #[command(subcommand)]
         command: delivery::DestinationCommand,
     },
-    /// List the mail and webhooks that were sent, failed or wait, newest first
+    /// List sent, failed and pending deliveries, newest first
     Deliveries(delivery::DeliveriesOptions),
     /// Add, list, change and remove column layouts for exports of usage
     Layout {
         #[command(subcommand)]
         command: export::LayoutCommand,
     },
-    /// List who did what, newest first
+    /// List the audit log, newest first
     Audit(accounts::AuditOptions),
     /// Write the database, the keys and the server's settings to one file, also while the server runs
     Backup {
         #[command(flatten)]
         file: backup::BackupFileArgs,
-        /// Replace a file that is there
+        /// Overwrite an existing file
         #[arg(long)]
         force: bool,
     },
-    /// Restore a backup of either kind of database into an empty --data-dir, and an empty --database if given
+    /// Restore a SQLite or PostgreSQL backup into an empty --data-dir, and an empty --database if given
     Restore(backup::BackupFileArgs),
     #[command(flatten)]
     Manual(quire_web::packaging::ManualCommand),
@@ -208,16 +213,16 @@ enum Command {
 
 #[derive(Args, Debug)]
 struct Serve {
-    /// Where clusters reach it
+    /// The address to listen on for sites
     #[arg(long, value_name = "ADDR:PORT", default_value = "0.0.0.0:443")]
     listen: SocketAddr,
-    /// The address of --listen from outside, for the connection strings of new sites [default: that address, or this host's name]
+    /// The address that sites connect to, for new connection strings [default: that of --listen, or this host's name]
     #[arg(long, value_name = "HOST[:PORT]")]
     public_address: Option<connect_string::PublicAddress>,
-    /// Where people reach it; a loopback address needs no login to read
+    /// The address of the console and the API; on a loopback address, reading needs no login
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:8480")]
     console: SocketAddr,
-    /// Ask for a login on a loopback address, too: for a console behind a proxy
+    /// Require a login on a loopback address, too; needed behind a reverse proxy
     #[arg(long)]
     login: bool,
     /// A reverse proxy whose X-Forwarded-For names the client; may be repeated, and implies --login
@@ -255,8 +260,7 @@ struct Serve {
 
 #[derive(Args, Debug)]
 struct Zone {
-    /// By whose midnight days and months begin: Europe/Berlin. `serve` stores it, which replaces the default
-    /// [default: UTC]
+    /// The time zone of days and months, such as Europe/Berlin. `serve` stores it as the new default [default: UTC]
     #[arg(verbatim_doc_comment, long, value_name = "ZONE", value_parser = period::parse_time_zone)]
     time_zone: Option<TimeZone>,
 }
@@ -265,20 +269,20 @@ struct Zone {
 struct List {
     #[command(flatten)]
     filter: ListFilter,
-    /// How to print
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: ListingFormat,
 }
 
 #[derive(Debug, Subcommand)]
 enum BundleCommand {
-    /// Copy a bundle to a file, readable to its owner alone
+    /// Copy a bundle to a file that only its owner can read
     Get {
-        /// As `bundles` prints it
+        /// The bundle's id, from `bundles`
         id: String,
-        /// A .tar.zst
+        /// The output file (.tar.zst)
         file: PathBuf,
-        /// Take the place of a file that is there
+        /// Overwrite an existing file
         #[arg(long)]
         force: bool,
     },
@@ -430,7 +434,7 @@ async fn run(command: &Command, place: StoreLocation<'_>, matches: &ArgMatches) 
         }
         Command::Bundles { command: Some(BundleCommand::Get { id, file, force }), .. } => {
             let bytes = get_bundle(&place.open().await?, id, file, *force).await?;
-            print_line(io::stdout(), &format!("{}: {bytes} octets", file.display()));
+            print_line(io::stdout(), &format!("{}: {bytes} bytes", file.display()));
             Ok(())
         }
         Command::Release(command) => releases::run_release(place, command).await,

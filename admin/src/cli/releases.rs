@@ -36,18 +36,18 @@ const RELEASE_COLUMNS: &[Column] = &[
 pub(super) enum ReleaseCommand {
     /// Check and store the signed manifests of a directory, and their files
     Add {
-        /// As the publisher's `make dist` leaves it
+        /// The release directory, as written by `make dist`
         directory: PathBuf,
     },
     /// List releases, newest first
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
     /// Remove a release and its files
     Remove {
-        /// As `release list` prints it
+        /// The version, from `release list`
         #[arg(value_name = "VERSION")]
         release: String,
     },
@@ -62,7 +62,7 @@ pub(super) enum InstallLinkCommand {
         #[command(flatten)]
         link: NewInstallLink,
     },
-    /// End a site's link
+    /// Revoke a site's install link
     Revoke {
         /// The site's name
         site: String,

@@ -23,18 +23,18 @@ use crate::{clock, data_dir};
 pub(super) enum CustomerCommand {
     /// Add a customer
     Add {
-        /// Unique in any letter case
+        /// The customer's name; it must be unique, ignoring case
         name: String,
     },
     /// List customers
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
     /// Rename a customer
     Rename {
-        /// Its name now
+        /// Its current name
         name: String,
         /// Its new name
         new_name: String,
@@ -50,7 +50,7 @@ pub(super) enum CustomerCommand {
 pub(super) enum SiteCommand {
     /// Add a site, and print its connection string, one-time code and pin for `quire enroll`
     Add {
-        /// Unique among sites that are not revoked
+        /// The site's name
         name: String,
         /// Who owns it [default: the customer of a revoked site of this name, or the default customer]
         #[arg(long, value_name = "NAME")]
@@ -58,7 +58,7 @@ pub(super) enum SiteCommand {
     },
     /// List sites
     List {
-        /// How to print
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         format: ListingFormat,
     },
@@ -69,7 +69,7 @@ pub(super) enum SiteCommand {
     },
     /// Rename a site
     Rename {
-        /// Its name now
+        /// Its current name
         name: String,
         /// Its new name
         new_name: String,
@@ -85,7 +85,7 @@ pub(super) enum SiteCommand {
         #[arg(long, value_name = "DAY")]
         from: Option<String>,
     },
-    /// End a site's right to report; its stream is cut at once
+    /// Revoke a site and disconnect it at once; its readings and bills are kept
     Revoke {
         /// The site's name, which is free again afterwards
         name: String,
@@ -191,7 +191,7 @@ async fn add_site(place: StoreLocation<'_>, name: &str, customer: Option<&str>) 
         );
     }
     if store.registrations(&added.site).await?.len() > 1 {
-        let before = "what a revoked site of this name delivered is listed with it: is it the same customer?";
+        let before = "the readings of a revoked site of this name are listed with this site: check that it is the same customer";
         print_line(io::stderr(), &format!("quire-admin: {before}"));
     }
     print_code(&added.code, &connect_string::for_code(place.dir, &added.code)?);

@@ -38,7 +38,7 @@ enum SuppliesCommand {
     Order(NamedSupplies),
     /// Undo the orders of supplies of a device
     UndoOrder(NamedSupplies),
-    /// List replaced cartridges with the pages that they gave, the latest first
+    /// List replaced cartridges with their page yield, latest first
     #[command(mut_arg("managed", |arg| arg.default_value("yes")))]
     Cartridges {
         #[command(flatten)]
@@ -57,7 +57,7 @@ struct NamedSupplies {
     site: String,
     /// The device's serial number or id
     device: String,
-    /// As `supplies` prints it
+    /// The supplies' indexes, from `supplies`
     #[arg(required = true, value_name = "INDEX")]
     indexes: Vec<u32>,
 }

@@ -22,10 +22,10 @@ pub(super) struct UsageOptions {
     /// Each customer's billing period whose last day lies in this month, such as 2026-12 [default: the last whole month]
     #[arg(long, conflicts_with_all = ["from", "to"])]
     month: Option<Month>,
-    /// When another period begins: 2026-12-01 or 2026-12-01T08:00:00Z [default: a month before it ends]
+    /// The start of a custom period: 2026-12-01 or 2026-12-01T08:00:00Z [default: a month before it ends]
     #[arg(long, value_name = "TIME")]
     from: Option<PeriodBound>,
-    /// When it ends [default: a month after it begins]
+    /// The end of a custom period, exclusive [default: a month after it begins]
     #[arg(long, value_name = "TIME")]
     to: Option<PeriodBound>,
     #[command(flatten)]

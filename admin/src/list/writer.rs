@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use quire_proto::input::csv_text;
-use quire_web::columns::Column;
+use quire_web::columns::{Column, table_headings};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -18,12 +18,12 @@ pub(crate) fn print_line(mut stream: impl io::Write, text: &str) {
 /// How a list is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ListingFormat {
-    /// For people.
+    /// Aligned columns.
     #[default]
     Table,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
-    /// With a head line.
+    /// Comma-separated with a header.
     Csv,
 }
 
@@ -42,12 +42,11 @@ enum Sink<W: Write> {
 
 impl<W: Write> ListingWriter<W> {
     pub(crate) fn new(format: ListingFormat, columns: &[Column], mut out: W) -> anyhow::Result<Self> {
-        let heads = columns.iter().map(|(head, _)| *head);
         let out = match format {
             ListingFormat::Table => {
                 let mut table = Table::new();
                 table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-                table.set_header(heads);
+                table.set_header(table_headings(columns));
                 Sink::Table(table, out)
             }
             ListingFormat::Json => {
@@ -56,7 +55,7 @@ impl<W: Write> ListingWriter<W> {
             }
             ListingFormat::Csv => {
                 let mut writer = csv::Writer::from_writer(out);
-                writer.write_record(heads.map(str::to_lowercase))?;
+                writer.write_record(columns.iter().map(|(heading, _)| heading.to_lowercase()))?;
                 Sink::Csv(writer)
             }
         };

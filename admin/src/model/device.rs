@@ -1,4 +1,4 @@
-//! A device and a reading, as listings show and search them. The JSON keys are those of `docs/api.md`.
+//! A device and a reading, as listings show and search them. Doc comments become OpenAPI descriptions.
 //!
 //! An unknown value is left out, never guessed or set to zero.
 
@@ -17,7 +17,7 @@ use crate::model::period::DAY_MS;
 
 /// A device with its latest reading.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-#[allow(missing_docs, reason = "docs/api.md describes the keys")]
+#[allow(missing_docs, reason = "the names of the other keys explain them")]
 pub struct DeviceLine {
     pub id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -51,12 +51,14 @@ pub struct DeviceLine {
     pub display: Option<String>,
     pub counters: Counters,
     pub supplies: Vec<Supply>,
-    /// Of `meters` those that started over.
+    /// The entries of `meters` whose counter has restarted.
     #[serde(skip_serializing_if = "Map::is_empty")]
     #[schema(value_type = BTreeMap<String, MeterSchema>)]
     pub counter_epochs: Map<String, Value>,
+    /// The history of each counter through restarts.
     #[schema(value_type = BTreeMap<String, MeterSchema>)]
     pub meters: Map<String, Value>,
+    /// The origin of each value: OIDs (joined by `+` for a sum), a URL, an IPP attribute, or `operator`.
     pub sources: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<AlternativeValue>,
@@ -66,7 +68,7 @@ pub struct DeviceLine {
     pub last_seen: String,
     #[schema(format = DateTime)]
     pub metered_at: String,
-    /// Lists have none that left the reports, unless they are asked for.
+    /// When it expired, after going unread for too long. Lists include expired devices only with `all`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub expired_at: Option<String>,
@@ -89,22 +91,24 @@ pub struct DeviceLine {
 
 /// One reading.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-#[allow(missing_docs, reason = "docs/api.md describes the keys")]
+#[allow(missing_docs, reason = "the names of the other keys explain them")]
 pub struct ReadingLine {
     pub id: String,
     pub device: String,
+    /// The address range, as `ZONE:PREFIX`.
     pub unit: String,
+    /// When the device was read; never later than the reading's arrival.
     #[schema(format = DateTime)]
     pub at: String,
     pub node: String,
     pub epoch: u64,
-    /// Its number in the site's outbox: each once, later ones are higher.
+    /// Its sequence number in the site's upload queue: unique and increasing.
     pub seq: u64,
     pub counters: Counters,
     pub supplies: Vec<Supply>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<Status>,
-    /// From a node that no longer owned the unit.
+    /// True if it came from a node that no longer owned the address range.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
     pub site: String,

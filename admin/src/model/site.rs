@@ -1,4 +1,4 @@
-//! A site and its link, as listings show them. The JSON keys are those of `docs/api.md`.
+//! A site and its link, as listings show them. Doc comments become OpenAPI descriptions.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SiteFault {
-    /// It was away until its certificate ended.
+    /// Its certificate expired while it was disconnected.
     CertificateExpired,
     /// Refused, because a copy of it or a recovered cluster has reported since.
     Superseded,
@@ -21,7 +21,7 @@ pub enum SiteFault {
     BadData,
     /// The Web Admin's database fails to store its messages.
     NotStored,
-    /// It connects and has readings, and sends none.
+    /// It connects and has pending readings, but sends none.
     Stuck,
     /// None of its nodes can read printers.
     NotCollecting,
@@ -43,27 +43,27 @@ impl SiteFault {
 /// A site.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct SiteLine {
-    /// In certificates.
+    /// The site's id, as in its certificates.
     pub id: String,
-    /// For people.
+    /// The site's name.
     #[serde(rename = "site")]
     pub name: String,
     /// `waiting` for its cluster to use the code, `enrolled` or `revoked`.
     pub state: &'static str,
-    /// What the cluster calls itself.
+    /// The cluster's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// True while its one stream is open.
+    /// True while it is connected.
     pub connected: bool,
-    /// `service`: it stays connected; `normal`: it only checks in. As its cluster said last.
+    /// Its last reported mode: `service` (always connected) or `normal` (check-ins).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<&'static str>,
-    /// It should have come, and did not, so its state is unknown.
+    /// True if it missed a check-in or lost its permanent connection, so that its state is unknown.
     pub overdue: bool,
     /// RFC 3339.
     #[schema(format = DateTime)]
     pub created_at: String,
-    /// Until when the code may be used, where the site waits for that.
+    /// When its unused enrolment code expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub code_expires_at: Option<String>,
@@ -71,34 +71,34 @@ pub struct SiteLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub enrolled_at: Option<String>,
-    /// Of whatever stream.
+    /// When its last message arrived.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub last_message: Option<String>,
-    /// Of the node that spoke last.
+    /// The version of the node that last connected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Highest epoch ever accepted.
+    /// The highest connection epoch accepted from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// The high-water mark.
+    /// The sequence number of the last entry received from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<u64>,
     /// Cluster members at the last check-in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<u64>,
-    /// Of these alive.
+    /// The members that were online at the last check-in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<u64>,
-    /// Entries of the outbox that waited on site at the last check-in.
+    /// Entries not yet uploaded at the last check-in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pending: Option<u64>,
-    /// How far the time by which it dates its readings is off ours: `2 h behind`.
+    /// The offset of its clock from the Web Admin's, such as `2 h behind`. Absent if they agree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock: Option<String>,
-    /// Devices that are listed here: not those that left the reports.
+    /// The number of devices, without expired ones.
     pub devices: u64,
-    /// Readings that came; old ones are thinned out since.
+    /// The number of readings received, including old ones that were since deleted.
     pub readings: u64,
     /// The name of the customer that owns it.
     pub customer: String,
@@ -196,7 +196,7 @@ impl SiteLine {
             self.catching_up.then(|| "catching up after a restore".to_owned()),
             self.copies_seen_at.as_ref().map(|_| "two copies seen".to_owned()),
             self.settings_lost_at.as_ref().map(|_| "lost settings".to_owned()),
-            (down > 0).then(|| format!("{} offline", of(down, members, "node"))),
+            (down > 0).then(|| format!("{} offline", of(down, members, "collector"))),
             (self.silent > 0).then(|| format!("{} silent", of(self.silent, self.devices, "printer"))),
             self.clock.as_ref().map(|off| format!("clock {off}")),
         ];
@@ -209,14 +209,14 @@ impl SiteLine {
     }
 }
 
-/// A live stream.
+/// A site's open connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 pub struct LinkLine {
     /// The site's name.
     pub site: String,
     /// The name of the node that holds it.
     pub node: String,
-    /// Of the claim.
+    /// The connection's epoch. A connection with a higher one replaces it.
     pub epoch: u64,
     /// `normal` or `service`.
     pub mode: String,

@@ -51,7 +51,7 @@ pub struct UsageByUnit {
     /// Sheets, printed on one side or on both.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sheets: Option<u64>,
-    /// What is no page, by unit: `feet`, `lines`, `hours`...
+    /// Usage that is not counted in pages, by unit, such as `feet`, `lines` or `hours`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub other: BTreeMap<&'static str, u64>,
 }

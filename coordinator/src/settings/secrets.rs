@@ -79,7 +79,7 @@ pub fn open_secrets(
         true => match open(path, value) {
             Some(clear) => Ok(Some(clear)),
             None => Err(format!(
-                "begins with `{SEALED_PREFIX}`, as what a cluster has sealed, and this one has not: write the secret itself"
+                "begins with `{SEALED_PREFIX}`, like an encrypted secret, but this cluster did not encrypt it: write the secret itself"
             )),
         },
     })

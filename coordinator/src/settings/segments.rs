@@ -110,7 +110,7 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> Vec<Seg
     let units: u64 = segments.iter().map(|part| planner::unit_count(part.prefix)).sum();
     if problems.is_new && units > planner::MAX_UNITS as u64 {
         list.reject(format_args!(
-            "these are {units} units of up to 256 addresses, and a cluster has {} at most: name fewer or smaller ones",
+            "these are {units} address ranges of up to 256 addresses, and a cluster has {} at most: name fewer or smaller ones",
             planner::MAX_UNITS
         ));
     }

@@ -1,4 +1,4 @@
-//! The JSON object of a device, with its keys in the order of docs/api.md. Unknown values are left out.
+//! The JSON object of a device. Unknown values are left out.
 
 use std::net::IpAddr;
 

@@ -37,18 +37,19 @@ pub(crate) struct Interrupted {
     pub(crate) done: String,
 }
 
-/// Finds printers, copiers and MFPs and reads their meters: alone, or as a cluster of nodes.
+/// Finds printers, copiers and MFPs and reads their meters, standalone or as a cluster of nodes.
 #[derive(Debug, Parser)]
 #[command(name = "quire", version, propagate_version = true, arg_required_else_help = true)]
+#[command(after_help = quire_web::packaging::HELP_FOOTER)]
 pub(crate) struct Arguments {
     #[arg(long, global = true, value_name = "DIR", value_parser = data_dir_parser(), help = format!(
-        "The node's directory; on other commands, of the running node that they speak to [installed: {SERVICE_DATA_DIR}]"
+        "The node's data directory; other commands reach the running node through it [installed: {SERVICE_DATA_DIR}]"
     ))]
     pub(crate) data_dir: Option<PathBuf>,
-    /// How listings are printed; json is one object a line
+    /// Output format of listings
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) format: OutputFormat,
-    /// How log lines look; what is logged is up to RUST_LOG
+    /// Format of the log on stderr; RUST_LOG sets the level
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) log_format: LogFormat,
     #[command(subcommand)]
@@ -58,210 +59,230 @@ pub(crate) struct Arguments {
 /// What can be done.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
-    /// Look for devices once, with no cluster, and print what they say
+    /// Search for devices once, without a cluster, and print their readings
+    ///
+    /// The exit status is 130 after Ctrl-C, and 143 after SIGTERM.
     Discover(Box<DiscoverArgs>),
     /// Print an anonymised .snmprec of one device, for `script test` or a bug report
     ///
-    /// Serial numbers, IP and MAC addresses, names, locations and contacts are replaced. Job tables and secrets are left
-    /// out, and so is every other text that is no printing term and that Quire does not need.
+    /// Serial numbers, IP, MAC and mail addresses, names, locations and contacts are replaced by pseudonyms, also inside
+    /// other texts and OID indexes. Numbers, product and supply descriptions and English counter labels are kept. All
+    /// other texts and binary values are removed. Known tables of jobs, logs, credentials, routes and processes are not
+    /// requested. A PIN that an unknown table holds as a number stays in the file, so check the file before you publish
+    /// it.
+    ///
+    /// The walk covers the system, interface, address, host device and Printer MIBs and all vendor objects. It stops after
+    /// 20,000 objects, 2 MB or ten minutes, and takes at most 5,000 objects of one branch. The exit status is 1 if the
+    /// device does not answer.
     Record(Box<RecordArgs>),
     /// Run a node of a cluster
+    ///
+    /// The first start needs --setup, --init or --join. `quire run` is an alias.
     #[command(alias = "run")]
     Node(Box<NodeArgs>),
-    /// Make this machine's new node the first one of a cluster
+    /// Create a cluster with this machine's new node
+    ///
+    /// The node must be waiting for set-up, as the service does after installation. The command returns when the cluster
+    /// has a leader. If the node is already a member, it changes nothing and exits with 1.
     Init(super::setup::InitArgs),
     /// Add this machine's new node to a cluster, with the line that `quire token create` shows
+    ///
+    /// The node must be waiting for set-up, as the service does after installation. The command returns when the node has
+    /// contact with a leader. If the node is already a member, it changes nothing and exits with 1.
     Join(super::setup::JoinArgs),
     /// Print a one-time link that logs a browser in to this node's console
     LoginLink(super::login::LoginLinkArgs),
-    /// Make tokens with which nodes join
+    /// Create, list and revoke join tokens
     Token {
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Make tokens for the HTTP API
+    /// Create, list and revoke tokens for the HTTP API and the console
     ApiToken {
         #[command(subcommand)]
         command: ApiTokenCommand,
     },
-    /// The cluster in one object
+    /// Show the cluster's leader, quorum, sweeps, Web Admin connection and nodes
     Status,
-    /// The nodes
+    /// List the nodes
     Members,
-    /// Which node has which unit
+    /// List which node reads which address range
     Plan {
-        /// Say why this address is read by the node that reads it
+        /// Explain which node reads this address and why, or that it is excluded
         #[arg(long, value_name = "ADDRESS", value_parser = parse_one::<std::net::IpAddr>)]
         explain: Option<std::net::IpAddr>,
     },
-    /// The units and how far their sweeps have come
+    /// List the address ranges (parts of networks, at most a /24) with their sweep progress
     Units,
-    /// Which node reaches which segment, over how many routers, how fast, and with how much loss
+    /// List each node's hop count, latency and packet loss to each network
     Reachability,
-    /// The segments that nodes and routers made known, and what becomes of them
+    /// List, accept or refuse the networks that were found through interfaces and routers
     Segments {
         #[command(subcommand)]
         command: Option<SegmentsCommand>,
     },
-    /// The devices
+    /// List the devices
     Devices {
-        /// Also those that left the reports because they were not read for too long
+        /// Include expired devices, which have not been read for too long
         #[arg(long)]
         all: bool,
     },
-    /// Show one device with all its evidence, or type values that no reading overwrites
+    /// Show one device, or set its name, location or asset number
     Device {
         #[command(subcommand)]
         command: DeviceCommand,
     },
-    /// What happened to devices: counters that started over, supplies that were replaced, devices that left
+    /// List device events, such as counter resets, replaced supplies and expired devices
     Events {
-        /// Of this device alone: its id, address or serial number
+        /// Only this device: its id, address, serial number or MAC address
         #[arg(long)]
         device: Option<String>,
     },
-    /// What is doubtful about which device is which
+    /// List possible duplicates and other devices whose identity needs review
     Review {
-        /// Take this case off the list: it is right as it stands
+        /// Close this case without changing its devices
         #[arg(long, value_name = "CASE")]
         settle: Option<String>,
     },
-    /// What operators decided about it, and the numbers to undo that
+    /// List merges, splits and closed review cases, with their numbers for `undo`
     Decisions,
-    /// Make one device of two
+    /// Merge two devices that are the same printer
     Merge {
-        /// Its id, address or serial number
+        /// The device's id, address, serial number or MAC address
         device: String,
-        /// The other one's
+        /// The second device
         other: String,
     },
-    /// Make two devices of one
+    /// Split a device that is two printers
     Split {
-        /// Its id, address or serial number
+        /// The device's id, address, serial number or MAC address
         device: String,
-        /// What the readings of the other one show: a serial, a hardware address, an engine's id
+        /// A serial number, MAC address or SNMP engine ID that only the second printer reports
         #[arg(required = true)]
         evidence: Vec<String>,
     },
-    /// Take back a merge, a split or a settled case
+    /// Undo a merge, a split or the closing of a review case
     Undo {
-        /// As `decisions` lists it
+        /// The decision's number, from `decisions`
         decision: u64,
     },
-    /// The readings, oldest first
+    /// List the readings, oldest first
     Readings {
-        /// Only those since then: 2026-12-18T08:00:00Z, 2026-12-18 or 2026-12 (UTC), or 2h or 3d ago
+        /// Only readings since this time: 2026-12-18T08:00:00Z, 2026-12-18 or 2026-12 (UTC), or an age such as 2h or 3d
         #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, clock::now()))]
         since: Option<Millis>,
     },
-    /// The alerts: what of the rules in [[alert]] holds now, then what did within the last week
+    /// List open alerts, then those that cleared in the last week
     Alerts,
-    /// What operators did
+    /// List the audit log: the changes made by operators and by the Web Admin
     Audit,
     /// Show, check or change the settings of the cluster
     Settings {
         #[command(subcommand)]
         command: super::settings::SettingsCommand,
     },
-    /// List, change and try the profiles: what is known of device families beyond the standard
+    /// List, add, test and remove profiles, which read a device family's vendor-specific values
     Script {
         #[command(subcommand)]
         command: ScriptCommand,
     },
-    /// Take all work from a node, and its vote where another node can have it
+    /// Move a node's work to other nodes, and its vote if another node can take it
     Drain {
-        /// Its name
+        /// The node's name
         node: String,
     },
     /// Give a drained node work again
     Resume {
-        /// Its name
+        /// The node's name
         node: String,
     },
-    /// Remove a node from the cluster for ever
+    /// Remove a node from the cluster permanently
     Remove {
-        /// Its name
+        /// The node's name
         node: String,
     },
-    /// Until when each node's certificate is good, by which CA, and how far a change of CA or cluster key is
+    /// List each node's certificate expiry and CA, and the progress of a rotation
     Certificates,
-    /// Change what nodes know each other by, or what secrets are sealed with, while everything runs
+    /// Replace the cluster's CA or encryption key without downtime
     Rotate {
         #[command(subcommand)]
         command: RotateCommand,
     },
     /// Make another node the leader
     TransferLeader {
-        /// Its name
+        /// The node's name
         node: String,
     },
-    /// Register the cluster at a Web Admin
+    /// Connect the cluster to a Web Admin
     Enroll(super::enroll::EnrollArgs),
     /// Show, change or remove the HTTP proxy through which the cluster reaches the Web Admin
     Proxy {
         #[command(subcommand)]
         command: Option<super::enroll::ProxyCommand>,
     },
-    /// Sweep a segment now, or all
+    /// Search one network for devices now, or all networks
     Sweep {
-        /// As written in the settings, or a unit's prefix
+        /// A network as written in the settings, or the prefix of an address range
         segment: Option<String>,
     },
-    /// Read a device now
+    /// Read a device now; exit status 1 if no node can reach it
     Read {
-        /// Its id, address or serial number
+        /// The device's id, address, serial number or MAC address
         device: String,
-        /// Wait for the reading and print it; exit status 1 if the device does not answer
+        /// Wait up to 75 s and print the reading; exit status 1 if the device does not answer, or another printer does
         #[arg(long)]
         wait: bool,
     },
-    /// Go on with this node alone, when so many others are lost for good that no majority can come back
+    /// Make this node the only member, after a majority of the nodes is permanently lost
     ///
-    /// Works on a running node and on a stopped one, and is refused while others have a majority. What only the others had
-    /// is lost; should they come back, they are refused: let them join anew with empty directories.
+    /// Works on a running or stopped node, and is refused while the other nodes have a quorum. Data that only they had is
+    /// lost. To return, they must join again with empty data directories.
     Recover {
-        /// Yes: the other nodes will not come back as they are
+        /// Confirm that the other nodes are permanently lost
         #[arg(long, required = true)]
         i_have_lost_quorum: bool,
     },
-    /// Say what is wrong with this node and its machine, and what to do about it; exit status 1 when there is something
+    /// Run health checks on this node and its machine, and suggest fixes; exit status 1 on a problem
     ///
-    /// Works on a running node, which is asked itself, and on a stopped one, whose data directory is read and left as it
-    /// is. Sends nothing to devices.
+    /// Works on a running or stopped node. It does not change the data directory, and sends nothing to devices.
     Doctor,
-    /// Collect what somebody needs who helps from afar, as a .tar.zst
+    /// Write a support bundle (.tar.zst) with this node's state and logs
     ///
-    /// In it: what doctor says, status, members, plan and units, reachability, segments, the settings without comments
-    /// and secrets, metrics, the last lines of this node's log, audit, events, versions of profiles, and every device's
-    /// model, firmware, state, counters and supplies. Not in it: passwords, communities, tokens, keys, addresses of
-    /// webhooks; and, unless --with-devices is given, the devices' addresses, serial numbers, hardware addresses, names,
-    /// locations, asset numbers and displays. Segments and the nodes' own addresses are in it, and log lines may name
-    /// addresses of devices. manifest.json lists every file. Works on a stopped node, too, with what its directory tells.
+    /// It contains health checks, status, members, address ranges, reachability, networks, settings without comments and
+    /// secrets, metrics, recent log lines, the audit log, events, profile versions, and each device's model, firmware,
+    /// state, counters and supplies. manifest.json lists every file.
+    ///
+    /// It never contains passwords, communities, tokens, keys or webhook URLs. Without --with-devices it also omits the
+    /// devices' IP and MAC addresses, serial numbers, names, locations, asset numbers and panel texts. The addresses of
+    /// networks and nodes are included, and log lines may name addresses of devices.
+    ///
+    /// For a stopped node, the bundle has only what can be read from its data directory.
     Bundle {
-        /// Written whole or not at all, readable to its owner alone
+        /// The output file; it is written atomically, and only its owner can read it
         file: PathBuf,
-        /// With what identifies devices, too
+        /// Include the devices' addresses, serial numbers and other identifying values
         #[arg(long)]
         with_devices: bool,
-        /// Take the place of a file that is there
+        /// Overwrite an existing file
         #[arg(long)]
         force: bool,
     },
-    /// Write everything that the cluster knows to a file, from a running node
+    /// Back up the whole cluster to a file, from a running node
     Backup {
-        /// Written whole or not at all, readable to its owner alone
+        /// The output file; it is written atomically, and only its owner can read it
         file: PathBuf,
-        /// Protects the cluster's secrets in the file, or @FILE; without it whoever has the file has them
+        /// The passphrase that encrypts the secrets in the backup, or @FILE; without it, anyone with the file can read
+        /// them
         #[arg(long, value_name = "PASSPHRASE", allow_hyphen_values = true)]
         passphrase: Option<SecretText>,
-        /// Take the place of a file that is there
+        /// Overwrite an existing file
         #[arg(long)]
         force: bool,
     },
-    /// Make an empty --data-dir the first node of the cluster in a backup; then start it with `quire node`
+    /// Restore a backup into an empty --data-dir; then start the node with `quire node`
     ///
-    /// The cluster goes on under its name, with its devices, history and settings. Other nodes join it anew, and it is
-    /// enrolled anew at the Web Admin, which drops what it has already.
+    /// The cluster keeps its name, devices, history and settings. Join the other nodes again, and enrol the cluster again.
+    /// The Web Admin ignores readings that it already has.
     Restore(Box<RestoreArgs>),
     /// What the Windows service and its installer run
     #[command(hide = true)]
@@ -276,21 +297,22 @@ pub(crate) enum CliCommand {
 /// `quire restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// What `quire backup` wrote
+    /// The file that `quire backup` wrote
     pub(crate) file: PathBuf,
-    /// The one that the backup was written with, or @FILE
+    /// The backup's passphrase, or @FILE
     #[arg(long, value_name = "PASSPHRASE", allow_hyphen_values = true, value_parser = SecretParser::ANY_LINES)]
     pub(crate) passphrase: Option<SecretText>,
     /// The node's name [default: the host's name]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// Where the node stands [default: default]
+    /// The node's zone, such as its VM host, building or site [default: default]
     #[arg(long)]
     pub(crate) zone: Option<String>,
-    /// Where other nodes will reach it [default: 0.0.0.0:7440]
+    /// The address to listen on for other nodes [default: 0.0.0.0:7440]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) listen: Option<SocketAddr>,
-    /// The address that it tells others [default: that of --listen, else this host's own]
+    /// The address or host name that other nodes connect to; required with --listen 0.0.0.0:PORT [default: that of
+    /// --listen, else this host's own]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) advertise: Option<String>,
 }
@@ -298,20 +320,20 @@ pub(crate) struct RestoreArgs {
 /// `quire token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Print the line that adds one node; to a file or a pipe, only its token
+    /// Print the command that joins one node; if the output is redirected, print only the token
     Create {
-        /// How long it is good for
+        /// How long the token is valid
         #[arg(long, default_value = "24h", value_parser = parse_duration, value_name = "TIME")]
         ttl: Duration,
-        /// Print the whole line to a file or a pipe, too
+        /// Print the whole command even if the output is redirected
         #[arg(long)]
         line: bool,
     },
-    /// Those that were made, without their secrets
+    /// List join tokens, without their secrets
     List,
-    /// Take a token back that nobody has joined with
+    /// Revoke an unused join token
     Revoke {
-        /// As `token list` prints it
+        /// The token's id, from `token list`
         id: String,
     },
 }
@@ -319,9 +341,9 @@ pub(crate) enum TokenCommand {
 /// `quire rotate`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RotateCommand {
-    /// Seal all secrets with a new cluster key, which every living node gets first
+    /// Send a new cluster key to every online node, then encrypt all secrets with it
     Key,
-    /// Give every node a certificate of a new CA; the old one counts no longer once all have one
+    /// Issue every node a certificate from a new CA, then stop trusting the old CA
     Ca,
 }
 
@@ -330,15 +352,15 @@ pub(crate) enum RotateCommand {
 pub(crate) enum ApiTokenCommand {
     /// Print a token for the HTTP API and the console
     Create {
-        /// What its holder may do
+        /// A viewer can only read; an operator or admin can also make changes in the console
         #[arg(long, value_parser = ["viewer", "operator", "admin"])]
         role: String,
     },
-    /// Those that count, without their secrets
+    /// List valid tokens, without their secrets
     List,
-    /// Take a token back: it counts no longer, on no node
+    /// Revoke a token on all nodes
     Revoke {
-        /// As `api-token list` prints it
+        /// The token's id, from `api-token list`
         id: String,
     },
 }
@@ -346,37 +368,37 @@ pub(crate) enum ApiTokenCommand {
 /// `quire segments`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SegmentsCommand {
-    /// Search a found segment
+    /// Accept a found network, so that it is searched
     Accept {
-        /// As `segments` prints it
+        /// The network, such as 10.1.0.0/24
         #[arg(value_parser = parse_one::<IpNet>)]
         prefix: IpNet,
         /// In this zone only
         #[arg(long)]
         zone: Option<String>,
-        /// Mean it, although the prefix is larger than a /12
+        /// Accept the network even if it is larger than a /12
         #[arg(long)]
         confirm_large: bool,
     },
-    /// Leave a found segment alone, whatever the settings accept
+    /// Do not search a found network, even if the settings would accept it
     Refuse {
-        /// As `segments` prints it
+        /// The network, such as 10.1.0.0/24
         #[arg(value_parser = parse_one::<IpNet>)]
         prefix: IpNet,
         /// In this zone only
         #[arg(long)]
         zone: Option<String>,
     },
-    /// Take a decision back: the settings decide
+    /// Undo an accept or refuse, so that the settings decide again
     Reset {
-        /// As `segments` prints it
+        /// The network, such as 10.1.0.0/24
         #[arg(value_parser = parse_one::<IpNet>)]
         prefix: IpNet,
         /// In this zone only
         #[arg(long)]
         zone: Option<String>,
     },
-    /// Ask links and routers anew, now
+    /// Query interfaces and routers for networks again now
     Explore,
 }
 
@@ -385,12 +407,12 @@ pub(crate) enum SegmentsCommand {
 pub(crate) enum DeviceCommand {
     /// Print a device with its evidence, meters and events
     Show {
-        /// Its id, address or serial number
+        /// The device's id, address, serial number or MAC address
         device: String,
     },
-    /// Type name, location or asset; an empty value gives the field back to the readings
+    /// Set name, location or asset; an empty value restores the one that the device reports
     Set {
-        /// Its id, address or serial number
+        /// The device's id, address, serial number or MAC address
         device: String,
         /// Such as location="Room 7"; certificate= forgets the pinned certificate of its web server
         #[arg(required = true, value_name = "FIELD=VALUE")]
@@ -401,33 +423,39 @@ pub(crate) enum DeviceCommand {
 /// `quire script`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScriptCommand {
-    /// Those in force, the built-in ones included
+    /// List profiles, including the built-in ones, with their state and failures
     List,
-    /// Check a profile, try it on one node, then put it in force on every node
+    /// Check a profile, try it on one node, then activate it on every node
     Put {
-        /// Rhai, its name and version in its first lines
+        /// The profile, a Rhai file
         file: PathBuf,
-        /// In force everywhere at once, without a trial
+        /// Activate it on every node at once, without a trial
         #[arg(long)]
         now: bool,
     },
-    /// Run a profile on a recorded device: the reading, what it changes, what it costs
+    /// Run a profile on a recorded device, and print the reading, the changed values and the cost
     ///
-    /// Needs no node. The difference is to the profiles that ship with the program, or with --data-dir to
-    /// those in force on that node.
+    /// Needs no node. The reading is compared with that of the built-in profiles or, with --data-dir, of the node's active
+    /// profiles.
     Test {
-        /// Rhai
+        /// The profile, a Rhai file
         file: PathBuf,
-        /// The device's answers, as .snmprec
+        /// The device's SNMP answers, from `quire record`
+        ///
+        /// Files of snmpsim (OID|TAG|VALUE) also work, and so does the unfiltered output of `snmpwalk -v2c -c public -m ''
+        /// -Onx --hexOutputLength=0 ADDRESS .1.3.6.1`. The tags are 2 (INTEGER), 4 (text), 4x (hexadecimal), 6 (OID), 65
+        /// (Counter32), 66 (Gauge32), 67 (TimeTicks) and 70 (Counter64).
         #[arg(long, value_name = "FILE")]
         recording: PathBuf,
-        /// The device's pages, each at its path
+        /// A folder with the device's web pages
+        ///
+        /// DIR/status.html?page=2 is the page /status.html?page=2. `page` returns the file without running its JavaScript.
         #[arg(long, value_name = "DIR")]
         web: Option<PathBuf>,
     },
-    /// Take a profile out of force; a built-in one of its name takes over
+    /// Remove a profile; a built-in one of the same name becomes active again
     Remove {
-        /// As `script list` prints it
+        /// The profile's name, from `script list`
         name: String,
     },
 }
@@ -435,22 +463,23 @@ pub(crate) enum ScriptCommand {
 /// `quire node`.
 #[derive(Debug, Default, Args)]
 pub(crate) struct NodeArgs {
-    /// The node's name, one of its kind in the cluster [default: the host's name]
+    /// The node's name, unique in the cluster [default: the host's name]
     #[arg(long)]
     name: Option<String>,
-    /// Where the node stands: a VM host, a building, a site [default: default]
+    /// The node's zone, such as its VM host, building or site [default: default]
     #[arg(long)]
     zone: Option<String>,
-    /// Where other nodes reach it [default: 0.0.0.0:7440]
+    /// The address to listen on for other nodes [default: 0.0.0.0:7440]
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<SocketAddr>,
-    /// The address that it tells others [default: that of --listen, else this host's own]
+    /// The address or host name that other nodes connect to; required with --listen 0.0.0.0:PORT [default: that of
+    /// --listen, else this host's own]
     #[arg(long, value_name = "ADDR:PORT")]
     advertise: Option<String>,
-    /// Console and HTTP API [default: 127.0.0.1:7480]
+    /// The address of the console and the HTTP API [default: 127.0.0.1:7480]
     #[arg(long, value_name = "ADDR:PORT")]
     console: Option<SocketAddr>,
-    /// Ask for a login on a loopback address, too: for a console behind a proxy
+    /// Require a login on a loopback address, too; needed at every start behind a reverse proxy
     #[arg(long)]
     login: bool,
     /// The options of this command as TOML: name, zone, listen, advertise, console, login, setup
@@ -459,16 +488,16 @@ pub(crate) struct NodeArgs {
     /// If the data directory holds no node yet, print a link to a page that creates or joins a cluster
     #[arg(long)]
     setup: bool,
-    /// First start of the first node: make a cluster of this name
+    /// Create a cluster of this name, at the first start of the first node
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     init: Option<String>,
-    /// First start of any other node: a member of the cluster
+    /// Join the cluster of this member, at the first start of any other node
     #[arg(long, value_name = "ADDR:PORT", requires = "token")]
     join: Option<String>,
     /// The token that `quire token create` printed on a member, or @FILE
     #[arg(long, requires = "join")]
     token: Option<SecretText>,
-    /// Vote and keep the log, collect nothing
+    /// Vote and replicate the log, but read no devices
     #[arg(long)]
     witness: bool,
     /// How `quire recover` lets a running node start again
@@ -499,7 +528,7 @@ fn data_dir_parser() -> impl clap::builder::TypedValueParser<Value = PathBuf> {
 pub(super) fn require_data_dir<D>(data_dir: Option<D>) -> Result<D, UsageError> {
     data_dir.ok_or_else(|| {
         UsageError(format!(
-            "--data-dir is missing: it names the node's directory, {SERVICE_DATA_DIR} for the service; QUIRE_DATA_DIR does, too"
+            "--data-dir is missing: give the node's data directory ({SERVICE_DATA_DIR} for the service), or set QUIRE_DATA_DIR"
         ))
     })
 }

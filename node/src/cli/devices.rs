@@ -30,7 +30,7 @@ pub(super) async fn list(node: &NodeClient, all: bool, format: OutputFormat) -> 
     node.list(what, output::columns(DEVICES, format), format).await?;
     if !all && format == OutputFormat::Table && node.status().await?.devices == 0 {
         output::print_note(
-            "no device yet: `quire status` shows how far the search is, `quire doctor` what to check",
+            "no device yet: `quire status` shows the search's progress, `quire doctor` what to check",
         );
     }
     Ok(())
@@ -155,8 +155,8 @@ fn format_meter_usage(meter: &Value) -> String {
     let number = |key: &str| meter[key].as_u64();
     let Some(used) = number("used") else { return String::new() };
     match number("epoch").unwrap_or(1).saturating_sub(1) + number("wraps").unwrap_or(0) {
-        0 => format!("{used} since it is known"),
-        resets => format!("{used} since it is known, {}", output::pluralize(resets, "reset")),
+        0 => format!("{used} since first seen"),
+        resets => format!("{used} since first seen, {}", output::pluralize(resets, "reset")),
     }
 }
 
@@ -172,7 +172,7 @@ pub(super) fn percent_encode(text: &str) -> String {
 fn parse_assignment(text: &str) -> anyhow::Result<(String, String)> {
     match text.split_once('=') {
         Some((field, value)) => Ok((field.trim().to_owned(), value.trim().to_owned())),
-        None => Err(UsageError(format!("`{text}` is no value: write location=\"Room 7\"")).into()),
+        None => Err(UsageError(format!("`{text}` is not FIELD=VALUE: write location=\"Room 7\"")).into()),
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(lines, [vec!["id", "a"], vec!["serial", "X", "1"], vec!["total", "7", "1.3.6"]]);
         let device =
             json!({"counters": {"total": 7}, "meters": {"total": {"epoch": 2, "wraps": 0, "used": 130}}});
-        assert_eq!(format_fields(&device), "total        7          130 since it is known, 1 reset");
+        assert_eq!(format_fields(&device), "total        7          130 since first seen, 1 reset");
         assert_eq!(format_fields(&json!({"counters": {"unit": "lines"}})), "unit         lines");
         assert_eq!(percent_encode("X 1/é"), "X%201%2F%C3%A9");
     }

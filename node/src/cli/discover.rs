@@ -227,15 +227,14 @@ fn print_explanation(
     let first = explanation.explore.as_ref().map(|plan| format!("{plan}\n")).unwrap_or_default();
     let more = match options.hops {
         None | Some(0) => "",
-        Some(_) => ", and those of segments that routers name",
+        Some(_) => ", and those of networks that routers report",
     };
     let list = |ports: &[u16]| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
     let pages = match options.http.as_slice() {
         [] => String::new(),
-        ports => format!(
-            "pages: devices that leave their serial, total or supplies open, on TCP {}\n",
-            list(ports)
-        ),
+        ports => {
+            format!("pages: devices whose SNMP lacks the serial, total or supplies, on TCP {}\n", list(ports))
+        }
     };
     let ipp = if options.ipp { "IPP: the same devices, on TCP 631 and 443\n" } else { "" };
     let silent = match explanation.without_snmp_ports.as_slice() {
@@ -335,10 +334,9 @@ pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Crede
         let privacy = snmp.v3_priv.zip(snmp.v3_priv_pass.as_ref().map(SecretText::v3_password));
         let is_extended = matches!(snmp.v3_priv, Some(PrivProtocol::Aes192 | PrivProtocol::Aes256));
         if snmp.v3_priv_extension.is_some() && !is_extended {
-            return Err(UsageError(
-                "--v3-priv-extension is for --v3-priv aes192 and aes256 alone".to_owned(),
-            )
-            .into());
+            return Err(
+                UsageError("--v3-priv-extension is for --v3-priv aes192 and aes256 only".to_owned()).into()
+            );
         }
         let extension = snmp.v3_priv_extension.unwrap_or_default();
         let context = snmp.v3_context.as_deref().unwrap_or_default();

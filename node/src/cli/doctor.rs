@@ -31,8 +31,8 @@ pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result
     output::list(format, FINDINGS, &found)?;
     match found.iter().filter(|finding| finding["state"] == "problem").count() {
         0 => Ok(()),
-        1 => bail!("1 finding needs a human"),
-        count => bail!("{count} findings need a human"),
+        1 => bail!("1 finding needs attention"),
+        count => bail!("{count} findings need attention"),
     }
 }
 
@@ -64,9 +64,9 @@ pub(super) async fn bundle(
     let listed = write_and_verify(data_dir, &new, BundleOptions { with_devices, upstream: false }).await?;
     let bytes = new.persist()?;
     for entry in &listed {
-        output::print_note(&format!("{:>9} octets  {:<20}  {}", entry.octets, entry.name, entry.what));
+        output::print_note(&format!("{:>9} bytes  {:<20}  {}", entry.octets, entry.name, entry.what));
     }
-    Ok(output::line(&format!("{}: {bytes} octets", file.display()))?)
+    Ok(output::line(&format!("{}: {bytes} bytes", file.display()))?)
 }
 
 /// Writes the bundle, reads it back and returns the entries of its manifest.
@@ -81,7 +81,7 @@ async fn write_and_verify(
             node.download("control/bundle", &wanted, new).await?;
         }
         None => {
-            output::warn("no node answers: the bundle holds what its data directory tells");
+            output::warn("no node answers: the bundle has only what can be read from the data directory");
             let written = bundle_from_data_dir(data_dir, wanted, new.create()?).await;
             written.with_context(|| format!("write {}", path.display()))?;
         }

@@ -21,7 +21,7 @@ pub(crate) struct EnrollArgs {
     /// The connection string that the Web Admin showed for the site, or @FILE. It replaces the next three options
     #[arg(long, value_name = "STRING", conflicts_with_all = ["code", "pin"])]
     connect: Option<String>,
-    /// The Web Admin; with --connect, another address than the one in the string
+    /// The Web Admin's URL; with --connect, it overrides the address in the string
     #[arg(long, value_name = "https://HOST:PORT", required_unless_present = "connect")]
     upstream: Option<String>,
     /// The one-time code that `quire-admin site add` printed, or @FILE
@@ -33,7 +33,7 @@ pub(crate) struct EnrollArgs {
     /// An HTTP proxy, which the cluster keeps using: `http://[USER:PASSWORD@]HOST:PORT`, or @FILE
     #[arg(long, value_name = "URL")]
     proxy: Option<SecretText>,
-    /// Leave the Web Admin that the cluster is connected to for this one
+    /// Replace the cluster's connection to another Web Admin
     #[arg(long)]
     replace: bool,
 }

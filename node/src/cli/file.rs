@@ -84,7 +84,7 @@ impl Drop for AtomicFile<'_> {
 }
 
 fn exists_message(path: &Path) -> String {
-    format!("{} is there already: name another file, or say --force", path.display())
+    format!("{} already exists: name another file, or add --force", path.display())
 }
 
 #[cfg(test)]

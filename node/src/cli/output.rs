@@ -7,7 +7,7 @@ use comfy_table::presets;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width};
 use quire_proto::input::csv_text;
 pub(crate) use quire_web::columns::Column;
-use quire_web::columns::Columns;
+use quire_web::columns::{Columns, table_headings};
 pub(crate) use quire_web::format_duration;
 use serde::Serialize;
 use serde_json::Value;
@@ -15,10 +15,10 @@ use serde_json::Value;
 /// How listings are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// Aligned columns for people.
+    /// Aligned columns.
     #[default]
     Table,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
     /// Comma-separated with a header.
     Csv,
@@ -140,7 +140,7 @@ impl BlockTable {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
         if !std::mem::replace(&mut self.header_printed, true) {
-            table.set_header(self.columns.iter().map(|(heading, _)| *heading));
+            table.set_header(table_headings(self.columns));
         }
         if io::stdout().is_terminal() {
             table.set_content_arrangement(ContentArrangement::Dynamic);

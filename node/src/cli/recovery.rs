@@ -89,7 +89,7 @@ pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
 fn print_recovered(name: &str) -> anyhow::Result<()> {
     Ok(output::line(&format!(
         "{name} is now the only member of its cluster. Let others join it with new tokens and empty directories; the \
-         nodes of before are refused."
+         former members are refused."
     ))?)
 }
 
@@ -106,14 +106,14 @@ pub(super) async fn backup(
         }
         Some(_) => {}
         None => output::warn(
-            "without --passphrase the file holds the cluster's key: keep it as you keep a node's data directory",
+            "without --passphrase the file holds the cluster's key: protect it like a node's data directory",
         ),
     }
     let new = AtomicFile::new(file, force)?;
     let body = BackupOptions { passphrase: passphrase.map(|text| text.expose().to_owned().into()) };
     NodeClient::new(data_dir)?.download("control/backup", &body, &new).await?;
     let bytes = new.persist()?;
-    Ok(output::line(&format!("{}: {bytes} octets", file.display()))?)
+    Ok(output::line(&format!("{}: {bytes} bytes", file.display()))?)
 }
 
 /// Makes a first node from a backup.
@@ -131,7 +131,7 @@ pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::
     let passphrases: Vec<&str> = forms.iter().map(|form| form.as_str()).collect();
     let name = Cluster::restore(start, &restore.file, &passphrases).await?;
     Ok(output::line(&format!(
-        "restored cluster {name}: start it with `quire node --data-dir {}`, let others join, enroll it anew",
+        "restored cluster {name}: start it with `quire node --data-dir {}`, join the other nodes, and enrol it again",
         data_dir.display()
     ))?)
 }

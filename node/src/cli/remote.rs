@@ -217,7 +217,7 @@ fn describe_owner(unit: &ExplainedUnit) -> String {
         Some((at, epoch)) => format!("since {at} (epoch {epoch})"),
         None => "yet".to_owned(),
     };
-    format!("{} lies in unit {}, which {owner} has had {since}", unit.address, unit.unit)
+    format!("{} is in address range {}, which {owner} has had {since}", unit.address, unit.unit)
 }
 
 async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::Result<()> {
@@ -268,7 +268,7 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
 
 /// The error when the data directory belongs to another user.
 fn permission_error(data_dir: &Path) -> anyhow::Error {
-    anyhow!("{} is another user's: run this {AS_NODE_USER}", data_dir.display())
+    anyhow!("{} belongs to another user: run this {AS_NODE_USER}", data_dir.display())
 }
 
 /// The error when a process holds the data directory but does not answer.
@@ -295,7 +295,7 @@ fn url(path: &str) -> String {
 }
 
 async fn json_of<T: DeserializeOwned>(answer: Response) -> anyhow::Result<T> {
-    answer.json().await.context("understand the node's answer")
+    answer.json().await.context("parse the node's answer")
 }
 
 /// An HTTP client for the control socket of the node that runs on a data directory.
@@ -362,7 +362,7 @@ impl NodeClient {
         let body: Option<ApiErrorBody> = serde_json::from_str(text).ok();
         match body.as_ref().map_or(text, |body| &body.error).trim() {
             "" => anyhow!(
-                "the node does not know what this is about ({status}): either the name is empty, or the node still runs \
+                "the node does not recognise the request ({status}): either the name is empty, or the node still runs \
                  another release than this program: then restart it"
             ),
             why => anyhow!(why.to_owned()),
@@ -437,7 +437,7 @@ impl NodeClient {
         let mut answer = self.send_operation(self.client.post(url(path)).json(body)).await?;
         let write = || format!("write {}", new.temp_path().display());
         let mut out = new.create()?;
-        while let Some(piece) = answer.chunk().await.context("the node broke off: see its log")? {
+        while let Some(piece) = answer.chunk().await.context("the node closed the connection: see its log")? {
             out.write_all(&piece).with_context(write)?;
         }
         out.sync_all().with_context(write)
@@ -455,7 +455,9 @@ impl NodeClient {
         let mut answer = self.send_query(request).await?;
         let mut listing = output::ListingPrinter::new(format, columns)?;
         let mut pending = Vec::new();
-        while let Some(piece) = answer.chunk().await.context("read the node's answer: it broke off")? {
+        while let Some(piece) =
+            answer.chunk().await.context("read the node's answer: the connection was closed")?
+        {
             pending.extend_from_slice(&piece);
             let Some(end) = pending.iter().rposition(|octet| *octet == b'\n') else { continue };
             let rest = pending.split_off(end + 1);
@@ -498,7 +500,7 @@ impl NodeClient {
                     0 => String::new(),
                     left => format!("; no node has the other {left}: `quire doctor` says why"),
                 };
-                let swept = pluralize(swept as u64, "unit");
+                let swept = pluralize(swept as u64, "address range");
                 return Ok(output::line(&format!("swept {swept}{missing}"))?);
             }
             bar.set_length(due.addresses);
@@ -506,7 +508,7 @@ impl NodeClient {
             let left = due
                 .seconds_left
                 .map_or(String::new(), |left| format!(", about {} left", format_duration(left)));
-            bar.set_message(format!("{}{left}", pluralize(due.units, "unit")));
+            bar.set_message(format!("{}{left}", pluralize(due.units, "address range")));
             tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }
     }
@@ -524,7 +526,7 @@ impl NodeClient {
     async fn create_api_token(&self, role: String) -> anyhow::Result<()> {
         let ApiTokenReply { token } = self.post("control/api-token", &ApiTokenOptions { role }).await?;
         if std::io::stdout().is_terminal() {
-            output::line("Keep this to yourself; it is not shown again:")?;
+            output::line("Keep this secret; it is not shown again:")?;
         }
         Ok(output::line(&token)?)
     }
@@ -543,7 +545,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let closed =
             check_socket(dir.path(), Err(io::ErrorKind::PermissionDenied.into())).unwrap_err().to_string();
-        assert!(closed.contains("another user's"), "{closed}");
+        assert!(closed.contains("another user"), "{closed}");
         let stopped = check_socket(dir.path(), Ok(false)).unwrap_err().to_string();
         assert!(stopped.starts_with("no node runs") && stopped.contains("start it"), "{stopped}");
         refusal::record_damage(dir.path(), "Corruption: 000007.sst");
@@ -589,7 +591,10 @@ mod tests {
     fn a_unit_that_nobody_got_yet_has_no_date() {
         let mut unit = json!({"address": "10.1.0.7", "unit": "a:10.1.0.0/24", "node": null, "epoch": null, "candidates": []});
         let describe_owner = |unit: &Value| describe_owner(&serde_json::from_value(unit.clone()).unwrap());
-        assert_eq!(describe_owner(&unit), "10.1.0.7 lies in unit a:10.1.0.0/24, which no node has had yet");
+        assert_eq!(
+            describe_owner(&unit),
+            "10.1.0.7 is in address range a:10.1.0.0/24, which no node has had yet"
+        );
         unit["node"] = json!("n1");
         unit["epoch"] = json!(31);
         unit["granted_at"] = json!("2026-12-18T03:31:11.614Z");

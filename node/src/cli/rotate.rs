@@ -39,17 +39,17 @@ pub(super) async fn list(node: &NodeClient, format: OutputFormat) -> anyhow::Res
 
 fn summary_line(of: &RotatedSecret, what: &str) -> String {
     let name = of.sha256.clone().unwrap_or_else(|| of.generation.unwrap_or_default().to_string());
-    let since = of.since.map_or_else(|| "the cluster was made".to_owned(), |at| at.to_string());
+    let since = of.since.map_or_else(|| "the cluster was created".to_owned(), |at| at.to_string());
     let change = match of.changing.as_ref().and_then(|change| change.asked_at) {
         None => String::new(),
-        Some(at) => format!("; another was asked for at {at}: {}", describe_pending(of)),
+        Some(at) => format!("; a rotation was requested at {at}: {}", describe_pending(of)),
     };
     format!("{what:<13}{name}, since {since}{change}")
 }
 
 fn describe_pending(of: &RotatedSecret) -> String {
     match of.changing.as_ref().filter(|change| !change.waits_for.is_empty()) {
-        None => "on its way".to_owned(),
+        None => "is in progress".to_owned(),
         Some(change) => format!("waits for {}", change.waits_for.join(", ")),
     }
 }
@@ -70,8 +70,11 @@ pub(super) async fn rotate(node: &NodeClient, command: RotateCommand) -> anyhow:
             return Ok(output::line(&success_message(&now))?);
         }
         if tokio::time::Instant::now() > deadline {
-            let hint = "It goes on by itself. A node that is lost for good: `quire remove NAME`. `quire certificates` shows how far it is.";
-            return Ok(output::line(&format!("asked for, and {}. {hint}", describe_pending(&now)))?);
+            let hint = "It continues in the background; `quire certificates` shows its progress. If a node is permanently lost, run `quire remove NAME`.";
+            return Ok(output::line(&format!(
+                "the rotation has started, and {}. {hint}",
+                describe_pending(&now)
+            ))?);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -84,11 +87,11 @@ fn is_done(before: &RotatedSecret, now: &RotatedSecret) -> bool {
 
 fn success_message(part: &RotatedSecret) -> String {
     match &part.sha256 {
-        Some(pin) => format!(
-            "the CA is {pin}, and the one before counts no longer; join tokens that were not used are gone with it"
-        ),
+        Some(pin) => {
+            format!("the CA is {pin}, and the old one is no longer trusted; unused join tokens are revoked")
+        }
         None => format!(
-            "cluster key {} is in force; make a backup, as it holds the key that opens it",
+            "cluster key {} is in force; make a new backup, because earlier ones hold the old key",
             part.generation.unwrap_or_default()
         ),
     }
@@ -116,9 +119,9 @@ mod tests {
         let ca = RotatedSecret { sha256: Some("sha256:ab".into()), changing, ..RotatedSecret::default() };
         assert_eq!(
             summary_line(&ca, "CA"),
-            "CA           sha256:ab, since the cluster was made; another was asked for at 1970-01-01T00:00:02.000Z: waits for n2, n3"
+            "CA           sha256:ab, since the cluster was created; a rotation was requested at 1970-01-01T00:00:02.000Z: waits for n2, n3"
         );
-        assert_eq!(describe_pending(&asked), "on its way");
+        assert_eq!(describe_pending(&asked), "is in progress");
         assert!(!is_done(&before, &before), "nothing was heard of it yet");
         assert!(!is_done(&before, &asked) && is_done(&before, &key(3, 3_000, None)));
     }

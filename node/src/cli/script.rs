@@ -99,7 +99,7 @@ async fn active_profiles(node: &NodeClient) -> anyhow::Result<Vec<Arc<Profile>>>
     let mut profiles = Vec::new();
     for row in fetch_scripts(node).await?.into_iter().filter(|row| row["state"] == "active") {
         let source = row.get("source").and_then(Value::as_str).unwrap_or_default();
-        profiles.push(Arc::new(Profile::parse(source).context("compile a script of the node")?));
+        profiles.push(Arc::new(Profile::parse(source).context("compile a profile of the node")?));
     }
     Ok(profiles)
 }
@@ -127,9 +127,9 @@ async fn test(
     let with = sorted_by_priority(active.iter().filter(|other| other.name != profile.name), &profile);
     let before = run_timed(&recorded, active).await?.0;
     let (after, milliseconds) = run_timed(&recorded, with).await?;
-    let reading = after.reading.clone().ok_or_else(|| anyhow!("{} is no printer", recording.display()))?;
+    let reading = after.reading.clone().ok_or_else(|| anyhow!("{} is not a printer", recording.display()))?;
     let Some((_, ended, cost, log)) = after.runs.iter().find(|(name, ..)| *name == profile.name) else {
-        bail!("`{}` does not match this device: its match lines name others", profile.name);
+        bail!("`{}` does not match this device: check its `match` lines", profile.name);
     };
     let changes = diff_readings(before.reading.as_ref(), &reading);
     let mut cost = json!(cost);
@@ -142,7 +142,7 @@ async fn test(
     output::object(format, &report, &format_report(&report))?;
     match ended {
         Ok(()) => Ok(()),
-        Err(why) => Err(anyhow!("the script failed: {why}; the reading stays without it")),
+        Err(why) => Err(anyhow!("the profile failed: {why}; its changes to the reading are discarded")),
     }
 }
 
@@ -173,7 +173,7 @@ async fn run_timed(
             work.await
         }
     };
-    Ok((done.context("run the script")?, clock::monotonic_millis().0 - started.0))
+    Ok((done.context("run the profile")?, clock::monotonic_millis().0 - started.0))
 }
 
 /// The files of a directory by the path that a device would serve them at.

@@ -116,7 +116,7 @@ impl SecretParser {
         };
         let bytes = read_bytes(Path::new(path), MAX_SECRET_BYTES).map_err(|error| {
             format!(
-                "the file that is named behind `@` cannot be read: {error}. A secret that begins with `@` must stand in a \
+                "the file named after `@` cannot be read: {error}. A secret that begins with `@` must be in a \
                  file itself"
             )
         })?;
@@ -199,7 +199,7 @@ mod tests {
     fn a_secret_may_look_like_an_option_and_is_never_printed() {
         assert_eq!(community("-abc").as_deref(), Ok("-abc"));
         let said = community("@home secret").unwrap_err();
-        assert!(said.contains("--community") && said.contains("must stand in a file"), "{said}");
+        assert!(said.contains("--community") && said.contains("must be in a file"), "{said}");
         assert!(!said.contains("home"), "{said}");
 
         let file = tempfile::NamedTempFile::new().unwrap();

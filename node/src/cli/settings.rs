@@ -16,30 +16,30 @@ const HISTORY: &[Column] = &[("VERSION", "version"), ("AT", "at"), ("BY", "by"),
 /// `quire settings`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
-    /// Print the settings in force, with "…" for each secret; the output can be edited and applied
+    /// Print the current settings, with "…" for each secret; the output can be edited and applied
     Show,
-    /// Check a file and put it in force: all of it or nothing
+    /// Check and apply a settings file; a file with an error changes nothing
     Apply(SettingsFileArgs),
     /// Check a file and change nothing
     Validate(SettingsFileArgs),
-    /// List the versions of the settings, oldest first; the last one is in force
+    /// List the versions of the settings, oldest first; the last one is current
     History,
-    /// Put an earlier version in force again, with its secrets
+    /// Restore an earlier version, with its secrets
     Rollback {
-        /// As `settings history` prints it
+        /// The version's number, from `settings history`
         #[arg(id = "settings_version", value_name = "VERSION")]
         version: u64,
     },
-    /// Offer the credentials that were entered on site also in the networks that the Web Admin added
+    /// Allow the credentials that were entered on site to be used in networks that the Web Admin added
     Adopt,
 }
 
 /// The file of `quire settings apply` and `validate`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsFileArgs {
-    /// TOML; a secret that is "…" keeps the stored one
+    /// The settings as TOML; a secret that is "…" keeps its stored value
     file: PathBuf,
-    /// Add to the settings in force, instead of replacing them
+    /// Add to the current settings instead of replacing them
     #[arg(long)]
     merge: bool,
     /// Accept an empty file, which removes all networks, credentials and rules

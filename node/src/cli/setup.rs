@@ -47,7 +47,7 @@ pub(crate) struct JoinArgs {
     /// The token that `quire token create` printed on a member, or @FILE [default: read from standard input]
     #[arg(long)]
     token: Option<SecretText>,
-    /// Vote and keep the log, collect nothing
+    /// Vote and replicate the log, but read no devices
     #[arg(long)]
     witness: bool,
     #[command(flatten)]
@@ -59,10 +59,10 @@ struct NewNodeArgs {
     /// The node's name, unique in the cluster [default: the host's name]
     #[arg(long)]
     name: Option<String>,
-    /// Where the node stands: a VM host, a building, a site [default: default]
+    /// The node's zone, such as its VM host, building or site [default: default]
     #[arg(long)]
     zone: Option<String>,
-    /// Where other nodes reach it [default: this host's address, port 7440]
+    /// The address that other nodes connect to [default: this host's address, port 7440]
     #[arg(long, value_name = "ADDR:PORT")]
     advertise: Option<String>,
 }
@@ -128,7 +128,7 @@ pub(super) async fn await_quorum(data_dir: &Path) -> anyhow::Result<StatusObject
 async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
     let (began, shown) = (Instant::now(), data_dir.display());
     if std::fs::read_dir(data_dir).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-        bail!("{shown} is another user's: run this {AS_ADMINISTRATOR}");
+        bail!("{shown} belongs to another user: run this {AS_ADMINISTRATOR}");
     }
     while super::login::pending_setup_link(data_dir).is_none() {
         if holds_node(data_dir) {

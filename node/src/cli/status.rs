@@ -18,10 +18,10 @@ fn summary(status: &StatusObject) -> String {
     let StatusObject { cluster, node, role, term, quorum, timing, unassigned, .. } = status;
     let disk = match timing.fsync_p99_ms {
         None => "this disk is not measured yet".to_owned(),
-        Some(took) => format!("synced writes here take {took:.1} ms (99 of 100)"),
+        Some(took) => format!("synced writes here take {took:.1} ms (99th percentile)"),
     };
     let timing = format!(
-        "a heartbeat every {} ms, a silent host is given up after {} ms at most; {disk}",
+        "a heartbeat every {} ms, a node counts as offline after {} ms at most; {disk}",
         timing.heartbeat_ms, timing.silence_ms,
     );
     let sweeps = match status.units {
@@ -36,7 +36,7 @@ fn summary(status: &StatusObject) -> String {
          quorum    {quorum}\ntiming    {timing}{clocks}\nsweeps    {sweeps}\nupstream  {}{updates}",
         strip_control_chars(cluster),
         format_devices(status),
-        pluralize(status.units, "unit"),
+        pluralize(status.units, "address range"),
         status.leader.as_deref().unwrap_or("-"),
         format_upstream(&status.upstream),
     )
@@ -61,7 +61,7 @@ fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
     };
     format!(
         "{}, {} of {} addresses done, {left}",
-        pluralize(sweeps.units, "unit"),
+        pluralize(sweeps.units, "address range"),
         sweeps.done,
         sweeps.addresses
     )
@@ -132,7 +132,7 @@ mod tests {
     fn sweeps_say_how_long_they_take() {
         let due = |seconds_left| SweepsObject { units: 1, addresses: 254, done: 7, seconds_left };
         let left = format_sweeps(&due(Some(13_450)), true);
-        assert_eq!(left, "1 unit, 7 of 254 addresses done, about 3 h 44 min left");
+        assert_eq!(left, "1 address range, 7 of 254 addresses done, about 3 h 44 min left");
         assert!(format_sweeps(&due(None), true).ends_with("time left not known yet"));
         assert!(format_sweeps(&due(None), false).ends_with("paused: no quorum"));
         assert_eq!(format_sweeps(&SweepsObject::default(), true), "none due");

@@ -191,7 +191,7 @@ fn read_list<T: std::str::FromStr<Err = BadTarget>>(
 /// The addresses of a host name. A target gets its IPv4 addresses if it has any; an exclusion gets all.
 fn resolve(name: &str, port: Option<u16>, purpose: Purpose) -> Result<Vec<String>, String> {
     let found = (name, 0).to_socket_addrs().map_err(|error| {
-        format!("`{name}` is not a target: it is no address, and no known host name ({error}). Notes go behind a #")
+        format!("`{name}` is not a target: it is neither an address nor a known host name ({error}). Start comments with #")
     })?;
     let mut addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
     addresses.sort_unstable();

@@ -1,4 +1,4 @@
-//! The HTTP API of `docs/api.md`: JSON listings, `/livez`, `/readyz`, `/metrics` and the OpenAPI document.
+//! A node's HTTP API: JSON listings, `/livez`, `/readyz`, `/metrics` and the OpenAPI document.
 //!
 //! On the console's port, listings always need a token, also on loopback. The control socket serves the same
 //! listings without one.
@@ -113,7 +113,7 @@ async fn require_token(State(site): State<Arc<ConsoleState>>, request: Request, 
 async fn unknown_path(uri: Uri) -> Response {
     error_response(
         StatusCode::NOT_FOUND,
-        format!("{} is not served: /api/v1/openapi.json lists what is", uri.path()),
+        format!("{} is not served: /api/v1/openapi.json lists the routes", uri.path()),
     )
 }
 
@@ -153,9 +153,9 @@ async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> R
     Ok(list_response(&headers, StatusObject::of(&site.cluster)?.members))
 }
 
-/// List the units with the progress of their sweeps.
+/// List the address ranges with the progress of their sweeps.
 #[utoipa::path(get, path = "/api/v1/units", tag = "networks", operation_id = "list_units",
-    responses((status = 200, description = "Units, by zone and address", body = [UnitObject])))]
+    responses((status = 200, description = "Address ranges, by zone and address", body = [UnitObject])))]
 async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
     TableListing::new(&site.cluster, Table::Units, &headers, |_, row, names| {
         Some(UnitObject::new(row, names))
@@ -163,7 +163,7 @@ async fn units(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Res
     .respond_sorted(|view, _| Ok((order::unit_keys(view)?, None)))
 }
 
-/// List the units with their owners.
+/// List the address ranges with their owners.
 #[utoipa::path(get, path = "/api/v1/plan", tag = "networks", operation_id = "list_plan",
     responses((status = 200, description = "The same as `/api/v1/units`", body = [UnitObject])))]
 async fn plan(site: State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
@@ -174,7 +174,7 @@ async fn plan(site: State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct DevicesQuery {
-    /// Also list the devices that left the reports.
+    /// Include expired devices.
     #[serde(default)]
     all: bool,
 }
@@ -228,9 +228,9 @@ async fn readings(
     Ok(list_response(&headers, devices::readings(&site.cluster.view(), &device, since)?))
 }
 
-/// List which node reaches which segment.
+/// List which node reaches which network.
 #[utoipa::path(get, path = "/api/v1/reachability", tag = "networks", operation_id = "list_reachability",
-    responses((status = 200, description = "One object for each node and segment", body = [ReachabilityObject])))]
+    responses((status = 200, description = "One object for each node and network", body = [ReachabilityObject])))]
 async fn reachability(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,
@@ -242,9 +242,9 @@ async fn reachability(
     Ok(listing.respond_sorted(order::reach_keys))
 }
 
-/// List the networks that nodes and routers made known.
+/// List the networks that were found through interfaces and routers.
 #[utoipa::path(get, path = "/api/v1/segments", tag = "networks",
-    responses((status = 200, description = "Segments, by zone and address", body = [SegmentObject])))]
+    responses((status = 200, description = "Networks, by zone and address", body = [SegmentObject])))]
 async fn list_segments(
     State(site): State<Arc<ConsoleState>>,
     headers: HeaderMap,

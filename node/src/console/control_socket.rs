@@ -24,7 +24,7 @@ pub(crate) fn check_socket_path(data_dir: &Path) -> anyhow::Result<()> {
     }
     let (length, most) = (data_dir.as_os_str().len(), MAX_PATH_BYTES - 1 - CONTROL_SOCKET.len());
     bail!(
-        "the path of the data directory has {length} octets, and may have {most}, because the control socket stands in it: \
+        "the path of the data directory has {length} bytes, and may have {most}, because it contains the control socket: \
          choose a shorter one for --data-dir"
     )
 }

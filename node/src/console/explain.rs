@@ -34,7 +34,7 @@ pub(super) async fn explain(
     let Some(first) = units.next() else {
         return Err(bad_request(match excluded {
             Some(prefix) => format!("{address} is never asked: [discovery] exclude has {prefix}"),
-            None => format!("{address} lies in no segment that is searched"),
+            None => format!("{address} is not in a network that is searched"),
         }));
     };
     Ok(Json(ExplainedUnit { others: units.collect(), excluded: excluded.copied(), ..first }))

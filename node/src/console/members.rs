@@ -19,7 +19,7 @@ use super::{ConsoleState, explain};
 use crate::cluster::{ProposeError, RaftStatus};
 
 /// The advice that `quire remove` prints last.
-const REMOVAL_ADVICE: &str = "Where somebody else may have its disk: look at `quire token list`, then `quire rotate key`, \
+const REMOVAL_ADVICE: &str = "If someone else may have its disk: check `quire token list`, then `quire rotate key`, \
     then `quire rotate ca`, and make no join token before that; then other credentials on the devices and in the settings.";
 
 /// The handler of the control socket.
@@ -32,7 +32,7 @@ pub(super) async fn act(
             let unread = match drain(&site, &name, AUDIT_ACTOR).await? {
                 (0, _) => String::new(),
                 (left, all) => format!(
-                    ". No node can take {left} of {all} units now, so nobody reads their devices: `quire doctor` says why"
+                    ". No node can take {left} of {all} address ranges now, so their devices are not read: `quire doctor` says why"
                 ),
             };
             changes_response(format!("{name} is drained: it gets no work{unread}"))
@@ -43,7 +43,7 @@ pub(super) async fn act(
         }
         "remove" => {
             remove(&site, &name, AUDIT_ACTOR).await?;
-            changes_response(format!("{name} is removed, and ends by itself. {REMOVAL_ADVICE}"))
+            changes_response(format!("{name} is removed, and shuts down. {REMOVAL_ADVICE}"))
         }
         "lead" => transfer_leader(&site, &name, find(&site, &name)?).await,
         other => Err(bad_request(format!("`{other}` cannot be done to a node"))),
@@ -104,11 +104,11 @@ pub(super) async fn remove(site: &ConsoleState, name: &str, by: &str) -> Result<
                  takes a minute at the most: wait some seconds, and try again"
             ),
             1 => format!(
-                "{name} alone votes: `quire drain {name}` gives its vote to another node that lives, within seconds; then \
+                "{name} is the only voter: `quire drain {name}` gives its vote to another online node, within seconds; then \
                  remove it"
             ),
             _ => format!(
-                "without {name} no majority of the voters would be left, for ever: first bring others back, or join new ones"
+                "without {name} no majority of the voters would be left: first bring others back, or join new ones"
             ),
         }));
     }

@@ -25,7 +25,7 @@ use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_res
 use super::listing::order;
 use super::objects::{self, NodeNames};
 
-/// A network that a node or a router made known.
+/// A network that was found through an interface or a router.
 #[skip_serializing_none]
 #[derive(Serialize, ToSchema)]
 #[schema(as = Segment)]
@@ -42,14 +42,14 @@ pub(super) struct SegmentObject {
     hops_at_least: Option<u32>,
     /// The nearest node.
     node: Option<String>,
-    /// The routers between that node and the segment.
+    /// The routers between that node and the network.
     via: Option<Vec<String>>,
     last_seen: Option<ApiTime>,
     decided_by: Option<String>,
     decided_at: Option<ApiTime>,
 }
 
-/// How one node found a segment.
+/// How one node found a network.
 #[derive(Serialize, ToSchema)]
 #[schema(as = SegmentRoute)]
 struct SegmentRouteObject {

@@ -183,7 +183,7 @@ pub(super) async fn explore(
                 exploration.handle_view(router, None);
             }
             RouterOutcome::Silent | RouterOutcome::NotTried(_) => {
-                remark(tell, format!("router {router} does not tell its tables")).await;
+                remark(tell, format!("router {router} does not report its routing tables")).await;
                 exploration.handle_view(router, None);
             }
         }
@@ -257,7 +257,7 @@ async fn emit_segments(map: &NetworkMap, tell: &mpsc::Sender<DiscoverEvent>) {
         drop(tell.send(DiscoverEvent::Segment(text)).await);
     }
     if map.left_out > 0 {
-        remark(tell, format!("{} routers or segments beyond the bounds were left out", map.left_out)).await;
+        remark(tell, format!("{} routers or networks over the limit were left out", map.left_out)).await;
     }
 }
 

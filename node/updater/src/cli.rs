@@ -49,10 +49,10 @@ struct EnableArgs {
     /// The node's data directory, if its service does not use the default.
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// The time that a new release has to become healthy; at first 15m.
+    /// The time that a new release has to become healthy; 15m until changed.
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     trial: Option<u32>,
-    /// The time for which it must then stay healthy; at first 1m.
+    /// The time for which it must then stay healthy; 1m until changed.
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     settle: Option<u32>,
     /// Do not start the updater's service, for example while building a machine image.

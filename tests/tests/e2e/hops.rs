@@ -25,7 +25,7 @@ fn printers_are_found_as_far_as_hops_and_no_further() -> Result<()> {
     for most in [0, 2, 3] {
         let (found, said, summary) = lab.discover(&["--hops", &most.to_string()])?;
         ensure!(found == printers(most), "--hops {most}: {found:?}\n{said}");
-        ensure!(!said.contains("does not tell its tables"), "{said}");
+        ensure!(!said.contains("does not report its routing tables"), "{said}");
         print_stderr(&format!("--hops {most}: {} packets sent, {summary}", summary["packets_sent"]));
     }
     // An excluded router is not asked, so nothing behind it is known.
@@ -49,7 +49,7 @@ fn behind_a_silent_router_the_distance_is_measured() -> Result<()> {
         lab.sysctl(router, "net.ipv4.icmp_ratelimit=0")?;
     }
     let (found, said, _) = lab.discover(&["--hops", "5"])?;
-    ensure!(said.contains("10.77.102.2 does not tell its tables"), "silent: {said}");
+    ensure!(said.contains("10.77.102.2 does not report its routing tables"), "silent: {said}");
     ensure!(found == printers(3), "silent: {found:?}\n{said}");
     ensure!(said.contains("segment 10.77.8.0/24: 3 hops or more"), "circles: {said}");
     // Answers take a shorter way home than the datagrams came, and a reply's time to live would say "0 hops".
@@ -124,7 +124,7 @@ fn routers_that_lldp_and_cdp_name_are_asked() -> Result<()> {
     lab.serve([RouterAgent::Recorded(BY_LLDP), RouterAgent::Recorded(BY_CDP), RouterAgent::Snmpd])?;
     let (found, said, _) = lab.discover(&["--hops", "3"])?;
     ensure!(found == printers(3), "{found:?}\n{said}");
-    ensure!(!said.contains("10.77.1.2 does not tell"), "a switch was asked: {said}");
+    ensure!(!said.contains("10.77.1.2 does not report"), "a switch was asked: {said}");
     let (found, said, _) = lab.discover(&["--hops", "1"])?;
     ensure!(found == printers(1), "{found:?}\n{said}");
     Ok(())

@@ -367,7 +367,7 @@ fn refusals(cluster: &TestCluster, file: &str, passphrase: &str) -> Result<()> {
     std::fs::write(&cut, &whole[..whole.len() - 40]).context("cut the backup short")?;
     refused(&place, &[&cut, "--passphrase", passphrase, "--listen", "127.0.0.1:0"], "cut: ")?;
     std::fs::write(&cut, "no backup at all").context("write another file")?;
-    refused(&place, &[&cut], "no backup that this version")?;
+    refused(&place, &[&cut], "not a backup that this version")?;
     let occupied = cluster.node("n1")?.data.display().to_string();
     refused(&occupied, &[file, "--passphrase", passphrase], "holds a node already")
 }

@@ -22,13 +22,13 @@ pub(crate) struct DiscoverArgs {
     pub(crate) targets: Vec<String>,
     #[command(flatten)]
     pub(crate) snmp: SnmpAccessArgs,
-    /// Never contacted: like a target, without a port; also a list with commas, or @FILE; repeatable
+    /// Addresses never to contact: a target without a port, a list with commas, or @FILE; repeatable
     #[arg(long, value_name = "TARGET")]
     pub(crate) exclude: Vec<String>,
     /// The targets that stand right behind an `--exclude`, and may have been meant as a part of it.
     #[arg(skip)]
     pub(crate) after_exclude: Vec<String>,
-    /// Also search this machine's links, and the networks up to N routers away that its gateways name
+    /// Also search this machine's own networks, and those that routers report up to N hops away
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=32))]
     pub(crate) hops: Option<u32>,
     /// Also list the printers on this machine's own USB and parallel ports
@@ -40,10 +40,10 @@ pub(crate) struct DiscoverArgs {
     /// How long to wait for an answer before asking again
     #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) timeout: Duration,
-    /// How often to ask again, 14 times at most
+    /// The number of retries, 14 at most
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub(crate) retries: u8,
-    /// Ask again also in a /24 that is silent or unreachable
+    /// Also retry in a /24 that is unreachable or from which nothing has answered
     #[arg(long)]
     pub(crate) thorough: bool,
     /// Print the progress and the number of printers on stderr, a line a second, instead of a bar
@@ -53,7 +53,7 @@ pub(crate) struct DiscoverArgs {
     /// [default: 80, 443, 8080]
     #[arg(long, value_name = "PORT", value_parser = parse_web_port, conflicts_with = "no_http")]
     pub(crate) http_port: Vec<u16>,
-    /// Also find printers that have SNMP switched off: ask the addresses that stay silent by IPP and HTTP
+    /// Also find printers that have SNMP switched off, by IPP and HTTP
     #[arg(long, conflicts_with = "no_read")]
     pub(crate) without_snmp: bool,
     /// Do not read the devices' web pages
@@ -62,7 +62,7 @@ pub(crate) struct DiscoverArgs {
     /// Do not ask over IPP
     #[arg(long)]
     pub(crate) no_ipp: bool,
-    /// Only find devices, do not read their meters. Their ids may differ from those after a read: go by the addresses
+    /// Only find devices, without reading meters. Ids may differ from those of a full read, so compare by address
     #[arg(long)]
     pub(crate) no_read: bool,
     /// Send nothing; print what would be sent
@@ -90,7 +90,7 @@ pub(crate) struct RecordArgs {
     /// How long to wait for an answer before asking again
     #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) timeout: Duration,
-    /// How often to ask again, 14 times at most
+    /// The number of retries, 14 at most
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub(crate) retries: u8,
 }
@@ -104,16 +104,16 @@ pub(crate) struct SnmpAccessArgs {
     /// SNMP community, or @FILE; repeatable, tried in order [default: public, but none with --v3-user alone]
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) community: Vec<SecretText>,
-    /// Speak SNMPv1 only
+    /// Use SNMPv1 only
     #[arg(long, conflicts_with = "v2c")]
     pub(crate) v1: bool,
-    /// Speak SNMPv2c only (without either: v2c, then v1 for those that stay silent)
+    /// Use SNMPv2c only; by default, addresses that do not answer v2c are retried with v1
     #[arg(long)]
     pub(crate) v2c: bool,
     /// SNMPv3 user name. Only SNMPv3 is used then, unless --community, --v1 or --v2c is given, too
     #[arg(long, value_name = "USER")]
     pub(crate) v3_user: Option<String>,
-    /// SNMPv3 context name, for devices that answer in no other
+    /// SNMPv3 context name, for devices that do not answer in the default context
     #[arg(long, requires = "v3_user", value_name = "NAME")]
     pub(crate) v3_context: Option<String>,
     /// SNMPv3 authentication protocol
@@ -128,7 +128,7 @@ pub(crate) struct SnmpAccessArgs {
     /// SNMPv3 privacy password, or @FILE
     #[arg(long, requires = "v3_priv", value_name = "PASSWORD", allow_hyphen_values = true)]
     pub(crate) v3_priv_pass: Option<SecretText>,
-    /// How the device lengthens keys for aes192 and aes256 [default: blumenthal]
+    /// The device's key extension for aes192 and aes256 [default: blumenthal]
     #[arg(long, requires = "v3_priv", value_parser = NameParser(KeyExtension::ALL, KeyExtension::word, parse_key_extension), value_name = "EXTENSION")]
     pub(crate) v3_priv_extension: Option<KeyExtension>,
 }

@@ -40,7 +40,7 @@ pub enum OpenError {
     #[error("{} cannot be read: {}. (RocksDB: {})", .0.display(), newer_format::ADVICE, .1)]
     NewerFormat(PathBuf, String),
     /// Parts of two nodes or clusters in one directory: which file, and whose it is.
-    #[error("{} is not of the node that node.json names (it is of {}): put back the files that belong together", .0.display(), .1)]
+    #[error("{} does not belong to the node in node.json (it belongs to {}): put back the files that belong together", .0.display(), .1)]
     Foreign(PathBuf, String),
     /// It leads alone by its log, and the others are members still: their numbers could be used twice.
     #[error("a recovery of this node was interrupted: run `quire recover --i-have-lost-quorum` again")]

@@ -48,7 +48,7 @@ use crate::tls::Connector;
 const WHAT: &str = "recover the cluster";
 
 /// Advice for a stopped node if the others have a quorum; the second is for a node whose recovery was begun.
-const ADVICE_START: &str = "Start this node as always";
+const ADVICE_START: &str = "Start this node as usual";
 const ADVICE_REJOIN: &str = "`quire remove` this node there, and let it join anew with an empty directory";
 
 /// Makes the node on `data_dir`, which does not run, its cluster's only member; answers its name. The others are asked
@@ -115,7 +115,7 @@ pub(crate) async fn check_quorum_lost(
     fix: &str,
 ) -> Result<(), OpenError> {
     if members.is_empty() {
-        let why = "this node has nothing of its cluster yet, so nothing could go on with it: `quire remove` it on another \
+        let why = "this node has no cluster data yet, so it cannot be recovered: `quire remove` it on another \
                    node, and let it join anew with an empty directory";
         return Err(OpenError::Needless(why.to_owned()));
     }
@@ -136,7 +136,7 @@ fn reason_to_refuse(
     };
     if let Some(names) = those(|look| matches!(look, Ok(MemberProbe { quorum: Some(true), .. }))) {
         return Some(format!(
-            "there is a quorum without this node ({names}): nothing is lost, and to go on alone would end that cluster. {fix}"
+            "there is a quorum without this node ({names}): nothing is lost, and a recovery would end that cluster. {fix}"
         ));
     }
     if let Some(names) = those(|look| look.as_ref().is_err_and(is_removed_error)) {
@@ -146,7 +146,7 @@ fn reason_to_refuse(
     }
     if let Some(names) = those(|look| matches!(look, Ok(MemberProbe { quorum: None, .. }))) {
         return Some(format!(
-            "nobody can tell whether there is a quorum, because the clocks here and there ({names}) are so far apart that \
+            "it is unknown whether there is a quorum, because the clocks here and there ({names}) are so far apart that \
              certificates have ended: set them, and try again"
         ));
     }

@@ -141,12 +141,12 @@ impl BackupReader {
         let mut file = BufReader::new(File::open(path)?);
         let mut magic = vec![0; MAGIC.len()];
         if file.read_exact(&mut magic).is_err() || magic != MAGIC {
-            return Err(invalid_data("it is no backup that this version of quire wrote"));
+            return Err(invalid_data("it is not a backup that this version of quire wrote"));
         }
         let mut parts = BufReader::new(zstd::Decoder::with_buffer(file)?);
         match read_part(&mut parts)? {
             Some(Part::Head(head)) => Ok(BackupReader { head, parts }),
-            _ => Err(invalid_data("it has no head")),
+            _ => Err(invalid_data("it has no header")),
         }
     }
 
@@ -175,8 +175,8 @@ impl BackupReader {
             match read_part(&mut self.parts)? {
                 Some(Part::Rows(rows)) => staging.add(&rows)?,
                 Some(Part::End(end)) => break staging.finish(&end)?,
-                Some(Part::Head(_)) => return Err(invalid_data("it has two heads")),
-                None => return Err(invalid_data("it ends before its end: it was not written whole")),
+                Some(Part::Head(_)) => return Err(invalid_data("it has two headers")),
+                None => return Err(invalid_data("it is truncated: it was not written completely")),
             }
         };
         let id = LogId { leader_id: LeaderId { term: self.head.term + 1, node_id: me.id.0 }, index: base };

@@ -50,14 +50,14 @@ async fn a_new_node_that_said_a_wrong_address_is_found_once_it_says_another() {
     let two = Cluster::join(wrong, &one.me().address, &token).await.unwrap();
     one.add_learner(&member(&one, &two)).await.unwrap();
     let why = two.check_quorum_lost().await.unwrap_err().to_string();
-    assert!(why.contains("nothing of its cluster yet"), "{why}");
+    assert!(why.contains("no cluster data yet"), "{why}");
     two.shutdown().await;
     let data_dir = dir.path().join("n2");
     let why = crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false)
         .await
         .unwrap_err()
         .to_string();
-    assert!(why.contains("nothing of its cluster yet"), "{why}");
+    assert!(why.contains("no cluster data yet"), "{why}");
 
     let two = Cluster::open(elsewhere(&dir, "n2")).await.unwrap();
     let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;

@@ -136,25 +136,25 @@ impl<W: Write> BundleWriter<'_, W> {
         let rows = RowRenderer { view, names, scrubber: self.scrubber, wanted: self.known.wanted };
         let members = rows::members(view).map_err(io::Error::other)?;
         self.lines("members.jsonl", "the nodes", members.iter().map(member))?;
-        let units = ("units.jsonl", "the plan: units, whose they are, how far their sweeps are");
+        let units = ("units.jsonl", "address ranges with their owners and sweep progress");
         self.table(&rows, units, Table::Units, RowRenderer::unit)?;
         let heard = |node: NodeId| rows::node_liveness(meta, node.0).is_some();
         let reach = rows::reaches(view).map_err(io::Error::other)?;
         let reach = reach.into_iter().filter_map(|row| ReachabilityObject::new(row, &rows.names, heard));
-        self.lines("reachability.jsonl", "which node reaches which segment", reach)?;
+        self.lines("reachability.jsonl", "which node reaches which network", reach)?;
         let keys = self.known.keys.as_ref();
         let settings = keys.and_then(|keys| cluster::open_settings(keys, &meta.settings_toml));
         let found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
-        self.lines("segments.jsonl", "segments that nodes and routers made known", found)?;
+        self.lines("segments.jsonl", "networks found through interfaces and routers", found)?;
         let audit = ("audit.jsonl", "what operators and the Web Admin did");
         self.table(&rows, audit, Table::Audit, RowRenderer::audit)?;
         self.table(&rows, ("events.jsonl", "what happened to devices"), Table::Events, RowRenderer::event)?;
-        let review = ("review.jsonl", "what is doubtful about who is who");
+        let review = ("review.jsonl", "possible duplicates");
         self.table(&rows, review, Table::Review, RowRenderer::review)?;
         self.scripts(view)?;
         let what = if rows.wanted.with_devices { "devices" } else { "devices, without what identifies them" };
         self.table(&rows, ("devices.jsonl", what), Table::Devices, RowRenderer::device)?;
-        self.object("counts.json", "rows of every table, and where the numbers stand", counts(view, meta)?)
+        self.object("counts.json", "row counts and sequence numbers", counts(view, meta)?)
     }
 
     fn scripts(&mut self, view: &DbView) -> io::Result<()> {
@@ -166,7 +166,7 @@ impl<W: Write> BundleWriter<'_, W> {
                     "sha256": data_encoding::HEXLOWER.encode(&listed.version.sha256) })
             })
         });
-        self.lines("scripts.jsonl", "profiles that were put: versions and hashes, no sources", lines)
+        self.lines("scripts.jsonl", "added profiles: versions and hashes, no sources", lines)
     }
 }
 

@@ -51,28 +51,28 @@ pub(crate) struct DeviceObject {
     display: Option<String>,
     counters: Option<Counters>,
     supplies: Option<Vec<DeviceSupplyObject>>,
-    /// The origin of each value: OIDs, a URL, an IPP attribute, or `operator`.
+    /// The origin of each value: OIDs (joined by `+` for a sum), a URL, an IPP attribute, or `operator`.
     #[schema(value_type = Option<BTreeMap<String, String>>)]
     sources: Option<Sources>,
     others: Option<Vec<AlternativeValue>>,
     first_seen: ApiTime,
     last_seen: ApiTime,
     metered_at: Option<ApiTime>,
-    /// Why its web server could not be read over TLS.
+    /// Why its web server cannot be read over TLS, and what to change on the device.
     web_problem: Option<String>,
     /// The meters that have restarted, by counter.
     #[schema(value_type = Option<BTreeMap<String, MeterSchema>>)]
     counter_epochs: Option<MetersByCounter>,
-    /// When it left the reports.
+    /// When it expired, after going unread for too long.
     expired_at: Option<ApiTime>,
-    /// By counter. Not in listings.
+    /// The history of each counter through restarts. Not in listings.
     #[schema(value_type = Option<BTreeMap<String, MeterSchema>>)]
     meters: Option<MetersByCounter>,
     /// The fingerprint of its TLS certificate. Not in listings.
     certificate: Option<String>,
-    /// Not in listings.
+    /// The identifiers that it has reported. Not in listings.
     evidence: Option<Vec<EvidenceObject>>,
-    /// Not in listings.
+    /// Its events. Not in listings.
     events: Option<Vec<EventObject>>,
 }
 
@@ -272,7 +272,7 @@ pub(crate) fn events_of(tables: &impl TableRead, id: &str) -> Result<Vec<EventOb
 #[derive(Serialize, ToSchema)]
 #[schema(as = Reading)]
 pub(crate) struct ReadingObject {
-    /// Unique for ever, and the same at the Web Admin.
+    /// Never reused, and the same at the Web Admin.
     id: String,
     device: String,
     unit: String,
@@ -282,7 +282,7 @@ pub(crate) struct ReadingObject {
     counters: Counters,
     supplies: Vec<Supply>,
     status: Option<Status>,
-    /// True if it came from a node that no longer owned the unit.
+    /// True if it came from a node that no longer owned the address range.
     late: Option<bool>,
 }
 
@@ -327,7 +327,7 @@ impl From<ReviewRow> for ReviewCaseObject {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Decision)]
 pub(crate) struct DecisionObject {
-    /// What `undo` takes.
+    /// The number to pass to `quire undo`.
     id: u64,
     at: ApiTime,
     by: String,

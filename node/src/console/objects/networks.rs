@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use super::{NodeNames, milliseconds, node_name};
 use crate::clock;
 
-/// A part of a segment, at most a /24, that one node owns at a time.
+/// An address range: a part of a network, at most a /24, that one node owns at a time.
 #[skip_serializing_none]
 #[derive(Serialize, ToSchema)]
 #[schema(as = Unit)]
@@ -24,7 +24,7 @@ pub(crate) struct UnitObject {
     /// The owner.
     node: Option<String>,
     epoch: u64,
-    /// The time that the unit takes, in milliseconds a day.
+    /// The working time that the address range takes, in milliseconds a day.
     cost: u64,
     /// `unassigned`, `waiting`, `sweeping` or `swept`.
     state: &'static str,
@@ -34,7 +34,7 @@ pub(crate) struct UnitObject {
     devices: u64,
     /// Addresses that answered.
     responders: u64,
-    /// Only during a sweep.
+    /// The estimated time left, during the second pass of a sweep.
     seconds_left: Option<u64>,
 }
 
@@ -71,7 +71,7 @@ impl UnitObject {
     }
 }
 
-/// One node's route to one segment.
+/// One node's route to one network.
 #[skip_serializing_none]
 #[derive(Serialize, ToSchema)]
 #[schema(as = Reachability)]
@@ -79,7 +79,7 @@ pub(crate) struct ReachabilityObject {
     node: String,
     alive: bool,
     segment: String,
-    /// The node is alive and has a route.
+    /// The node is online and has a route.
     reachable: bool,
     /// True if known devices there do not answer this node.
     silent: Option<bool>,

@@ -43,11 +43,12 @@ pub(crate) struct StatusObject {
     pub(crate) wrong_clocks: Option<Vec<String>>,
     pub(crate) members: Vec<MemberObject>,
     pub(crate) units: u64,
-    /// Units that no node owns.
+    /// Address ranges that no node owns.
     pub(crate) unassigned: u64,
-    /// Devices in the reports.
+    /// The number of devices, without expired ones.
     pub(crate) devices: u64,
-    /// Devices that left the reports.
+    /// Devices that went unread for too long. Nodes still poll them, so the `devices` of members and address ranges
+    /// include them.
     pub(crate) expired: u64,
     /// Open alerts.
     pub(crate) alerts: u64,
@@ -68,7 +69,7 @@ pub(crate) struct TimingObject {
     /// The shortest and the longest election timeout.
     #[schema(min_items = 2, max_items = 2)]
     pub(crate) election_ms: Vec<u64>,
-    /// After this time without contact, a member counts as down.
+    /// After this time without contact, a member counts as offline.
     pub(crate) silence_ms: u64,
     pub(crate) fsync_p99_ms: Option<f64>,
 }
@@ -94,12 +95,13 @@ pub(crate) struct UpstreamObject {
     pub(crate) state: String,
     /// `service` or `normal`.
     pub(crate) mode: String,
-    /// `web admin` if one of its jobs set the mode.
+    /// `web admin` if one of its jobs set the mode, which then overrides the settings.
     pub(crate) mode_by: Option<String>,
     /// The node that holds the link.
     pub(crate) holder: Option<String>,
     pub(crate) epoch: u64,
-    /// The number of the last entry that the Web Admin confirmed. Not a count.
+    /// The number of the last entry that the Web Admin confirmed. Not a count: it jumps by 2^40 after `recover` and
+    /// `restore`.
     pub(crate) acked: u64,
     /// Entries that the Web Admin does not have yet.
     pub(crate) pending: u64,
@@ -118,7 +120,7 @@ pub(crate) struct MemberObject {
     id: u64,
     address: String,
     zone: String,
-    /// `voter`, `learner` or `witness`.
+    /// `voter`, `learner` or `witness`. A learner becomes a voter once the membership change is fully committed.
     role: String,
     alive: bool,
     units: u64,
@@ -128,7 +130,7 @@ pub(crate) struct MemberObject {
     version: String,
     draining: bool,
     capabilities: Vec<String>,
-    /// Why it works with limits.
+    /// Why the node is degraded, such as a nearly full disk.
     trouble: Option<String>,
     fsync_p99_ms: Option<f64>,
     rtt_p99_ms: Option<f64>,
