@@ -161,14 +161,14 @@ impl SitePeriod {
     pub(crate) fn standing(&self, now: Millis) -> String {
         let finality = match self.final_at {
             _ if self.is_final => "final".to_owned(),
-            None => "not final: it is not a period that is billed".to_owned(),
+            None => "not final: these days are not a billing period".to_owned(),
             Some(at) if at <= now => "not final yet: waiting for readings".to_owned(),
             Some(at) if now < self.period.to => {
                 format!("still running, final on {}", period::long_day(at, &self.zone))
             }
             Some(at) => format!("not final until {}", period::long_day(at, &self.zone)),
         };
-        format!("{}, {finality}", self.period.days(&self.zone))
+        format!("{}, {finality}", self.period.shown_days(&self.zone))
     }
 }
 

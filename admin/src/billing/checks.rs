@@ -323,7 +323,7 @@ pub async fn billing_checks(
 }
 
 fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
-    let day = |at_ms| period::local(Millis(uint(at_ms)), &store.zone()).strftime("%-d %b %Y").to_string();
+    let day = |at_ms| period::long_day(Millis(uint(at_ms)), &store.zone());
     let what = match row.last_ms() {
         Some(at_ms) => {
             format!("The last meter is of {}. Pages since then go on a later bill.", day(at_ms))
@@ -346,7 +346,7 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
 fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding {
     let (other, day) = (
         format!("{} ({})", open.other_site, open.other_customer),
-        period::long_day(Millis(uint(open.from_ms)), &store.zone()),
+        period::local(Millis(uint(open.from_ms)), &store.zone()).strftime("%-d %B %Y").to_string(),
     );
     let (kind, what) = match open.unread_pages() {
         Some(pages) => (

@@ -24,7 +24,7 @@ pub struct ContractEnd {
     /// The last day that is billed [default: today]
     #[arg(long, value_name = "DAY")]
     pub last_day: Option<String>,
-    /// Take the end back
+    /// Cancel the end of the contract
     #[arg(long, conflicts_with = "last_day")]
     pub undo: bool,
     /// Only show the effect on the bills

@@ -16,7 +16,7 @@ use crate::model::ActionError;
 use crate::model::period::Month;
 use crate::store::AdminStore;
 
-/// How far a bill has come. Of several destinations, the worst counts.
+/// A bill's delivery state. With several destinations, it is the worst of their states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BillState {

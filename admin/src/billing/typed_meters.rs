@@ -244,10 +244,10 @@ pub(super) async fn put_meter(
     let billed = sqlx::query_scalar("SELECT count(*) FROM billed WHERE site = $1 AND device = $2");
     let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut **tx).await?;
     if billed > 0 && int(at_ms)? <= ended_ms {
-        let first =
-            period::local(Millis(uint(ended_ms)), device.site.zone()).strftime("%-d %B %Y").to_string();
+        let first = period::long_day(Millis(uint(ended_ms)), device.site.zone());
         return Err(ActionError::Invalid(format!(
-            "the period of {day} is final: choose {first} or a later day"
+            "the period of {} is final: choose {first} or a later day",
+            quire_web::date::civil(day)
         )));
     }
     if new.restarted {

@@ -99,7 +99,7 @@ pub struct UsageLine {
     pub from: String,
     #[schema(format = DateTime)]
     pub to: String,
-    /// The period is final: the line changes no more.
+    /// True if the period is final, so that the line never changes again.
     #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
     /// What is billed, with billing meters and adjustments.
@@ -109,7 +109,7 @@ pub struct UsageLine {
     /// The part of `used.mono` that was counted in sheets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mono_sheets: Option<u64>,
-    /// How often counters started over in between.
+    /// How often counters restarted in the period.
     pub resets: u32,
     /// It was not read in the period: what it printed then is counted with its next reading.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -153,7 +153,8 @@ pub struct UsageLine {
     pub key: i64,
 }
 
-/// The lifetime totals that a device displayed, and when. A customer can check them at the machine.
+/// The lifetime totals that a device displayed, and when. `start` and `end` of a usage line are the last readings before
+/// the period began and ended. For a device first seen in the period, `start` is its first reading.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct CounterSnapshot {
     /// RFC 3339.
@@ -253,9 +254,9 @@ pub(super) fn device_title(vendor: Option<&str>, model: Option<&str>, fallback: 
 pub struct SiteUsage {
     /// Its name; empty for all sites.
     pub site: String,
-    /// How many there are.
+    /// The number of devices.
     pub devices: u64,
-    /// Of these not read in the period.
+    /// The devices that were not read in the period.
     pub silent: u64,
     /// Its total and mono have impressions only.
     pub used: UsedCounters,

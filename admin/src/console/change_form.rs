@@ -135,6 +135,11 @@ impl ChangePage {
     }
 }
 
+/// A typed day in the format of pages. Words such as `today` stay.
+fn typed_day(text: &str) -> String {
+    text.parse().map_or_else(|_| text.to_owned(), quire_web::date::civil)
+}
+
 fn difference(effect: &BillEffect) -> String {
     let [before, after] =
         [effect.before, effect.after].map(|pages| pages.map_or(0, |pages: BilledPages| pages.total));

@@ -325,7 +325,7 @@ async fn a_month_is_listed_by_site_once_it_has_begun() {
     let usage =
         async |month: &str| ask(&router, &format!("/usage?month={month}"), &[("host", "localhost")]).await.2;
     let past = usage("1970-01").await;
-    assert!(past.contains("1 to 31 January 1970, not final"), "{past}");
+    assert!(past.contains("1 to 31 Jan 1970, not final"), "{past}");
     let places = ["alpha", "beta", "Charlie"].map(|name| past.find(&format!(">{name}<")));
     assert!(places[0].is_some() && places.is_sorted(), "{places:?}: {past}");
     let current = period::Month::last_complete(&TimeZone::UTC, clock::now()).add_months(1).short();

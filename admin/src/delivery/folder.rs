@@ -41,7 +41,7 @@ pub(super) async fn send_to_folder(
 ) -> Result<(), SendFailure> {
     let no_root = || {
         SendFailure::Unreachable(
-            "the server has no feed directory: its operator sets one with `serve --feed-dir`".to_owned(),
+            "the server has no feed directory: ask whoever runs the server to set one".to_owned(),
         )
     };
     let root = root.ok_or_else(no_root)?;

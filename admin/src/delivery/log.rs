@@ -35,7 +35,7 @@ pub(crate) const DELIVERY_COLUMNS: &[Column] = &[
     ("ERROR", "error"),
 ];
 
-/// How far a message is.
+/// The state of a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DeliveryState {

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
+use quire_web::date;
 use serde_json::{Value, json};
 
 use crate::alerts::ordered_sql;
@@ -182,9 +183,12 @@ impl QueuedRow {
             ("Location", one_line(&self.location)),
             (
                 "Supply ordered",
-                self.ordered_at_ms.map(|at_ms| local(at_ms, zone, "%-d %b %Y")).unwrap_or_default(),
+                self.ordered_at_ms.map(|at_ms| date::day(&format_time(at_ms), zone)).unwrap_or_default(),
             ),
-            (if is_cleared { "Cleared" } else { "Opened" }, local(self.at_ms, zone, "%-d %b %Y, %H:%M %Z")),
+            (
+                if is_cleared { "Cleared" } else { "Opened" },
+                date::time_and_zone(&format_time(self.at_ms), zone),
+            ),
             ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
         ] {
             if !value.is_empty() {
@@ -200,14 +204,9 @@ fn one_line(text: &Option<String>) -> String {
     text.as_deref().unwrap_or_default().replace(char::is_control, " ")
 }
 
-fn local(at_ms: i64, zone: &TimeZone, format: &str) -> String {
-    let at = jiff::Timestamp::from_millisecond(at_ms).unwrap_or_default();
-    at.to_zoned(zone.clone()).strftime(format).to_string()
-}
-
 /// `1 Nov 2026 to 30 Nov 2026`.
 pub(super) fn period_words(from_ms: i64, to_ms: i64, zone: &TimeZone) -> String {
-    [from_ms, to_ms - 1].map(|at_ms| local(at_ms, zone, "%-d %b %Y")).join(" to ")
+    [from_ms, to_ms - 1].map(|at_ms| date::day(&format_time(at_ms), zone)).join(" to ")
 }
 
 fn message_id(destination: &DestinationLine, rows: &[QueuedRow]) -> String {

@@ -43,7 +43,7 @@ impl OpeningMeter {
 
 impl fmt::Display for OpeningMeter {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} on {}", grouped_signed(&self.total), self.day.strftime("%-d %b %Y"))?;
+        write!(out, "{} on {}", grouped_signed(&self.total), quire_web::date::civil(self.day))?;
         for (name, count) in [("mono", self.mono), ("colour", self.color)] {
             if let Some(count) = count {
                 write!(out, ", {name} {}", grouped_signed(&count))?;

@@ -79,9 +79,9 @@ pub(crate) fn parse_day(text: &str, zone: &TimeZone, now: Millis) -> Result<Date
     }
 }
 
-/// `5 January 2027`.
+/// `5 Jan 2027`.
 pub(crate) fn long_day(at: Millis, zone: &TimeZone) -> String {
-    local(at, zone).strftime("%-d %B %Y").to_string()
+    quire_web::date::civil(local(at, zone).date())
 }
 
 pub(crate) fn whole_day(day: Date, zone: &TimeZone) -> Period {
@@ -131,7 +131,7 @@ impl Period {
         midnight(nearest_day(self.to, zone).saturating_add(4.days()), zone)
     }
 
-    /// The day of [`Self::final_at`]: `5 January 2027`.
+    /// The day of [`Self::final_at`]: `5 Jan 2027`.
     pub(crate) fn final_on(self, zone: &TimeZone) -> String {
         long_day(self.final_at(zone), zone)
     }
@@ -140,7 +140,12 @@ impl Period {
         local(Millis(self.to.0.saturating_sub(1)), zone).date()
     }
 
-    /// `1 to 31 December 2026`, or `15 November to 14 December 2026`.
+    /// `1 to 31 Dec 2026`, as pages have it.
+    pub(crate) fn shown_days(self, zone: &TimeZone) -> String {
+        quire_web::date::days(local(self.from, zone).date(), self.last_day(zone))
+    }
+
+    /// `1 to 31 December 2026`, or `15 November to 14 December 2026`, as JSON and CSV have it.
     pub(crate) fn days(self, zone: &TimeZone) -> String {
         let (first, last) = (local(self.from, zone).date(), self.last_day(zone));
         let format = match (first.year() == last.year(), first.month() == last.month()) {
@@ -215,7 +220,19 @@ pub(crate) fn format_time(at_ms: i64) -> String {
 
 /// An RFC 3339 time as pages show it: `30 Nov 2026, 23:58`.
 pub(crate) fn local_time(at: &str, zone: &TimeZone) -> String {
-    at.parse().map(|at| local(at, zone).strftime("%-d %b %Y, %H:%M").to_string()).unwrap_or_default()
+    quire_web::date::time(at, zone)
+}
+
+/// A text of the API with its days as pages show them: `5 January 2027` becomes `5 Jan 2027`.
+pub(crate) fn shorten_months(text: &str) -> String {
+    let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
+    for at in 1..words.len() {
+        // In a leap year, so that 29 February exists.
+        if let Ok(day) = Date::strptime("%d %B %Y", format!("{} {} 2000", words[at - 1], words[at])) {
+            words[at] = day.strftime("%b").to_string();
+        }
+    }
+    words.join(" ")
 }
 
 #[cfg(test)]
@@ -278,7 +295,7 @@ mod tests {
         let month: Month = "2026-12".parse().unwrap();
         let period = month.period(&berlin());
         assert_eq!(period.final_at(&berlin()).rfc3339(), "2027-01-04T23:00:00.000Z");
-        assert_eq!(period.final_on(&berlin()), "5 January 2027");
+        assert_eq!(period.final_on(&berlin()), "5 Jan 2027");
         // A server whose zone was changed bills the same months on.
         for zone in [berlin(), TimeZone::UTC, TimeZone::posix("<-11>11").unwrap()] {
             assert_eq!(Month::of_period_end(period.to, &zone), month);

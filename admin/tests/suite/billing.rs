@@ -1,5 +1,7 @@
 //! Tests of billing schedules, typed meters, manual devices, the checks before a period closes, and their pages.
 
+mod pages;
+
 use quire_admin::billing::checks::{
     CheckAcceptance, CheckKind, accept_check, billing_checks, meters_missing,
 };

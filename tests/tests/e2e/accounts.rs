@@ -154,6 +154,7 @@ fn create_the_first_admin(browser: &TestBrowser, log: &str) -> Result<()> {
 
 fn add_a_customer_and_a_site(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     browser.click("Customers");
+    browser.click("Add a customer");
     browser.fill("Customer name", CUSTOMER);
     browser.click("Add customer");
     browser.inspect("admin-new-customer");
@@ -180,7 +181,9 @@ fn add_a_customer_and_a_site(browser: &TestBrowser, dealer: &Dealer) -> Result<(
 }
 
 fn invite_a_user(browser: &TestBrowser) -> String {
+    browser.click("Administration");
     browser.click("Users");
+    browser.click("Invite a user");
     browser.fill("Email", GUEST);
     browser.fill("Role", "operator");
     browser.click("Invite user");
@@ -246,6 +249,7 @@ fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     ensure!(browser.url().contains("/login?"), "{}", browser.url());
 
     admin.click("API tokens");
+    admin.click("Create a token");
     admin.fill("Token name", "billing");
     admin.fill("Role", "operator");
     admin.check("Rival", true);
@@ -266,6 +270,7 @@ fn scope_and_revocation(browser: &TestBrowser, dealer: &Dealer) -> Result<()> {
     admin.goto(&dealer.url("/sites/Rival%20HQ/manage"));
     admin.confirm("Revoke site");
     admin.wait_for_text("Revoked Rival HQ.");
+    admin.click("Administration");
     admin.click("Audit log");
     admin.inspect("admin-audit");
     admin.fill("Search the audit log", "rival hq");

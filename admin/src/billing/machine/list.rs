@@ -57,6 +57,36 @@ pub async fn machines(scope: &ListScope) -> Result<Vec<MachineLine>, AdminStoreE
     Ok(rows.into_iter().map(line).collect())
 }
 
+/// The id and the serial number, or else the model, of those of `ids` that are devices in scope.
+pub(crate) async fn device_names(
+    store: &AdminStore,
+    ids: &[&str],
+) -> Result<Vec<(String, String)>, AdminStoreError> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut conditions = crate::database::SqlConditions::new(store.kind);
+    let ids: Vec<String> = ids.iter().map(|id| conditions.bind(*id)).collect();
+    let wanted = format!("site IN (SELECT key FROM sites) AND id IN ({})", ids.join(", "));
+    let sql = store.scoped(format!(
+        "SELECT id, coalesce(serial, model, address) FROM devices WHERE {wanted}
+         UNION ALL SELECT id, serial FROM manual_devices WHERE {wanted}"
+    ));
+    Ok(conditions.query(sql).persistent(false).fetch_all(&store.read).await?)
+}
+
+/// The ids of up to 10 devices in scope that have a serial number.
+pub(crate) async fn devices_with_serial(
+    store: &AdminStore,
+    serial: &str,
+) -> Result<Vec<String>, AdminStoreError> {
+    let sql = store.scoped(
+        "SELECT id FROM device_list WHERE site IN (SELECT key FROM sites) AND serial = $1
+         UNION SELECT id FROM manual_devices WHERE site IN (SELECT key FROM sites) AND folded = $1 LIMIT 10",
+    );
+    Ok(sqlx::query_scalar(sql).bind(crate::database::fold_case(serial)).fetch_all(&store.read).await?)
+}
+
 /// A source of a machine, at a site in scope.
 #[derive(Debug, sqlx::FromRow)]
 pub(crate) struct SourceLine {

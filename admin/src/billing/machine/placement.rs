@@ -45,7 +45,7 @@ pub(crate) enum SourceRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, utoipa::ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum GapPayer {
-    /// They wait under the checks
+    /// They stay listed as an open billing check
     Undecided,
     /// The site that the machine left
     Earlier,

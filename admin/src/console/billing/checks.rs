@@ -3,8 +3,7 @@
 use askama::Template;
 use axum::extract::Form;
 use jiff::tz::TimeZone;
-use quire_web::Notice;
-use serde::Deserialize;
+use quire_web::{Notice, counted, grouped};
 
 use crate::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
 use crate::billing::machine::placement::GapPayer;
@@ -13,11 +12,16 @@ use crate::clock;
 use crate::console::billing::{customer_choices, local_time, machine_href, meters_href, own_href};
 use crate::console::job_view::return_href;
 use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::manage::rights::{PostedFields, field};
+use crate::console::manage::wording::actor_words;
 use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::ListFilter;
 use crate::list::columns::CHECK_COLUMNS;
+use crate::model::ActionError;
+use crate::model::choice::parse_choice;
 use crate::model::href::{percent_encode, site_href};
+use crate::model::period::shorten_months;
 
 /// The page searches and sorts in memory. It says so if there are more findings; the API and the command list all.
 const MAX_FINDINGS: usize = 20_000;
@@ -27,6 +31,7 @@ const COLUMNS: &[TableColumn] = &[
     ("customer", "Customer", "extra"),
     ("kind", "Finding", ""),
     ("final_at", "Final on", "extra"),
+    ("", "", ""),
 ];
 
 pub(super) fn routes() -> RouteTable {
@@ -42,7 +47,6 @@ pub(super) fn routes() -> RouteTable {
 struct ChecksPage {
     frame: PageFrame,
     zone: TimeZone,
-
     customers: Vec<(String, String)>,
     /// Findings of each kind that are not accepted.
     open: Vec<(CheckKind, u64)>,
@@ -53,12 +57,16 @@ struct ChecksPage {
 }
 
 impl ChecksPage {
-    fn kinds(&self) -> Vec<(&'static str, &'static str)> {
-        [("", "All")].into_iter().chain(CheckKind::ALL.map(|kind| (kind.word(), kind.label()))).collect()
+    fn kinds(&self) -> Vec<(&'static str, String)> {
+        let kinds = self
+            .open
+            .iter()
+            .map(|(kind, count)| (kind.word(), format!("{} ({})", kind.label(), grouped(count))));
+        [("", "All findings".to_owned())].into_iter().chain(kinds).collect()
     }
 
-    fn is_settled(&self) -> bool {
-        self.open.iter().all(|(_, count)| *count == 0)
+    fn open_count(&self) -> u64 {
+        self.open.iter().map(|(_, count)| count).sum()
     }
 }
 
@@ -101,28 +109,46 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     })
 }
 
-#[derive(Deserialize)]
-struct AcceptForm {
-    site: String,
-    device: String,
-    kind: CheckKind,
-    #[serde(default)]
-    undo: bool,
-    payer: Option<GapPayer>,
-    #[serde(default)]
-    back: String,
+/// The findings that a form names: the selected rows, each as `kind/device/site`, or else the row of its button.
+fn acceptances(fields: &PostedFields) -> Result<Vec<CheckAcceptance>, ActionError> {
+    let (undo, payer) = (field(fields, "undo") == "true", parse_choice("payer", field(fields, "payer"))?);
+    let selected = fields.iter().filter(|(name, _)| name == "finding");
+    let mut named: Vec<Vec<&str>> = selected.map(|(_, value)| value.splitn(3, '/').collect()).collect();
+    if named.is_empty() {
+        named.push(["kind", "device", "site"].map(|name| field(fields, name)).into());
+    }
+    let none = || ActionError::Invalid("select at least one finding".to_owned());
+    let parse = |parts: Vec<&str>| {
+        let [kind, device, site] = parts[..] else { return Err(none()) };
+        let kind = parse_choice("kind", kind)?.ok_or_else(none)?;
+        Ok(CheckAcceptance { site: site.to_owned(), device: device.to_owned(), kind, undo, payer })
+    };
+    named.into_iter().map(parse).collect()
 }
 
-async fn accept(caller: AdminCaller, Form(form): Form<AcceptForm>) -> FormResult {
-    let AcceptForm { site, device, kind, undo, payer, back } = form;
-    let back = return_href(&back).unwrap_or("/usage/checks");
-    let done = match payer {
-        _ if undo => "The finding is open again.",
-        Some(GapPayer::Earlier | GapPayer::Later) => "The pages go on that site's next bill.",
-        _ => "Accepted. The device is billed as it stands.",
-    };
-    match accept_check(&caller.store, &CheckAcceptance { site, device, kind, undo, payer }).await {
-        Ok(()) => Ok(Notice::success(done).redirect(back)),
-        Err(error) => refuse_at(back, error),
+async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
+    let (back, all) = (return_href(field(&fields, "back")).unwrap_or("/usage/checks"), acceptances(&fields)?);
+    for (done, acceptance) in (0..).zip(&all) {
+        match accept_check(&caller.store, acceptance).await {
+            Ok(()) => {}
+            Err(ActionError::NotFound(why) | ActionError::Conflict(why)) if done > 0 => {
+                return refuse_at(
+                    back,
+                    ActionError::Conflict(format!("accepted only {}: {why}", counted(&done, "finding"))),
+                );
+            }
+            Err(error) => return refuse_at(back, error),
+        }
     }
+    let done = match &all[..] {
+        [CheckAcceptance { undo: true, .. }, ..] => "The finding is open again.".to_owned(),
+        [CheckAcceptance { payer: Some(GapPayer::Earlier | GapPayer::Later), .. }] => {
+            "The pages go on that site's next bill.".to_owned()
+        }
+        [_] => "Accepted. The device is billed with the meters that it has.".to_owned(),
+        _ => {
+            format!("Accepted {} findings. The devices are billed with the meters that they have.", all.len())
+        }
+    };
+    Ok(Notice::success(done).redirect(back))
 }

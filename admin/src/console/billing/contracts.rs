@@ -45,7 +45,7 @@ async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: Cha
                 "New customer",
                 [("", "Choose a customer")].into_iter().chain(others),
             ),
-            ChangeField::text("date", "First day that it pays", ""),
+            ChangeField::text("date", "First day billed to the new customer", ""),
         ],
         back: format!("{}/manage", site_href(&site.name)),
         done: format!("Saved. {} belongs to {}.", site.name, customer.unwrap_or_default()),

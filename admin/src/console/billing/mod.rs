@@ -16,7 +16,10 @@ mod requests;
 mod statement;
 mod usage;
 
+use std::collections::BTreeSet;
+
 use jiff::tz::TimeZone;
+use quire_web::date;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -28,7 +31,7 @@ use crate::billing::usage::UsageLine;
 use crate::clock;
 use crate::console::RouteTable;
 use crate::console::change_form::ChangeField;
-use crate::console::list::ListRequest;
+use crate::console::list::{ListAddress, ListRequest};
 use crate::database::AdminStoreError;
 use crate::list::ListFilter;
 use crate::model::ActionError;
@@ -37,6 +40,8 @@ use crate::model::period::{Month, Period, PeriodBound};
 use crate::store::AdminStore;
 
 const MANAGED: [(&str, &str); 3] = [("yes", "Managed"), ("no", "Not managed"), ("all", "All")];
+/// The months that the month filter lists. Its arrows lead to all others.
+const LISTED_MONTHS: i32 = 36;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -108,9 +113,22 @@ impl UsageParams {
 }
 
 /// Value and label of "all" and of each customer in scope.
-async fn customer_choices(store: &AdminStore) -> Result<Vec<(String, String)>, AdminStoreError> {
+pub(super) async fn customer_choices(store: &AdminStore) -> Result<Vec<(String, String)>, AdminStoreError> {
     let customers = store.customers().await?.into_iter().map(|line| (line.name.clone(), line.name));
     Ok([(String::new(), "All customers".to_owned())].into_iter().chain(customers).collect())
+}
+
+/// Value and label of the recent months and of the shown one, the latest first.
+fn month_choices(shown: &Month) -> Vec<(String, String)> {
+    let current = Month::last_complete(&date::page_zone(), clock::now()).add_months(1);
+    let months: BTreeSet<Month> =
+        (0..LISTED_MONTHS).map(|back| current.add_months(-back)).chain([*shown]).collect();
+    months.into_iter().rev().map(|month| (month.short(), date::month(month.day_or_last(1)))).collect()
+}
+
+/// The same list for the month that is `step` months later.
+fn month_href(address: &ListAddress, shown: &Month, step: i32) -> String {
+    address.href(&[("month", shown.add_months(step).short().as_str()), ("from", ""), ("to", "")])
 }
 
 /// The page on which a device's meters are typed in.
@@ -125,14 +143,12 @@ fn own_href(site: &str, device: &str) -> String {
 
 /// An RFC 3339 time as a bill has it: `30 Nov 2026, 23:58`, or only its day.
 fn local_time(at: &str, zone: &TimeZone, only_day: &bool) -> String {
-    let format = if *only_day { "%-d %b %Y" } else { "%-d %b %Y, %H:%M" };
-    let zoned = at.parse::<jiff::Timestamp>().map(|at| at.to_zoned(zone.clone()));
-    zoned.map(|at| at.strftime(format).to_string()).unwrap_or_default()
+    if *only_day { date::day(at, zone) } else { date::time(at, zone) }
 }
 
 /// `2026-11-30` as `30 Nov 2026`.
 fn day_text(day: &str) -> String {
-    day.parse::<jiff::civil::Date>().map(|day| day.strftime("%-d %b %Y").to_string()).unwrap_or_default()
+    day.parse().map(date::civil).unwrap_or_default()
 }
 
 /// A count with its thousands apart; empty if it is not known.

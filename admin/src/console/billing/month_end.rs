@@ -4,22 +4,25 @@ use askama::Template;
 
 use crate::billing::month_end::{BillState, MonthEndLine, month_end};
 use crate::clock;
-use crate::console::billing::UsageParams;
+use crate::console::billing::{UsageParams, month_choices, month_href};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::MONTH_END_COLUMNS;
+use crate::model::ActionError;
 use crate::model::href::percent_encode;
-use crate::model::period::Month;
+use crate::model::period::{Month, shorten_months};
 
 const COLUMNS: &[TableColumn] = &[
     ("customer", "Customer", ""),
     ("total", "Pages", "number"),
+    ("color", "Colour", "number extra"),
     ("previous_total", "Last period", "number extra"),
-    ("open_checks", "Open checks", "number"),
+    ("open_checks", "Open checks", "number extra"),
     ("overdue_sites", "Overdue sites", "number extra"),
     ("missing_equipment_ids", "No equipment ID", "number extra"),
     ("bill", "Bill", ""),
+    ("", "", ""),
 ];
 
 pub(super) fn routes() -> RouteTable {
@@ -47,7 +50,11 @@ fn state_words(state: &BillState) -> (&'static str, &'static str) {
 
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let month = list.address.parse::<UsageParams>()?.month(&caller.store)?;
-    let lines = month_end(&caller.store, month, &list.filter, clock::now()).await?;
+    let lines = match month_end(&caller.store, month, &list.filter, clock::now()).await {
+        // The month has not begun.
+        Err(ActionError::Invalid(_)) if !list.address.is_csv() => Vec::new(),
+        lines => lines?,
+    };
     // It has chosen the machines that are summed.
     list.scope.managed = None;
     let page =

@@ -19,10 +19,11 @@ use crate::model::href::percent_encode;
 
 const COLUMNS: &[TableColumn] = &[
     ("customer", "Customer", ""),
-    ("day", "Billing day", "number"),
+    ("day", "Billing day", "extra"),
     ("period", "Period", "extra"),
     ("to", "Open period", ""),
     ("final_at", "Final on", "extra"),
+    ("", "", ""),
 ];
 const LENGTHS: [(&str, &str); 2] = [("monthly", "Monthly"), ("quarterly", "Quarterly")];
 const QUARTERS: [(&str, &str); 3] = [
@@ -96,7 +97,7 @@ async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: Ch
         ChangeField::text("own_time_zone", "Time zone", &zone_hint),
     ];
     fields.extend(meter_fields(&[]));
-    let (days, final_on) = (line.open.days(&line.zone), line.open.final_on(&line.zone));
+    let (days, final_on) = (line.open.shown_days(&line.zone), line.open.final_on(&line.zone));
     let done = format!("The open period of {} is {days}. It becomes final on {final_on}.", line.customer);
     let about = format!("{done} A period begins on the billing day, or on the last day of a shorter month.");
     let (title, back) = (format!("Billing of {}", line.customer), "/usage/periods".to_owned());

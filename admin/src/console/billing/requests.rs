@@ -15,7 +15,7 @@ use utoipa_axum::routes;
 use crate::billing::checks::devices_without_meter;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::clock;
-use crate::console::billing::{given, local_time};
+use crate::console::billing::{customer_choices, given, local_time};
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, ListResult, PageParams, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, field};
@@ -35,6 +35,7 @@ const HEADS: &[TableColumn] = &[
     ("created_at", "Requested", "extra"),
     ("waiting", "Missing", "number"),
     ("state", "State", ""),
+    ("", "", ""),
 ];
 const COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
@@ -69,6 +70,7 @@ struct RequestsPage {
     sites: Vec<(String, String)>,
     without_contact: Vec<String>,
     days: u8,
+    customers: Vec<(String, String)>,
 }
 
 fn day_choices() -> Vec<(u64, String)> {
@@ -99,8 +101,15 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     }
     sites.sort();
     let days = request_schedule(store).await?.days_before_end;
-    let page =
-        RequestsPage { frame: caller.frame(), zone: store.zone(), table, sites, without_contact, days };
+    let page = RequestsPage {
+        frame: caller.frame(),
+        zone: store.zone(),
+        table,
+        sites,
+        without_contact,
+        days,
+        customers: customer_choices(store).await?,
+    };
     page.table.export("meter-requests", COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 

@@ -10,12 +10,17 @@ use crate::billing::report::UsageReport;
 use crate::billing::statement::{StatementLine, StatementMeter, statement};
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::clock;
-use crate::console::billing::{UsageParams, count_text, cursor_of, local_time, pinned_report, signed_text};
+use crate::console::billing::{
+    UsageParams, count_text, cursor_of, customer_choices, local_time, month_choices, month_href,
+    pinned_report, signed_text,
+};
 use crate::console::list::{CsvDownload, ListAddress, ListRequest, parse_cursor};
 use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::delivery::statement::{is_subscribed, set_subscribed};
 use crate::list::PAGE_ROWS;
+use crate::model::ActionError;
+use crate::model::period::Month;
 use crate::store::AdminStore;
 use crate::store::brand::DealerBrand;
 
@@ -47,7 +52,8 @@ struct StatementPage {
     brand: DealerBrand,
     is_subscribed: bool,
     address: ListAddress,
-    month: String,
+    month: Month,
+    customers: Vec<(String, String)>,
     standing: String,
     sum: SiteUsage,
     lines: Vec<StatementLine>,
@@ -108,19 +114,30 @@ async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let store = &caller.store;
     list.prefer_managed();
-    let report = pinned_report(store, &mut list).await?;
     if list.address.is_csv() {
-        return download(store, &report).await;
+        return download(store, &pinned_report(store, &mut list).await?).await;
     }
-    let mut lines = statement(store, &report, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?;
+    let (month, now) = (list.address.parse::<UsageParams>()?.month(store)?, clock::now());
+    let (mut lines, standing, sum) = match pinned_report(store, &mut list).await {
+        Err(ActionError::Invalid(_)) if !month.period(&store.zone()).has_begun(now) => {
+            (Vec::new(), None, None)
+        }
+        Err(error) => return Err(error.into()),
+        Ok(report) => (
+            statement(store, &report, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
+            report.standing(now),
+            report.sums().await?.pop(),
+        ),
+    };
     let has_next = list.address.cut(&mut lines).next.is_some();
     render(&StatementPage {
         frame: caller.frame(),
         brand: store.brand().await?,
         is_subscribed: is_subscribed(store).await?,
-        month: list.address.parse::<UsageParams>()?.month(store)?.short(),
-        standing: report.standing(clock::now()).unwrap_or_default(),
-        sum: report.sums().await?.pop().unwrap_or_default(),
+        month,
+        customers: customer_choices(store).await?,
+        standing: standing.unwrap_or_default(),
+        sum: sum.unwrap_or_default(),
         next_href: lines
             .last()
             .filter(|_| has_next)

@@ -14,7 +14,8 @@ use crate::billing::schedule::{self, billing_schedules};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::clock;
 use crate::console::billing::{
-    MANAGED, UsageParams, count_text, customer_choices, local_time, machine_href, signed_text,
+    MANAGED, UsageParams, count_text, customer_choices, local_time, machine_href, month_choices, month_href,
+    signed_text,
 };
 use crate::console::list::{ListAddress, ListPager, ListRequest, TableColumn, TableHead, natural_key};
 use crate::console::pages::{FormResult, render};
@@ -22,11 +23,8 @@ use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::database::{AdminStoreError, fold_case};
 use crate::list::PAGE_ROWS;
 use crate::model::ActionError;
-use crate::model::href::site_href;
 use crate::model::period::Month;
 
-/// More sites are folded away, so that the devices stay in sight.
-const MAX_SITES_UNFOLDED: usize = 8;
 /// A sort key travels in the links to other pages.
 const MAX_KEY_CHARS: usize = 100;
 
@@ -39,7 +37,7 @@ const COLUMNS: &[TableColumn] = &[
     ("color", "Colour", "number extra"),
     ("unclassified", "Unclassified", "number extra"),
     ("start", "Start meter", "number extra"),
-    ("end", "End meter", "number"),
+    ("end", "End meter", "number extra"),
 ];
 const SUBSETS: [(&str, &str); 4] = [
     ("", "All devices"),
@@ -143,14 +141,6 @@ struct UsagePage {
 }
 
 impl UsagePage {
-    fn month_href(&self, step: i32) -> String {
-        self.address.href(&[
-            ("month", self.month.add_months(step).short().as_str()),
-            ("from", ""),
-            ("to", ""),
-        ])
-    }
-
     fn only_href(&self, only: &str) -> String {
         self.address.href(&[("only", only)])
     }
@@ -252,7 +242,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     schedules.retain(|line| {
         line.period == schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
     });
-    let unlisted = format!("{}, not final", period.days(zone));
+    let unlisted = format!("{}, not final", period.shown_days(zone));
     render(&UsagePage {
         frame: caller.frame(),
         month,

@@ -30,13 +30,14 @@ const DESTINATION_HEADS: &[TableColumn] = &[
     ("sends", "Receives", "extra"),
     ("customers", "Customers", "extra"),
     ("last_sent_at", "State", ""),
-    ("", "Action", ""),
+    ("", "", ""),
 ];
 const LOG_HEADS: &[TableColumn] = &[
     ("about", "Message", ""),
     ("destination", "Destination", "extra"),
     ("queued_at", "Queued", "extra"),
     ("state", "State", ""),
+    ("", "", ""),
 ];
 
 pub(super) fn routes() -> RouteTable {

@@ -1,16 +1,24 @@
 //! The audit log as a page, as a CSV file, and in the API.
 
+use std::collections::BTreeMap;
+
 use askama::Template;
 
+use crate::billing::machine::list::{device_names, devices_with_serial};
+use crate::console::billing::customer_choices;
 use crate::console::list::{
     CsvDownload, CustomerParams, ListAddress, ListPager, ListRequest, ListResult, PageParams,
 };
+use crate::console::manage::wording::{actor_words, detail_words, device_ids, target_words};
 use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::PAGE_ROWS;
 use crate::list::columns::AUDIT;
 use crate::model::ActionError;
 use crate::store::audit::AuditLine;
+
+/// The entries of a download that are in memory at a time.
+const DOWNLOAD_BATCH: u32 = 1000;
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -25,6 +33,9 @@ struct AuditPage {
     frame: PageFrame,
     address: ListAddress,
     lines: Vec<AuditLine>,
+    /// Of the devices in `lines`, by id.
+    names: BTreeMap<String, String>,
+    customers: Vec<(String, String)>,
     pager: ListPager,
 }
 
@@ -34,20 +45,45 @@ async fn entries(list: &ListRequest, limit: u32) -> Result<Vec<AuditLine>, Actio
     Ok(list.scope.keep(list.store().audit_log(list.address.value("q"), before, limit).await?).await?)
 }
 
+/// Like [`entries`], but a serial number also finds the entries that have its device's id: the page shows it in their place.
+async fn shown_entries(
+    list: &ListRequest,
+    before: Option<i64>,
+    limit: u32,
+) -> Result<Vec<AuditLine>, ActionError> {
+    let (store, search) = (list.store(), list.address.value("q").trim());
+    let mut lines = store.audit_log(search, before, limit).await?;
+    if !search.is_empty() {
+        for id in devices_with_serial(store, search).await? {
+            lines.extend(store.audit_log(&format!("device {id}"), before, limit).await?);
+        }
+    }
+    lines.sort_by_key(|line| -line.id);
+    lines.dedup_by_key(|line| line.id);
+    lines.truncate(limit as usize);
+    Ok(list.scope.keep(lines).await?)
+}
+
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
-    let (mut lines, address) = (entries(&list, PAGE_ROWS + 1).await?, list.address);
+    let before = list.cursor(|after| after.parse().ok())?;
+    let (mut lines, address) = (shown_entries(&list, before, PAGE_ROWS + 1).await?, list.address);
     let last = address.cut(&mut lines).next.and(lines.last());
     let pager = ListPager {
         previous: address.has_any(["after"]).then(|| address.href(&[])),
         next: last.map(|last| address.href(&[("after", &last.id.to_string())])),
     };
-    render(&AuditPage { frame: caller.frame(), address, lines, pager })
+    let ids: Vec<&str> = lines.iter().flat_map(device_ids).collect();
+    let names = device_names(&caller.store, &ids).await?.into_iter().collect();
+    let customers = customer_choices(&caller.store).await?;
+    render(&AuditPage { frame: caller.frame(), address, lines, names, customers, pager })
 }
 
 async fn download(list: ListRequest) -> FormResult {
     let mut file = CsvDownload::new(list.store(), AUDIT)?;
-    if list.scope.managed.unwrap_or_default().admits(true) {
-        list.store().each_audit_line(list.address.value("q"), |line| file.line(line)).await?;
+    let mut lines = shown_entries(&list, None, DOWNLOAD_BATCH).await?;
+    while let Some(last) = lines.last() {
+        lines.iter().try_for_each(|line| file.line(line))?;
+        lines = shown_entries(&list, Some(last.id), DOWNLOAD_BATCH).await?;
     }
     file.finish("audit")
 }

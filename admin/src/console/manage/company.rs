@@ -34,7 +34,7 @@ struct CompanySettings {
     company: String,
     /// Where new sites connect: `HOST` or `HOST:PORT`.
     public_address: String,
-    /// By whose midnight days and billing periods begin, such as `Europe/Berlin`.
+    /// The time zone of days and billing periods, such as `Europe/Berlin`.
     time_zone: String,
 }
 

@@ -16,6 +16,7 @@ mod sites_api;
 mod sso;
 mod tokens;
 mod users;
+pub(super) mod wording;
 
 use crate::console::RouteTable;
 use crate::model::href::customer_href;

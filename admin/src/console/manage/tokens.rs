@@ -2,7 +2,6 @@
 
 use askama::Template;
 use axum::extract::{Form, Path};
-use quire_proto::id::Millis;
 use quire_web::Notice;
 
 use crate::clock;
@@ -17,9 +16,10 @@ const COLUMNS: &[TableColumn] = &[
     ("name", "Token", ""),
     ("role", "Role", ""),
     ("customers", "Customers", "extra"),
+    ("owner", "Owner", "extra"),
     ("created_at", "Created", "extra"),
     ("expires_at", "Expires", "extra"),
-    ("", "Action", ""),
+    ("", "", ""),
 ];
 const LIFETIMES: [(&str, &str); 5] =
     [("1d", "1 day"), ("30d", "30 days"), ("90d", "90 days"), (DEFAULT_TTL, "1 year"), ("never", "Never")];
@@ -36,7 +36,6 @@ pub(super) fn routes() -> RouteTable {
 #[template(path = "manage/tokens.html")]
 struct TokensPage {
     frame: PageFrame,
-    now: Millis,
     table: TableView<TokenLine>,
     typed: String,
     ttl: String,
@@ -52,7 +51,6 @@ async fn list_page(
     let now = clock::now();
     Ok(TokensPage {
         frame: caller.frame(),
-        now,
         table: TableView::new(list.store().api_tokens(now).await?, list, COLUMNS).await?,
         typed: field(fields, "name").to_owned(),
         ttl: Some(field(fields, "ttl")).filter(|ttl| !ttl.is_empty()).unwrap_or(DEFAULT_TTL).to_owned(),
@@ -81,7 +79,7 @@ async fn create(caller: AdminCaller, list: ListRequest, Form(fields): Form<Poste
         let (rights, ttl) = (page.rights.rights()?, parse_ttl(&page.ttl)?);
         caller
             .store
-            .create_api_token(&NewApiToken { name: Some(page.typed.clone()), rights, ttl }, page.now)
+            .create_api_token(&NewApiToken { name: Some(page.typed.clone()), rights, ttl }, clock::now())
             .await
     }
     .await;

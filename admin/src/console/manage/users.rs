@@ -21,6 +21,7 @@ use crate::store::accounts::users::UserLine;
 const COLUMNS: &[TableColumn] = &[
     ("email", "User", ""),
     ("role", "Role", ""),
+    ("state", "State", ""),
     ("customers", "Customers", "extra"),
     ("totp", "Two-step login", "extra"),
     ("last_login", "Last login", "extra"),

@@ -78,6 +78,7 @@ fn request_meters(office: &Office, console: &str) -> Result<String> {
         ])?
         .ok()?;
     browser.goto(&format!("{console}/usage/devices"));
+    browser.click("Add a device");
     browser.fill("Site", SITE);
     browser.fill("Serial number", UNREAD);
     browser.click("Add device");
