@@ -37,9 +37,9 @@ pub(super) struct JobArgs {
 
 #[derive(Debug, Subcommand)]
 enum JobCommand {
-    /// Sweep a segment, or all of them
+    /// Sweep a network, or all of them
     Sweep {
-        /// CIDR
+        /// A network, such as 10.1.0.0/24
         segment: Option<String>,
     },
     /// Read one device now; the job ends with its meters, or fails if it does not answer
@@ -61,23 +61,23 @@ enum JobCommand {
         #[arg(long, value_name = "VERSION")]
         base_version: Option<u64>,
     },
-    /// Put a script on the site, which tries it before it is in force
+    /// Upload a profile; the site tries it on one node before all use it
     Script {
-        /// Rhai
+        /// A .rhai file
         file: PathBuf,
     },
     /// Have the site send a support bundle: no credentials, and nothing that identifies devices; `bundles` lists it
     Bundle,
-    /// Keep the stream open for remote service, or go back to check-ins
+    /// Keep the site connected, so that jobs start at once, or go back to check-ins
     ServiceMode {
-        /// Which
+        /// Whether the site stays connected
         mode: Switch,
     },
     /// Accept or refuse a network that the site found; `report SITE` lists them
     Segment {
-        /// What becomes of it
+        /// The decision
         decision: SegmentVerb,
-        /// CIDR
+        /// A network, such as 10.1.0.0/24
         segment: String,
         /// Only in this zone [default: every zone in which it was found]
         #[arg(long = "in-zone", value_name = "ZONE")]
@@ -114,10 +114,20 @@ enum JobCommand {
         /// An id under `duplicates` in `report SITE`
         case: String,
     },
-    /// Take back a merge, a split or a keep-apart
+    /// Undo a merge, a split or a keep-apart
     Undo {
         /// An id under `decisions` in `report SITE`
         decision: u64,
+    },
+    /// Move a node's work to the other nodes; the site refuses if they cannot take all of it
+    Drain {
+        /// A name under `nodes` in `report SITE`
+        node: String,
+    },
+    /// Give a drained node work again
+    Resume {
+        /// A name under `nodes` in `report SITE`
+        node: String,
     },
     /// Give the site a new address of this Web Admin; it keeps the old one until the new one works
     Address {
@@ -126,7 +136,7 @@ enum JobCommand {
     },
     /// Cancel a job that the site has not fetched yet
     Cancel {
-        /// As `jobs` lists it
+        /// The job's id, from `jobs`
         id: String,
     },
 }
@@ -170,6 +180,8 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
         }),
         JobCommand::Script { file } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
         JobCommand::Address { address } => JobKind::Address(address.to_string()),
+        JobCommand::Drain { node } => JobKind::Drain(node.clone()),
+        JobCommand::Resume { node } => JobKind::Resume(node.clone()),
         JobCommand::Bundle => JobKind::Bundle,
         JobCommand::ServiceMode { mode } => JobKind::ServiceMode(matches!(mode, Switch::On)),
         JobCommand::Segment { decision, segment, in_zone, confirm_large } => {

@@ -54,9 +54,11 @@ enum RequestedKind {
     Segment,
     Device,
     Identity,
+    Node,
 }
 
-/// What a `segment` job (`accept`, `refuse`, `reset`) or an `identity` job (the others) does.
+/// What a `segment` job (`accept`, `refuse`, `reset`), a `node` job (`drain`, `resume`) or an `identity`
+/// job (the others) does.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 enum RequestedAction {
@@ -67,6 +69,8 @@ enum RequestedAction {
     Split,
     Undo,
     KeepApart,
+    Drain,
+    Resume,
 }
 
 /// A new job. A field that does not belong to its kind is an error.
@@ -78,7 +82,8 @@ struct JobRequest {
     kind: RequestedKind,
     /// `sweep`: a network, or nothing for all. `read`, `device`, and `merge` or `split` of `identity`: a device's
     /// id, address or serial number. `settings`: TOML. `script`: a profile's source. `service-mode`: `on` or
-    /// `off`. `segment`: a found network. `undo` and `keep-apart`: an id from the site's report.
+    /// `off`. `segment`: a found network. `undo` and `keep-apart`: an id from the site's report. `node`: a
+    /// node's name.
     argument: Option<String>,
     action: Option<RequestedAction>,
     /// `settings`: add to the site's settings instead of replacing them.
@@ -145,6 +150,11 @@ impl JobRequest {
                 location: self.location.take(),
                 asset: self.asset.take(),
             }),
+            RequestedKind::Node => match self.action.take() {
+                Some(RequestedAction::Drain) => JobKind::Drain(argument),
+                Some(RequestedAction::Resume) => JobKind::Resume(argument),
+                _ => return Err("the `action` of a `node` job is `drain` or `resume`".to_owned()),
+            },
             RequestedKind::Identity => JobKind::Identity(self.take_identity_action(argument)?),
         };
         match self.leftover_field() {

@@ -5,7 +5,7 @@ use quire_coordinator::settings::{self, BadSettings};
 use quire_coordinator::update::UPDATE_JOB;
 use quire_coordinator::upstream::resume::ADDRESS_JOB;
 use quire_proto::upstream::{
-    DeviceJob, IdentityJob, MergeDevices, SegmentJob, SplitDevice, UpdateJob, identity_job, job,
+    DeviceJob, IdentityJob, MergeDevices, NodeJob, SegmentJob, SplitDevice, UpdateJob, identity_job, job,
 };
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,10 @@ pub enum JobKind {
     Address(String),
     /// Update all nodes to this version, or without one cancel the update.
     Update(Option<String>),
+    /// Move the work of the node with this name to the others.
+    Drain(String),
+    /// Give the drained node with this name work again.
+    Resume(String),
 }
 
 /// The arguments of a settings job.
@@ -93,9 +97,9 @@ pub struct SegmentChoice {
 pub enum SegmentVerb {
     /// Search it
     Accept,
-    /// Leave it alone
+    /// Do not search it
     Refuse,
-    /// Take the decision back
+    /// Undo the decision
     Reset,
 }
 
@@ -167,6 +171,7 @@ impl JobKind {
             JobKind::Identity(_) => "identity",
             JobKind::Address(_) => ADDRESS_JOB,
             JobKind::Update(_) => UPDATE_JOB,
+            JobKind::Drain(_) | JobKind::Resume(_) => "node",
         }
     }
 
@@ -178,6 +183,8 @@ impl JobKind {
             }
             JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
             JobKind::Bundle => String::new(),
+            JobKind::Drain(name) => format!("drain {name}"),
+            JobKind::Resume(name) => format!("resume {name}"),
             JobKind::Update(version) => version.clone().unwrap_or_default(),
             JobKind::ServiceMode(on) => if *on { "on" } else { "off" }.to_owned(),
             JobKind::Segment(choice) => format!("{} {}", choice.decision.word(), choice.segment),
@@ -220,6 +227,11 @@ impl JobKind {
             ("script", _) => Some(JobKind::Script(argument)),
             (ADDRESS_JOB, _) => Some(JobKind::Address(argument)),
             (UPDATE_JOB, _) => Some(JobKind::Update(Some(argument).filter(|version| !version.is_empty()))),
+            ("node", _) => match argument.split_once(' ')? {
+                ("drain", name) => Some(JobKind::Drain(name.to_owned())),
+                ("resume", name) => Some(JobKind::Resume(name.to_owned())),
+                _ => None,
+            },
             ("bundle", _) => Some(JobKind::Bundle),
             ("service-mode", _) => Some(JobKind::ServiceMode(argument == "on")),
             ("settings", None) => {
@@ -246,6 +258,8 @@ impl JobKind {
                 version: version.unwrap_or_default(),
                 manifests: Vec::new(),
             }),
+            JobKind::Drain(name) => job::What::Node(NodeJob { name, drain: true }),
+            JobKind::Resume(name) => job::What::Node(NodeJob { name, drain: false }),
             JobKind::Bundle => job::What::Bundle(true),
             JobKind::ServiceMode(on) => job::What::ServiceMode(on),
             JobKind::Segment(SegmentChoice { segment, zone, decision, confirm_large }) => {
@@ -293,6 +307,7 @@ impl JobKind {
                 }
             }
             JobKind::Script(source) if source.trim().is_empty() => "the profile is empty",
+            JobKind::Drain(name) | JobKind::Resume(name) if name.trim().is_empty() => "name the node",
             JobKind::Segment(choice) if choice.segment.trim().is_empty() => {
                 "name the network, such as 10.1.0.0/24"
             }

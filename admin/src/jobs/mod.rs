@@ -43,7 +43,7 @@ pub use self::kind::{
 };
 pub(crate) use self::signal::commit_and_signal;
 pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, site_status};
-pub(crate) use self::status::{put_job_support, put_status};
+pub(crate) use self::status::{job_label, put_job_support, put_status};
 
 /// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
@@ -52,13 +52,14 @@ const MAX_WAIT_PAUSE: Duration = Duration::from_millis(500);
 /// A job, with its result once it has ended.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct JobLine {
-    /// Unique for ever.
+    /// The job's id, which is never reused.
     pub id: String,
     /// The site's name.
     pub site: String,
-    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity`, `address` or `update`.
+    /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity`, `address`,
+    /// `update` or `node`.
     pub kind: String,
-    /// Left out of settings, which can be long and secret, and of scripts.
+    /// The job's argument. Absent for settings, which can hold secrets, and for profiles.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub argument: String,
     /// `pending`, `sent`, `done` or `failed`. A cancelled job is `failed`.
@@ -133,6 +134,8 @@ impl JobLine {
             ("address", _) => format!("Move to {argument}"),
             ("update", ("", _)) => "Cancel the update".to_owned(),
             ("update", _) => format!("Begin the update to {argument}"),
+            ("node", ("drain", name)) => format!("Drain collector {name}"),
+            ("node", (_, name)) => format!("Resume collector {name}"),
             ("bundle", _) => "Get a support bundle".to_owned(),
             ("service-mode", _) => format!("Turn ServiceMode {argument}"),
             ("segment", ("accept", network)) => format!("Accept network {network}"),
@@ -141,7 +144,7 @@ impl JobLine {
             ("device", _) => format!("Edit device {argument}"),
             ("identity", ("merge", devices)) => format!("Merge devices {devices}"),
             ("identity", ("split", device)) => format!("Split device {device}"),
-            ("identity", ("undo", decision)) => format!("Undo {decision}"),
+            ("identity", ("undo", _)) => "Undo a decision on duplicates".to_owned(),
             ("identity", _) => "Mark devices as not the same".to_owned(),
             (kind, _) => format!("{kind} {argument}"),
         }
@@ -266,7 +269,11 @@ pub async fn add_job(
     .bind(store.grantor())
     .execute(&mut *tx)
     .await?;
-    store.audit_site_in(&mut tx, site, "job.create", &format!("{} ({id})", kind.word())).await?;
+    let what = match kind {
+        JobKind::Drain(_) | JobKind::Resume(_) => kind.argument(),
+        _ => kind.word().to_owned(),
+    };
+    store.audit_site_in(&mut tx, site, "job.create", &format!("{what} ({id})")).await?;
     commit_and_signal(store, tx, Some(site)).await?;
     Ok(id)
 }

@@ -67,11 +67,12 @@ impl JobAvailability {
     /// Why a job of this kind would fail: the site does not know it, or denies it.
     pub fn why_not(&self, kind: &str) -> Option<String> {
         if !self.kinds.iter().any(|known| known == kind) {
-            return Some(self.too_old(&format!("does not know `{kind}` jobs")));
+            return Some(self.too_old(&format!("does not support {} from here", job_label(kind))));
         }
         self.denied.iter().any(|denied| denied == kind).then(|| {
             format!(
-                "This site refuses `{kind}` jobs. Only its own admin can allow them, in [remote] deny of its settings."
+                "This site refuses {}. Only the customer's IT can change that, in the collector's settings.",
+                job_label(kind)
             )
         })
     }
@@ -92,12 +93,31 @@ impl JobAvailability {
     }
 
     fn too_old(&self, limit: &str) -> String {
-        let who = if self.earlier_release { "This site runs" } else { "Some nodes of this site run" };
-        format!("{who} an earlier release of Quire, which {limit}. Upgrade all its nodes first.")
+        let who = if self.earlier_release { "This site runs" } else { "Some collectors of this site run" };
+        format!("{who} an earlier release of Quire, which {limit}. Upgrade all its collectors first.")
     }
 
     pub(super) fn public_key(&self) -> &[u8] {
         &self.public_key
+    }
+}
+
+/// A kind of job as the object of a sentence.
+pub(crate) fn job_label(kind: &str) -> &str {
+    match kind {
+        "sweep" => "sweeps",
+        "read" => "reading a device",
+        "settings" => "changes to its settings",
+        "script" => "profile uploads",
+        "bundle" => "support bundles",
+        "service-mode" => "switching ServiceMode",
+        "segment" => "decisions on found networks",
+        "device" => "editing devices",
+        "identity" => "merging and splitting devices",
+        "node" => "draining and resuming collectors",
+        "update" => "updates",
+        "address" => "a new address of the Web Admin",
+        other => other,
     }
 }
 
@@ -140,7 +160,7 @@ impl SiteStatus {
             None => "This site has not connected yet.",
             Some(_) if self.jobs.earlier_release => {
                 "This site runs an earlier release of Quire, which reports neither its state nor its settings. \
-                 Upgrade its nodes to see them here."
+                 Upgrade its collectors to see them here."
             }
             Some(_) => "This site has not sent its report yet. It does so when it next connects.",
         }
@@ -293,7 +313,7 @@ pub(crate) async fn put_job_support(
 
 fn is_not_collecting(report: &SiteReport) -> bool {
     let mut collectors = report.nodes.iter().filter(|node| node.alive && node.role != "witness").peekable();
-    collectors.peek().is_some() && collectors.all(|node| !node.trouble.is_empty())
+    collectors.peek().is_some() && collectors.all(|node| node.draining || !node.trouble.is_empty())
 }
 
 /// Versions of settings only rise, so a lower one shows that the site went back to a snapshot or a backup.

@@ -9,6 +9,8 @@ use crate::privacy::tables::STEPS;
 pub(super) fn forgotten_argument(kind: &str, argument: &str) -> String {
     match (kind, argument.split_once(' ')) {
         _ if argument.is_empty() => String::new(),
+        // No mask covers the name of a node.
+        ("node", _) => argument.to_owned(),
         ("segment" | "identity", Some((verb, _))) => format!("{verb} {MASK_PLACEHOLDER}"),
         _ => MASK_PLACEHOLDER.to_owned(),
     }

@@ -74,7 +74,7 @@ async fn assert_no_secret(dir: &std::path::Path) {
 #[tokio::test]
 async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     let (dir, admin, cluster) = enrolled().await;
-    let unknown = [settings(true, None), settings(false, Some(3)), rename()];
+    let unknown = [settings(true, None), settings(false, Some(3)), rename(), JobKind::Drain("n1".into())];
     // Its release is not known before it connects.
     let mut waiting = Vec::new();
     for kind in &unknown {

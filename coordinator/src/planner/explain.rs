@@ -105,6 +105,25 @@ pub fn explain(view: &PlanView, address: IpAddr) -> PlanExplanation {
     PlanExplanation { address, units }
 }
 
+impl PlanView {
+    /// Whether a node other than `id` collects.
+    pub fn has_other_collector(&self, id: NodeId) -> bool {
+        self.nodes.iter().any(|node| node.id != id && node.is_eligible())
+    }
+
+    /// Whether node `id` could own a unit that no other working node can take. A last resort does not replace a
+    /// node that has a route.
+    pub fn has_unit_only_for(&self, id: NodeId) -> bool {
+        let Some(node) = self.nodes.iter().find(|node| node.id == id) else { return false };
+        self.wanted.values().any(|spec| {
+            let others = self.nodes.iter().filter(|other| other.id != id && other.is_eligible());
+            let mut ranks = others.filter_map(|other| rank(self, other, spec));
+            rank(self, node, spec)
+                .is_some_and(|own| !ranks.any(|rank| rank != RANK_LAST_RESORT || rank == own))
+        })
+    }
+}
+
 fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanation {
     let row = view.current.get(unit);
     let ranks = view.nodes.iter().filter(|node| node.is_eligible()).filter_map(|node| rank(view, node, spec));

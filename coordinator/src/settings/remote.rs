@@ -10,7 +10,7 @@ use crate::schedule::local_time::SiteTimeZone;
 pub(super) const SITE_SECTIONS: [&str; 3] = ["remote", "privacy", "update"];
 
 /// The kinds of job, as `[remote] deny` names them.
-pub const JOB_KINDS: [&str; 10] = [
+pub const JOB_KINDS: [&str; 11] = [
     "sweep",
     "read",
     "settings",
@@ -21,6 +21,7 @@ pub const JOB_KINDS: [&str; 10] = [
     "device",
     "identity",
     "update",
+    "node",
 ];
 
 const LIFTABLE_LISTS: [&str; 2] = ["exclude", "hide"];
@@ -129,10 +130,10 @@ fn selected(words: &[&'static str], flags: &[bool]) -> Vec<&'static str> {
 pub(super) fn remote(mut form: TomlTable<'_>) -> RemoteSettings {
     let field = form.take("deny");
     let deny = words(field.as_ref(), &JOB_KINDS);
-    if let Some(field) =
-        field.filter(|field| deny.contains(&"update") && field.cluster_version() < VERSION_10)
+    if let Some(field) = field.filter(|field| field.cluster_version() < VERSION_10)
+        && let Some(kind) = deny.iter().find(|kind| matches!(**kind, "update" | "node"))
     {
-        field.reject_until_upgrade("`update`");
+        field.reject_until_upgrade(&format!("`{kind}`"));
     }
     let may_lift = words(form.take("may_lift").as_ref(), &LIFTABLE_LISTS);
     let private_targets =

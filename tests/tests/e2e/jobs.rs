@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 const SITE: &str = "acme";
 /// Every secret in these tests begins with this.
 const SECRET: &str = "hush-hush";
-const KINDS: &str =
-    r#"["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity"]"#;
+const KINDS: &str = r#"["sweep", "read", "settings", "script", "bundle", "service-mode", "segment", "device", "identity", "node"]"#;
 
 /// A site with printers in 127.77.NET.0/28, of which the one at .7 is hidden.
 struct Site {
@@ -283,6 +282,8 @@ fn deny(site: &Site) -> Result<()> {
         ("read", &["read", "SERIAL0005"]),
         ("settings", &["settings", &file, "--merge"]),
         ("script", &["script", &file]),
+        ("node", &["drain", "n1"]),
+        ("node", &["resume", "n1"]),
         ("bundle", &["bundle"]),
         ("service-mode", &["service-mode", "off"]),
         ("segment", &["segment", "accept", "127.77.62.0/24"]),
@@ -339,5 +340,51 @@ fn jobs_survive_a_key_rotation_and_the_death_of_the_leader() -> Result<()> {
         Ok(())
     })?;
     site.ensure_no_secret_at_admin()?;
+    site.cluster.finish()
+}
+
+#[test]
+fn nodes_are_drained_and_resumed_while_another_can_take_their_work() -> Result<()> {
+    let site = Site::start(&["n1", "n2", "n3"], 64)?;
+    let _printer = site.printer(5, "SERIAL0005", 70)?;
+    site.connect(1)?;
+    let drained = || -> Result<Vec<String>> {
+        let report = site.report()?;
+        let nodes = report["nodes"].as_array().into_iter().flatten().filter(|node| node["draining"] == true);
+        Ok(nodes.filter_map(|node| node["name"].as_str().map(str::to_owned)).collect())
+    };
+    site.fails(&["drain", "n9"], "the site has no node `n9`")?;
+    site.fails(&["drain", " "], "name the node")?;
+
+    // None waits for the one before, and the first drains the leader.
+    let jobs =
+        [site.create(&["drain", "n1"])?, site.create(&["drain", "n2"])?, site.create(&["drain", "n3"])?];
+    for (id, state) in jobs.iter().zip(["done", "done", "failed"]) {
+        ensure!(site.ended(id)?["state"] == state, "{}", site.job(id)?);
+    }
+    site.fails(&["drain", "n3"], "no other node is working")?;
+    ensure!(drained()? == ["n1", "n2"]);
+    wait("n3 to have the network", TRANSITION_TIMEOUT, || {
+        ensure!(site.cluster.list(&["units"])?[0]["node"] == "n3");
+        Ok(())
+    })?;
+    ensure!(site.done(&["read", "SERIAL0005"])?.contains("total 70"));
+
+    let token =
+        site.cluster.quire_admin(&["api-token", "create", "--role", "operator", "--name", "desk"])?.ok()?;
+    let mut request = json!({"site": SITE, "kind": "node", "argument": "n1"});
+    site.api(token.trim(), "POST /api/v1/jobs", &request, 400)?;
+    request["action"] = json!("resume");
+    let job = site.api(token.trim(), "POST /api/v1/jobs", &request, 202)?;
+    ensure!(site.ended(job["id"].as_str().context("no id")?)?["state"] == "done" && drained()? == ["n2"]);
+
+    let placement = "[[placement]]\nsegment = \"127.77.64.0/28\"\nforbid = [\"n1\"]\n";
+    site.cluster.apply(&format!("{}{placement}", site.settings()))?;
+    site.fails(&["drain", "n3"], "can take over all its networks")?;
+    let audit = site.audit()?;
+    for line in ["drained node `n2`", "resumed node `n1`", "web admin (token desk"] {
+        ensure!(audit.contains(line), "{line} is not in {audit}");
+    }
+    ensure!(Value::from(site.cluster.admin_list("audit")?).to_string().contains("resume n1"));
     site.cluster.finish()
 }

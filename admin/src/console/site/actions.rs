@@ -45,6 +45,8 @@ impl ButtonForm {
         Ok(match action.as_str() {
             "sweep" => JobKind::Sweep(target),
             "read" => JobKind::Read(target),
+            "drain" => JobKind::Drain(target),
+            "resume" => JobKind::Resume(target),
             "bundle" => JobKind::Bundle,
             "service-mode-on" => JobKind::ServiceMode(true),
             "service-mode-off" => JobKind::ServiceMode(false),

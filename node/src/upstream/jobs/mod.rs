@@ -1,13 +1,14 @@
 //! Execution of the Web Admin's jobs on the leader.
 //!
 //! This file checks `[remote] deny` and runs each kind. `read` waits for meters while the link goes on, and
-//! `identity` checks identity decisions against hidden devices.
+//! `identity` checks identity decisions against hidden devices. `drain` checks that other nodes can take over.
 //!
 //! Invariant: a job takes effect once. It is committed under its id, and when the Web Admin sends it again,
 //! because the stream broke or the leader died, the stored outcome is the answer.
 //!
 //! Invariant: for a job, a hidden device or network does not exist.
 
+mod drain;
 mod identity;
 mod read;
 mod update;
@@ -56,7 +57,8 @@ pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
     let meta = rows::meta(&cluster.view())?;
     let is_upgraded = meta.cluster_version >= VERSION_9;
     let kinds = JOB_KINDS.into_iter().filter(|kind| is_upgraded || !VERSION_9_KINDS.contains(kind));
-    let kinds = kinds.filter(|kind| *kind != UPDATE_JOB || meta.cluster_version >= VERSION_10);
+    let kinds =
+        kinds.filter(|kind| !matches!(*kind, UPDATE_JOB | "node") || meta.cluster_version >= VERSION_10);
     Ok(JobSupport {
         kinds: kinds.chain(resume::is_supported(&meta).then_some(ADDRESS_JOB)).map(str::to_owned).collect(),
         denied: denied_kinds(cluster)?,
@@ -90,6 +92,7 @@ fn kind_of(what: &JobWhat) -> &'static str {
         JobWhat::Segment(_) => "segment",
         JobWhat::Device(_) => "device",
         JobWhat::Identity(_) => "identity",
+        JobWhat::Node(_) => "node",
         JobWhat::Address(_) => ADDRESS_JOB,
         JobWhat::Update(_) => UPDATE_JOB,
     }
@@ -293,6 +296,12 @@ impl JobRunner {
             JobWhat::Update(job) => {
                 let step = SelfUpdate { by, what: Some(update::validate(id, job)?) };
                 return self.commit(id, Kind::SelfUpdate(step)).await.map(Accepted::Done);
+            }
+            JobWhat::Node(job) => {
+                let update = drain::resolve(&self.cluster, by, &job)?;
+                self.commit(id, Kind::UpdateMember(update)).await?;
+                let verb = if job.drain { "drained" } else { "resumed" };
+                return Ok(Accepted::Done(format!("{verb} node `{}`", job.name)));
             }
             JobWhat::Device(job) => self.device_command(by, job)?,
             JobWhat::Identity(job) => Kind::DecideIdentity(DecideIdentity {

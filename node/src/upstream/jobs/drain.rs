@@ -1,0 +1,41 @@
+//! Node jobs: drain and resume. Unlike the site's own admin, the Web Admin may not leave a network without a node.
+//!
+//! Jobs run one after the other on the leader, so the check of a second drain sees the first.
+
+use quire_coordinator::planner::{NodeView, PlanView};
+use quire_coordinator::store::rows;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::{Member, UpdateMember};
+use quire_proto::upstream::NodeJob;
+
+use super::{JobFailure, checked_name, refusal};
+use crate::clock;
+use crate::cluster::Cluster;
+
+/// The change to commit for a job.
+pub(super) fn resolve(cluster: &Cluster, by: String, job: &NodeJob) -> Result<UpdateMember, JobFailure> {
+    let (tables, name) = (cluster.view(), checked_name(&job.name)?);
+    let (meta, members) = (rows::meta(&tables)?, rows::members(&tables)?);
+    let mut named = members.iter().filter(|member| member.name == name);
+    let member = named.next().ok_or_else(|| refusal(format!("the site has no node `{name}`")))?;
+    if named.next().is_some() {
+        return Err(refusal(format!("several nodes are named `{name}`: the site's admin must rename one")));
+    }
+    if job.drain && !member.draining && !member.witness {
+        let node = |it: &Member| NodeView::of(it, cluster.is_alive(&meta, NodeId(it.id)), Millis(0));
+        let settings = cluster.settings()?.unwrap_or_default();
+        let plan = PlanView::read(&tables, &settings, members.iter().map(node).collect(), clock::now())?;
+        if !plan.has_other_collector(NodeId(member.id)) {
+            return Err(refusal(
+                "no other node is working, so no printer would be read: resume or start another one first",
+            ));
+        }
+        if plan.has_unit_only_for(NodeId(member.id)) {
+            return Err(refusal(
+                "no other working node can take over all its networks, so some printers would not be read: only the \
+                 site's admin can drain it",
+            ));
+        }
+    }
+    Ok(UpdateMember { id: member.id, draining: Some(job.drain), by, ..UpdateMember::default() })
+}
