@@ -210,6 +210,9 @@ def work_on_alerts(admin):
 def record_equipment(admin):
     """Sets a device's managed flag and equipment ID in each way, and leaves it managed."""
     device = admin.call("PATCH /sites/{site}/devices/{device}/equipment", 200, {"equipment_id": "EQ-1"})
+    for text in ("New fuser", "Wrong machine"):
+        note = admin.call("POST /sites/{site}/devices/{device}/notes", 201, {"text": text})
+    admin.call("DELETE /sites/{site}/devices/{device}/notes/{note}", 204, note=note["id"])
     selection = {"site": device["site"], "devices": [device["device"]], "managed": False}
     admin.call("POST /equipment/managed", 200, selection)
     sheet = f"serial;managed;equipment id\n{device['serial']};yes;EQ-2\nunknown;no;\n"

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::search::DeviceSearchText;
-use crate::{counted, exact, grouped};
+use crate::{counted, date, grouped};
 
 /// A JSON object that templates query by path (`counters.total`). A missing value is an empty string.
 #[derive(Clone, Debug, Default)]
@@ -39,20 +39,33 @@ const COUNTER_LABELS: [(&str, &str); 11] = [
     ("large_color", "Large format, colour"),
 ];
 
-/// Keys and labels of a device's other attributes, except times.
-const FACT_LABELS: [(&str, &str); 11] = [
+/// Keys and labels of a device's other attributes, except times and the serial number.
+const FACT_LABELS: [(&str, &str); 9] = [
     ("addresses", "Address"),
-    ("serial", "Serial"),
-    ("mac", "MAC"),
+    ("mac", "MAC address"),
     ("name", "Name"),
     ("location", "Location"),
-    ("asset", "Asset"),
+    ("asset", "Asset number"),
     ("firmware", "Firmware"),
     ("zone", "Zone"),
     ("via", "Read with"),
-    ("hops", "Hops"),
-    ("id", "Id"),
+    ("hops", "Network hops"),
 ];
+
+/// Protocols as people write them.
+fn protocol_names(via: &str) -> String {
+    via.to_uppercase().replace("SNMPV", "SNMPv").replace("v2C", "v2c")
+}
+
+/// A key of `sources` in words: `counters.mono` is `Monochrome`.
+fn field_label(field: &str) -> String {
+    let key = field.trim_start_matches("counters.");
+    if let Some((_, label)) = COUNTER_LABELS.iter().chain(&FACT_LABELS).find(|(known, _)| *known == key) {
+        return (*label).to_owned();
+    }
+    let words = key.replace(['.', '_'], " ");
+    words.chars().take(1).flat_map(char::to_uppercase).chain(words.chars().skip(1)).collect()
+}
 
 impl JsonRow {
     /// What the API would say of it.
@@ -107,9 +120,9 @@ impl JsonRow {
         amounts.filter_map(|(unit, amount)| Some((grouped(&amount.as_u64()?), unit.clone()))).collect()
     }
 
-    /// A time to the second.
+    /// A time in the page's zone.
     pub fn clock(&self, path: &str) -> String {
-        exact(&self.text(path)).trim_end_matches(" UTC").to_owned()
+        date::time(&self.text(path), &date::page_zone())
     }
 
     /// True only where it says so.
@@ -146,6 +159,13 @@ impl JsonRow {
         };
         let known = [names, self.text("address"), self.text("id")];
         known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+    }
+
+    /// Of a device: its title for a page, which shows no id.
+    pub fn heading(&self) -> String {
+        let known = [self.title(), self.text("serial")];
+        let name = known.into_iter().find(|name| !name.is_empty() && *name != self.text("id"));
+        name.unwrap_or_else(|| "Unknown model".to_owned())
     }
 
     /// Of a device: the text in which [`crate::search::matches`] looks.
@@ -198,14 +218,24 @@ impl JsonRow {
 
     /// Of a device: what else is known of it.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
-        let known = FACT_LABELS.iter().map(|(key, name)| (*name, self.text(key)));
+        let known = FACT_LABELS.iter().map(|(key, name)| match *key {
+            "via" => (*name, protocol_names(&self.text(key))),
+            _ => (*name, self.text(key)),
+        });
         known.filter(|(_, value)| !value.is_empty() && value != ANY_ZONE).collect()
     }
 
     /// Of a device: each field and where its value came from.
     pub fn sources(&self) -> Vec<(String, String)> {
         let sources = self.value("sources").and_then(Value::as_object).into_iter().flatten();
-        sources.map(|(field, from)| (field.clone(), from.as_str().unwrap_or_default().to_owned())).collect()
+        sources
+            .map(|(field, from)| (field_label(field), from.as_str().unwrap_or_default().to_owned()))
+            .collect()
+    }
+
+    /// Of a value that was reported but not used: its field in words.
+    pub fn field(&self) -> String {
+        field_label(&self.text("field"))
     }
 
     fn source(&self, field: &str) -> String {
@@ -269,7 +299,8 @@ mod tests {
             "sources": {"counters.total": "1.3.6"}, "via": ["snmpv2c", "http"]}));
         let (value, source) = ("12\u{202f}345".to_owned(), "from 1.3.6".to_owned());
         assert_eq!(device.meters(), [MeterView { name: "Total", value, used: String::new(), source }]);
-        assert_eq!(device.facts(), [("Read with", "snmpv2c, http".to_owned())]);
+        assert_eq!(device.facts(), [("Read with", "SNMPv2c, HTTP".to_owned())]);
+        assert_eq!(device.sources(), [("Total".to_owned(), "1.3.6".to_owned())]);
         assert!(!device.known("mac") && !device.is("late") && device.list("supplies").is_empty());
         assert_eq!(device.number("counters.mono"), "");
     }
@@ -298,6 +329,7 @@ mod tests {
         assert_eq!(title(json!({"vendor": "OKI"})), "OKI");
         assert_eq!(title(json!({"id": "d1", "address": "10.0.0.9"})), "10.0.0.9");
         assert_eq!(title(json!({"id": "d1"})), "d1");
+        assert_eq!(JsonRow(json!({"id": "d1"})).heading(), "Unknown model");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What follows readings that move between the devices of one site: billed usage, typed meters, adjustments and the machine.
+//! What follows readings that move between the devices of one site: billed usage, typed meters, adjustments, notes and the machine.
 //! A manual device is merged in the same way into the device that reports its serial number.
 
 use prost::Message as _;
@@ -168,6 +168,7 @@ async fn hand_over(
         "DELETE FROM typed_meters WHERE site = $1 AND device = $2
              AND day IN (SELECT k.day FROM typed_meters k WHERE k.site = $1 AND k.device = $3)",
         "UPDATE typed_meters SET device = $3 WHERE site = $1 AND device = $2",
+        "UPDATE service_notes SET device = $3 WHERE site = $1 AND device = $2",
         "UPDATE adjustments SET device = $3 WHERE site = $1 AND device = $2",
     ] {
         sqlx::query(statement).bind(site).bind(from).bind(to).execute(&mut **tx).await?;

@@ -24,6 +24,7 @@ mod jobs;
 mod jobs_api;
 mod list;
 mod live;
+mod machine;
 mod manage;
 mod metrics;
 mod pages;

@@ -96,6 +96,7 @@ fn route_table() -> RouteTable {
         .merge(delivery::routes())
         .merge(exports::routes())
         .merge(site::routes())
+        .merge(super::machine::routes())
         .merge(recovery::routes())
         .merge(super::releases::routes())
         .merge(billing::routes())

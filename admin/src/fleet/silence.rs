@@ -42,8 +42,8 @@ fn device_cause(device: &DeviceLine, site: &SiteLine) -> Option<String> {
         ),
         _ if !device.silent => return None,
         _ if site.nodes_down() > 0 => format!(
-            "Its site has {} offline, and the others may not reach this device. Check the site's nodes.",
-            quire_web::counted(&site.nodes_down(), "node")
+            "Its site has {} offline, and the others may not reach this device. Check the site's collectors.",
+            quire_web::counted(&site.nodes_down(), "collector")
         ),
         _ if site.pending.is_some_and(|pending| pending > site.devices) => {
             "Its site has many readings that are not yet uploaded. Newer ones may be among them.".to_owned()

@@ -217,6 +217,7 @@ impl Forgetting<'_> {
             .by_id("SELECT id, zone, unit, address, reading FROM devices WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3")
             .await?;
         let last = rows.last().map(|row| after_id(&row.0));
+        self.service_notes(last.as_ref()).await?;
         for (id, zone, unit, address, reading) in rows {
             let Some(row) = self.masked_row(unit, address, reading) else { continue };
             let reading = convert::decode(&row.reading).unwrap_or_default();
@@ -235,6 +236,21 @@ impl Forgetting<'_> {
             update.bind(row.reading.to_vec()).bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
         Ok(last)
+    }
+
+    /// The notes of the devices from the cursor up to `last`, manual ones included.
+    async fn service_notes(&mut self, last: Option<&ForgetCursor>) -> Result<(), sqlx::Error> {
+        let rows = sqlx::query_as::<_, (i64, String, String)>(
+            "SELECT key, device, note FROM service_notes WHERE site = $1 AND device > $2 AND ($3 = '' OR device <= $3)",
+        );
+        let rows =
+            rows.bind(self.site).bind(self.after.id.clone()).bind(last.map_or("", |last| last.id.as_str()));
+        for (key, device, note) in rows.fetch_all(&mut **self.tx).await? {
+            let note = self.values_of(&device).await?.redact(&note);
+            let update = sqlx::query("UPDATE service_notes SET note = $1 WHERE key = $2");
+            update.bind(note).bind(key).execute(&mut **self.tx).await?;
+        }
+        Ok(())
     }
 
     /// A reading with its unit and address after masking; `None` if that changes nothing.

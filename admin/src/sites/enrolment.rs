@@ -41,7 +41,7 @@ macro_rules! replaced {
 
 /// Carries a cluster's device data over to its new registration `$1`; otherwise devices that are switched off
 /// would be missing. Node removals are not carried over: an unauthorised node may have reported them.
-const CARRY_OVER_SQL: [&str; 22] = [
+const CARRY_OVER_SQL: [&str; 23] = [
     concat!(
         "INSERT INTO devices (site, id, zone, unit, address, octets, node, vendor, model, serial, name, location, asset,
                               status, total, lowest, search, first_seen_ms, metered_at_ms, expired_at_ms, tally, reading,
@@ -67,12 +67,13 @@ const CARRY_OVER_SQL: [&str; 22] = [
     ),
     concat!("UPDATE month_ends SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE machine_sources SET site = $1 WHERE site = ", former!()),
-concat!("UPDATE contract_terms SET site = $1 WHERE site = ", former!()),
-concat!("UPDATE adjustments SET site = $1 WHERE site = ", former!()),
-concat!(
+    concat!("UPDATE contract_terms SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE service_notes SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE adjustments SET site = $1 WHERE site = ", former!()),
+    concat!(
         "INSERT INTO site_moves (site, until_ms, customer, entered_ms, rescheduled_ms)
          SELECT $1, until_ms, customer, entered_ms, rescheduled_ms FROM site_moves WHERE site = coalesce(", former!(), ", ", replaced!(), ") ON CONFLICT DO NOTHING"),
-concat!("UPDATE billed SET site = $1 WHERE site = ", former!()),
+    concat!("UPDATE billed SET site = $1 WHERE site = ", former!()),
     concat!("UPDATE typed_meters SET site = $1 WHERE site = ", former!()),
     // A serial number that was added again before the enrolment stays with the new manual device.
     concat!(
@@ -125,7 +126,15 @@ async fn carry_manual_devices(tx: &mut Transaction<'_, Any>, site: i64) -> Resul
     if sqlx::query(devices).bind(site).execute(&mut **tx).await?.rows_affected() == 0 {
         return Ok(());
     }
-    for table in ["equipment", "billed", "typed_meters", "machine_sources", "contract_terms", "adjustments"] {
+    for table in [
+        "equipment",
+        "billed",
+        "typed_meters",
+        "machine_sources",
+        "contract_terms",
+        "adjustments",
+        "service_notes",
+    ] {
         let update = format!(
             "UPDATE {table} SET site = $1 WHERE device IN (SELECT id FROM manual_devices WHERE site = $1) AND site = {}",
             replaced!()

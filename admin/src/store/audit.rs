@@ -138,6 +138,8 @@ const ACTION_LABELS: &[(&str, &str)] = &[
     ("billing.adjust", "Adjusted a bill"),
     ("machine.import", "Imported machines"),
     ("machine.change", "Changed a machine"),
+    ("machine.note", "Added a service note"),
+    ("machine.remove-note", "Removed a service note"),
     ("customer.contract", "Changed the end of a contract"),
     ("customer.archive", "Archived a customer"),
     ("meter.type", "Typed in meters"),

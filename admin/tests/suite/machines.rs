@@ -1,5 +1,6 @@
 //! Tests of machines across sites and collectors, of dated changes, and of their pages.
 
+mod notes;
 mod opening;
 
 use quire_admin::billing::adjustments::{NewAdjustment, adjust};
@@ -164,7 +165,7 @@ async fn a_move_and_a_swap_divide_the_pages_at_their_meters() {
     assert_eq!(world.month("2023-12").await, "Default acme D 150, Bolt paris D 270, Bolt paris N 40");
     assert_eq!(world.month("2024-01").await, "Bolt paris N 0");
     let refused = change_machine(&world.store, &swap, at("2024-01-06")).await.unwrap_err();
-    assert!(refused.to_string().contains("closed before 1 January 2024"), "{refused}");
+    assert!(refused.to_string().contains("closed before 1 Jan 2024"), "{refused}");
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ mod names;
 mod privacy;
 mod releases;
 mod scope;
+mod search;
 mod settings_pages;
 mod site_jobs;
 mod site_pages;

@@ -165,6 +165,10 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
 
     let note = "UPDATE alerts SET notes = '2024-01-02T08:00:00Z\tann\tGo to Lindenstrasse 14\n'";
     database::execute(dir.path(), note).await;
+    let service_notes = "INSERT INTO service_notes (id, site, device, day, author, note)
+        SELECT 'a', key, 'd0', '2024-01-02', 'ann', 'Taken to Lindenstrasse 14' FROM sites
+        UNION ALL SELECT 'b', key, 'manual-1', '2024-01-02', 'ann', 'Set to 10.44.7.30' FROM sites";
+    database::execute(dir.path(), service_notes).await;
 
     // The server that is told of the mask stops before it forgets anything.
     open(&site, ALL, "2024-01-07").await;

@@ -24,6 +24,7 @@ const PAGES: &[&str] = &[
     "/exports",
     "/exports/usage",
     "/exports/meters",
+    "/search",
     "/devices",
     "/sites/{site}/devices/{device}",
     "/sites/{site}/devices/{device}/machine",

@@ -1,7 +1,7 @@
-//! The pages of machines: their list, one machine with its placements, and the forms that change it.
+//! The pages of machines: their list, the Contract tab of one, and the forms that change it.
 
 use askama::Template;
-use axum::extract::Path;
+use axum::extract::{Path, Query};
 use quire_proto::id::Millis;
 
 use crate::billing::adjustments::{NewAdjustment, adjust};
@@ -10,19 +10,21 @@ use crate::billing::effect::BillEffect;
 use crate::billing::machine::list::{
     MachineEvent, MachineLine, SourceLine, machine_events, machine_sources, machines,
 };
-use crate::billing::manual_devices::is_manual;
 use crate::billing::pages::BillingMeters;
 use crate::billing::typed_meters::{MeteredDevice, latest_meters, metered_device};
 use crate::billing::usage::CounterSnapshot;
 use crate::clock;
 use crate::console::billing::{MANAGED, count_text, local_time, machine_href, meter_fields};
 use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
+use crate::console::equipment::{EquipmentForm, equipment_form};
+use crate::console::job_view::FollowedJob;
 use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::machine::{MachineHeader, MachineTab};
 use crate::console::pages::{FormResult, render};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::MACHINE_COLUMNS;
 use crate::model::choice::parse_choice;
-use crate::model::href::{device_href, percent_encode};
+use crate::model::href::percent_encode;
 use crate::model::{ActionError, period, units};
 use crate::store::AdminStore;
 
@@ -46,6 +48,7 @@ pub(super) fn routes() -> RouteTable {
 #[derive(Template)]
 #[template(path = "billing/machines.html")]
 struct MachinesPage {
+    customers: Vec<(String, String)>,
     frame: PageFrame,
     table: TableView<MachineLine>,
 }
@@ -55,7 +58,11 @@ async fn list(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let lines = machines(&list.scope).await?;
     // The query has filtered them.
     list.scope.managed = None;
-    let page = MachinesPage { frame: caller.frame(), table: TableView::new(lines, &list, COLUMNS).await? };
+    let page = MachinesPage {
+        customers: super::customer_choices(&caller.store).await?,
+        frame: caller.frame(),
+        table: TableView::new(lines, &list, COLUMNS).await?,
+    };
     page.table.export("machines", MACHINE_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
@@ -64,8 +71,9 @@ async fn list(caller: AdminCaller, mut list: ListRequest) -> FormResult {
 struct MachinePage {
     frame: PageFrame,
     device: MeteredDevice,
-    /// Of the device.
-    href: String,
+    machine: MachineHeader,
+    /// `None` for a device of a replaced collector.
+    equipment: Option<EquipmentForm>,
     source: SourceLine,
     /// Where it is billed, if that is another device in scope.
     holder: Option<SourceLine>,
@@ -76,7 +84,11 @@ struct MachinePage {
     month: String,
 }
 
-async fn show(caller: AdminCaller, Path((site, id)): Path<(String, String)>) -> FormResult {
+async fn show(
+    caller: AdminCaller,
+    Path((site, id)): Path<(String, String)>,
+    Query(followed): Query<FollowedJob>,
+) -> FormResult {
     let store = &caller.store;
     let device = metered_device(store, &site, &id).await?;
     let mut sources = machine_sources(store, device.site.key, &device.id).await.map_err(ActionError::from)?;
@@ -90,7 +102,11 @@ async fn show(caller: AdminCaller, Path((site, id)): Path<(String, String)>) -> 
     let source = sources.remove(own.ok_or_else(gone)?);
     render(&MachinePage {
         frame: caller.frame(),
-        href: device_href(&device.site.name, &device.id),
+        machine: MachineHeader::load(&caller, &device, MachineTab::Contract, &followed).await?,
+        equipment: match equipment_form(store, &site, &device.id, caller.can_operate()).await {
+            Err(ActionError::NotFound(_)) => None,
+            form => Some(form?),
+        },
         holder: sources.into_iter().find(SourceLine::is_holder),
         meters: source.billing_meters.map_or(device.site.payer.meters, BillingMeters::from),
         latest: latest_meters(store, &device).await?,

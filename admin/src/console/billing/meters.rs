@@ -7,7 +7,7 @@ use quire_web::Notice;
 use serde::Deserialize;
 
 use crate::billing::manual_devices::{
-    ManualDeviceLine, NewManualDevice, add_manual_device, is_manual, manual_devices, remove_manual_device,
+    ManualDeviceLine, NewManualDevice, add_manual_device, manual_devices, remove_manual_device,
 };
 use crate::billing::typed_meters::{
     MeteredDevice, NewTypedMeter, TypedMeterLine, default_meter_day, latest_meters, metered_device,
@@ -15,9 +15,10 @@ use crate::billing::typed_meters::{
 };
 use crate::billing::usage::CounterSnapshot;
 use crate::clock;
-use crate::console::billing::{count_text, day_text, given, local_time, machine_href, meters_href, own_href};
-use crate::console::job_view::return_href;
+use crate::console::billing::{count_text, day_text, given, local_time, meters_href};
+use crate::console::job_view::{FollowedJob, return_href};
 use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::machine::{MachineHeader, MachineTab};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::list::columns::{MANUAL_DEVICE_COLUMNS, TYPED_METER_COLUMNS};
@@ -53,19 +54,25 @@ pub(super) fn routes() -> RouteTable {
 #[derive(Template)]
 #[template(path = "billing/meters.html")]
 struct TypedMetersPage {
+    customers: Vec<(String, String)>,
     frame: PageFrame,
     table: TableView<TypedMeterLine>,
 }
 
 async fn list_meters(caller: AdminCaller, list: ListRequest) -> FormResult {
     let table = TableView::new(typed_meters(list.store(), None, None).await?, &list, METER_HEADS).await?;
-    let page = TypedMetersPage { frame: caller.frame(), table };
+    let page = TypedMetersPage {
+        customers: super::customer_choices(&caller.store).await?,
+        frame: caller.frame(),
+        table,
+    };
     page.table.export("typed-meters", TYPED_METER_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
 #[derive(Template)]
 #[template(path = "billing/devices.html")]
 struct ManualDevicesPage {
+    customers: Vec<(String, String)>,
     frame: PageFrame,
     table: TableView<ManualDeviceLine>,
     sites: Vec<(String, String)>,
@@ -78,6 +85,7 @@ async fn devices_page(caller: &AdminCaller, list: &ListRequest) -> Result<Manual
     let sites = caller.store.sites(clock::now()).await?.into_iter().filter(|site| site.state != "revoked");
     let sites = sites.map(|site| (site.name.clone(), format!("{} ({})", site.name, site.customer))).collect();
     Ok(ManualDevicesPage {
+        customers: super::customer_choices(&caller.store).await?,
         frame: caller.frame(),
         table,
         sites,
@@ -126,6 +134,7 @@ struct MeterForm {
 #[template(path = "billing/meter_form.html")]
 struct MeterFormPage {
     frame: PageFrame,
+    machine: MachineHeader,
     zone: TimeZone,
     device: MeteredDevice,
     href: String,
@@ -141,11 +150,13 @@ async fn form_page(
     caller: &AdminCaller,
     (site, device): &(String, String),
     typed: MeterForm,
+    followed: &FollowedJob,
 ) -> Result<MeterFormPage, PageError> {
     let store = &caller.store;
     let device = metered_device(store, site, device).await?;
     Ok(MeterFormPage {
         frame: caller.frame(),
+        machine: MachineHeader::load(caller, &device, MachineTab::Meters, followed).await?,
         zone: device.site.zone().clone(),
         href: meters_href(&device.site.name, &device.id),
         latest: latest_meters(store, &device).await?,
@@ -161,8 +172,10 @@ async fn show(
     caller: AdminCaller,
     Path(names): Path<(String, String)>,
     Query(asked): Query<MeterForm>,
+    Query(followed): Query<FollowedJob>,
 ) -> FormResult {
-    let mut page = form_page(&caller, &names, MeterForm { back: asked.back, ..MeterForm::default() }).await?;
+    let mut page =
+        form_page(&caller, &names, MeterForm { back: asked.back, ..MeterForm::default() }, &followed).await?;
     let form = &mut page.typed;
     form.date = default_meter_day(&page.device.site, clock::now()).to_string();
     if let Some(line) = page.meters.iter().find(|line| line.date == asked.date) {
@@ -207,7 +220,7 @@ async fn save(
         }
         Err(error) => {
             let is_doubted = matches!(error, ActionError::Conflict(_));
-            let page = form_page(&caller, &names, typed).await?;
+            let page = form_page(&caller, &names, typed, &FollowedJob::default()).await?;
             render_again(error, |problem| MeterFormPage { problem, is_doubted, ..page })
         }
     }

@@ -1,11 +1,13 @@
 //! The charts and the events of a device's page.
 
 use askama::Template;
+use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
-use quire_web::{Chart, ChartColumn, TimeAxis, grouped};
+use quire_web::{Chart, ChartColumn, TimeAxis, date, grouped};
 
 use crate::console;
+use crate::console::machine::MachineTab;
 use crate::fleet::history::{DeviceHistory, HISTORY_PERIODS, LevelHistory, PagesUsed};
 use crate::model::period::local_time;
 
@@ -29,13 +31,16 @@ struct LevelChart {
     chart: Chart,
 }
 
-/// A device's history as the cards of its page.
+/// A device's history as the card of one tab: its pages, its supply levels or its events.
 #[derive(Template)]
 #[template(path = "fleet/charts.html")]
 pub(crate) struct DeviceCharts {
     pub(crate) history: DeviceHistory,
     pub(crate) zone: TimeZone,
     pub(crate) days: i32,
+    pub(in crate::console) tab: MachineTab,
+    /// Of that tab.
+    pub(crate) href: String,
 }
 
 fn amounts(used: &PagesUsed) -> [u64; 3] {
@@ -44,15 +49,20 @@ fn amounts(used: &PagesUsed) -> [u64; 3] {
 }
 
 /// `None` if the device was never read in that time. The formats are those of the axis and of a bar's title.
-fn pages_chart(title: String, all: &[PagesUsed], [short, long]: [&str; 2]) -> Option<PagesChart> {
+fn pages_chart(
+    title: String,
+    all: &[PagesUsed],
+    short: fn(Date) -> String,
+    long: fn(Date) -> String,
+) -> Option<PagesChart> {
     all.iter().find(|used| used.total.is_some())?;
     let column = |used: &PagesUsed| {
         let parts = PARTS.iter().zip(amounts(used)).filter(|(_, pages)| *pages > 0);
         let named = parts.clone().map(|((_, label), pages)| format!(", {label} {}", grouped(&pages)));
         let total = used.total.map_or_else(|| "not read".to_owned(), |total| grouped(&total));
         ChartColumn {
-            label: used.first_day.strftime(short).to_string(),
-            title: format!("{}: {total}{}", used.first_day.strftime(long), named.collect::<String>()),
+            label: short(used.first_day),
+            title: format!("{}: {total}{}", long(used.first_day), named.collect::<String>()),
             parts: parts.map(|((class, _), pages)| (*class, pages)).collect(),
         }
     };
@@ -74,10 +84,10 @@ impl DeviceCharts {
     fn pages(&self) -> Vec<PagesChart> {
         let unit = console::sentence(self.history.unit.as_deref().unwrap_or("pages"));
         let title = |each: &str| format!("{} a {each}", unit.trim_end_matches('.'));
-        let day = if self.days > 180 { "%b %Y" } else { "%-d %b" };
-        let days = pages_chart(title("day"), &self.history.days, [day, "%a %-d %b %Y"]);
+        let day = if self.days > 180 { date::month } else { date::day_and_month };
+        let days = pages_chart(title("day"), &self.history.days, day, date::civil);
         days.into_iter()
-            .chain(pages_chart(title("month"), &self.history.months, ["%b ’%y", "%B %Y"]))
+            .chain(pages_chart(title("month"), &self.history.months, date::month, date::month))
             .collect()
     }
 

@@ -1,4 +1,4 @@
-//! The page of one device, and the form for its name, location and asset number.
+//! The tabs of a machine's page with what its collector reports, and the form for its name, location and asset number.
 
 use askama::Template;
 use axum::extract::{Form, Path, Query};
@@ -8,17 +8,17 @@ use quire_proto::id::Millis;
 use quire_web::{Chart, JsonRow, Notice};
 use serde::Deserialize;
 
+use crate::billing::manual_devices::is_manual;
 use crate::console::alerts::list::device_alerts;
-use crate::console::equipment::equipment_form;
 use crate::console::fleet::charts::DeviceCharts;
 use crate::console::job_view::{self, FollowedJob, JobView, with_job};
+use crate::console::machine::{MachineHeader, MachineTab};
 use crate::console::pages::find_device;
 use crate::console::site::{SiteHeader, SiteResult, actions, render};
 use crate::console::supplies::cells::supplies_panel;
 use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::database::fold_case;
 use crate::fleet::history::{device_history, period_days};
-use crate::fleet::silence::why_silent;
 use crate::jobs::{DeviceEdit, JobFilter, JobKind, recent_jobs};
 use crate::list::{ListPage, SUMMARY_ROWS};
 use crate::model::DeviceLine;
@@ -56,34 +56,64 @@ pub(super) async fn load(
 #[template(path = "site/device.html")]
 struct DevicePage {
     frame: PageFrame,
-    head: SiteHeader,
+    machine: MachineHeader,
     now: Millis,
-    id: String,
-    device: JsonRow,
+    /// The rendered cards of other parts of the Web Admin.
+    cards: Vec<String>,
     readings: Vec<JsonRow>,
     /// Of the total in `readings`, while the history has too few days for its own charts.
     chart: Option<Chart>,
-    charts: DeviceCharts,
-    why_silent: Option<String>,
-    /// The rendered cards of other parts of the Web Admin.
-    alerts: String,
-    supplies: String,
-    equipment: String,
     jobs: Vec<JobView>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct ChosenPeriod {
+pub(super) struct ChosenView {
+    tab: Option<String>,
     period: Option<String>,
 }
 
+impl ChosenView {
+    fn tab(&self) -> MachineTab {
+        match (self.tab.as_deref(), &self.period) {
+            (Some("supplies"), _) => MachineTab::Supplies,
+            (Some("activity"), _) => MachineTab::Activity,
+            (Some("history"), _) | (None, Some(_)) => MachineTab::History,
+            _ => MachineTab::Overview,
+        }
+    }
+}
+
 impl DevicePage {
-    /// Why buttons of the page are disabled.
-    fn refusals(&self) -> Vec<String> {
-        let mut all: Vec<String> =
-            ["read", "device", "identity"].iter().filter_map(|kind| self.head.why_not(kind)).collect();
-        all.dedup();
-        all
+    /// Loads the content of a tab that shows the last `days` days.
+    async fn load_tab(
+        &mut self,
+        caller: &AdminCaller,
+        device: &DeviceLine,
+        days: i32,
+    ) -> Result<(), PageError> {
+        let (store, site, id) = (&caller.store, device.site.as_str(), device.id.as_str());
+        let (now, tab, zone) = (self.now, self.machine.tab, store.zone());
+        let supplies = supplies_panel(store, site, id, caller.can_operate(), now).await?;
+        let history = device_history(store, device, days, &supplies.cartridges, now).await?;
+        match tab {
+            MachineTab::Supplies => self.cards.push(supplies.render()?),
+            MachineTab::Activity => {
+                self.cards.push(device_alerts(store, site, id, now).await?.render()?);
+                let of_device = JobFilter { device: Some(id.to_owned()), ..JobFilter::default() };
+                let scope = ListScope::new(store, Some(site));
+                let jobs = recent_jobs(&scope, &of_device, ListPage::first(SUMMARY_ROWS)).await?;
+                self.jobs = job_view::views(caller, jobs).await?;
+            }
+            _ => {
+                self.readings =
+                    store.history(site, id, MAX_HISTORY_ROWS).await?.iter().map(JsonRow::of).collect();
+                let days_read = history.days.iter().filter(|day| day.total.is_some()).count();
+                self.chart = Chart::from_readings(&self.readings).filter(|_| days_read < 2);
+            }
+        }
+        let href = self.machine.head.back.clone();
+        self.cards.push(DeviceCharts { history, zone, days, tab, href }.render()?);
+        Ok(())
     }
 }
 
@@ -91,41 +121,29 @@ pub(super) async fn show(
     caller: AdminCaller,
     Path((site, id)): Path<(String, String)>,
     Query(followed): Query<FollowedJob>,
-    Query(chosen): Query<ChosenPeriod>,
+    Query(chosen): Query<ChosenView>,
 ) -> SiteResult {
-    let (head, device) = load(&caller, (&site, &id), &followed).await?;
-    if device.id != id || fold_case(&site) != head.site.folded {
-        return Ok(Redirect::to(&with_job(&head.back, &followed.job)).into_response());
+    if is_manual(&id) {
+        return Ok(Redirect::to(&MachineTab::Meters.href(&site, &id)).into_response());
     }
-    let history = caller.store.history(&head.site.name, &device.id, MAX_HISTORY_ROWS).await?;
-    let readings: Vec<JsonRow> = history.iter().map(JsonRow::of).collect();
-    let of_device = JobFilter { device: Some(device.id.clone()), ..JobFilter::default() };
-    let scope = ListScope::new(&caller.store, Some(&head.site.name));
-    let jobs =
-        job_view::views(&caller, recent_jobs(&scope, &of_device, ListPage::first(SUMMARY_ROWS)).await?)
-            .await?;
-    let (store, site, now) = (&caller.store, head.site.name.as_str(), head.now);
-    let supplies = supplies_panel(store, site, &id, caller.can_operate(), now).await?;
-    let days = period_days(chosen.period.as_deref())?;
-    let history = device_history(store, &device, days, &supplies.cartridges, now).await?;
-    let days_read = history.days.iter().filter(|day| day.total.is_some()).count();
-    let alerts = device_alerts(store, site, &id, now).await?.render()?;
-    let equipment = equipment_form(store, site, &id, caller.can_operate()).await?.render()?;
-    render(&DevicePage {
+    let (head, device) = load(&caller, (&site, &id), &followed).await?;
+    let machine = MachineHeader::reported(&caller, head, &device, chosen.tab()).await?;
+    if device.id != id || fold_case(&site) != machine.head.site.folded {
+        return Ok(Redirect::to(&with_job(&machine.head.back, &followed.job)).into_response());
+    }
+    let mut page = DevicePage {
         frame: caller.frame(),
-        now,
-        why_silent: why_silent(&device, &head.site, &store.zone()),
-        charts: DeviceCharts { history, zone: store.zone(), days },
-        alerts,
-        supplies: supplies.render()?,
-        equipment,
-        head,
-        device: JsonRow::of(&device),
-        id: device.id,
-        chart: Chart::from_readings(&readings).filter(|_| days_read < 2),
-        readings,
-        jobs,
-    })
+        now: machine.head.now,
+        machine,
+        cards: Vec::new(),
+        readings: Vec::new(),
+        chart: None,
+        jobs: Vec::new(),
+    };
+    if page.machine.tab != MachineTab::Overview {
+        page.load_tab(&caller, &device, period_days(chosen.period.as_deref())?).await?;
+    }
+    render(&page)
 }
 
 /// The typed values, and those that the form showed. Only changed values are sent: the others may come from the

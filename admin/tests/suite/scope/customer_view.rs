@@ -35,7 +35,12 @@ async fn a_customers_viewer_keeps_the_api_and_sees_no_staff_and_none_of_their_pa
     let (mut masked, mut links) = (0, BTreeSet::new());
     for probe in PROBES.iter().filter(|probe| probe.reads() && probe.access == RouteAccess::Viewer) {
         let (full, seen) = (probe.send(&staff, &world.ours).await, probe.send(&viewer, &world.ours).await);
-        assert!(!seen.text.contains(STAFF), "{}: {}", probe.line, seen.text);
+        assert!(
+            !seen.text.contains(STAFF) && !seen.text.contains("New ours fuser"),
+            "{}: {}",
+            probe.line,
+            seen.text
+        );
         if probe.line.starts_with("GET /api/") {
             assert_eq!(seen.status, full.status, "{}", probe.line);
             masked += usize::from(full.text.contains(STAFF));

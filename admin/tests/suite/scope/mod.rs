@@ -3,6 +3,7 @@
 
 mod customer_view;
 mod probes;
+mod wording;
 mod world;
 
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 //! A line has the lowest access that must be admitted, the method and path as the router has them, and optionally a
 //! query and a body. These placeholders are filled with the names of the caller's customer, of another customer, and
 //! with names that do not exist: `{site}`, `{customer}`, `{device}`, `{job}`, `{alert}`, `{bundle}`, `{email}`, `{session}`,
-//! `{destination}`, `{layout}` and `{token}`. `{own}` is always the caller's site, and `{month}` a month that is final.
+//! `{destination}`, `{layout}`, `{note}` and `{token}`. `{own}` is always the caller's site, and `{month}` a month that is final.
 //!
 //! A body must be valid: a request that names another customer's things has to fail with 404, not with 400. A request
 //! without such names is carried out, so it must change nothing.
@@ -55,6 +55,9 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Public, "POST /welcome/{code}"),
     // Pages and exports that read.
     probe(Viewer, "GET /"),
+    probe(Viewer, "GET /search?q=laser"),
+    probe(Viewer, "GET /search?q=site"),
+    probe(Viewer, "GET /search?q={customer}").filter(),
     probe(Viewer, "GET /sites"),
     probe(Viewer, "GET /sites?format=csv"),
     probe(Viewer, "GET /sites?q={site}").filter(),
@@ -278,6 +281,15 @@ pub(super) const PROBES: &[RouteProbe] = &[
         .body(r#"{"site": "{own}", "device": "ours-device", "kind": "moved", "to_site": "{site}"}"#),
     probe(Operator, "POST /api/v1/billing/adjustments")
         .body(r#"{"site": "{site}", "device": "{device}", "mono": 1, "reason": "Test"}"#),
+    probe(Viewer, "GET /sites/{site}/devices/{device}?tab=supplies"),
+    probe(Viewer, "GET /sites/{site}/devices/{device}?tab=history"),
+    probe(Viewer, "GET /sites/{site}/devices/{device}?tab=activity"),
+    probe(Viewer, "GET /sites/{site}/devices/{device}/notes"),
+    probe(Operator, "POST /sites/{site}/devices/{device}/notes").body("text=Cleaned"),
+    probe(Operator, "POST /sites/{site}/devices/{device}/notes/remove").body("note={note}"),
+    probe(Viewer, "GET /api/v1/sites/{site}/devices/{device}/notes"),
+    probe(Operator, "POST /api/v1/sites/{site}/devices/{device}/notes").body(r#"{"text": "Cleaned"}"#),
+    probe(Operator, "DELETE /api/v1/sites/{site}/devices/{device}/notes/{note}"),
     // Settings.
     probe(Viewer, "GET /settings"),
     probe(Operator, "GET /settings/merge?all=1"),

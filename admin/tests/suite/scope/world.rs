@@ -139,7 +139,10 @@ impl ScopeWorld {
             r#"{{"name": "{word}", "mail": ["{email}"], "customers": ["{customer}"], "sends": "bills"}}"#
         );
         let destination = self.root().expect(201, "POST /api/v1/destinations", &body).await;
+        let notes = format!("POST /api/v1/sites/{site}/devices/{word}-device/notes");
+        let note = self.root().expect(201, &notes, &format!(r#"{{"text": "New {word} fuser"}}"#)).await;
         vec![
+            ("{note}", note["id"].as_str().unwrap().to_owned()),
             ("{layout}", layout["id"].as_str().unwrap().to_owned()),
             ("{destination}", destination["id"].as_str().unwrap().to_owned()),
             ("{site}", site),
