@@ -38,11 +38,11 @@ pub struct BundleLine {
     pub site: String,
     /// Its job's id.
     pub id: String,
-    /// What the file is called.
+    /// The file's name.
     pub name: String,
-    /// How large it is.
+    /// The file's size in bytes.
     pub octets: u64,
-    /// Of the file.
+    /// The file's SHA-256 hash.
     pub sha256: String,
     /// RFC 3339.
     #[schema(format = DateTime)]

@@ -39,13 +39,13 @@ pub struct Reading {
 /// A value that the device reported but that was not chosen, kept so that no reported counter is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct AlternativeValue {
-    /// As in [`Reading::sources`].
+    /// The field's path, such as `counters.total`.
     pub field: String,
-    /// What it said.
+    /// The reported value.
     pub value: u64,
     /// Where it came from.
     pub source: String,
-    /// Why the other one stands.
+    /// Why another value was chosen.
     pub why: String,
 }
 
@@ -79,19 +79,19 @@ pub struct Facts {
 /// Lifetime totals; never deltas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct Counters {
-    /// Everything the marker made.
+    /// Everything printed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<u64>,
-    /// Of these in black only.
+    /// The part of the total in black only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mono: Option<u64>,
-    /// Of these in colour.
+    /// The part of the total in colour.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub color: Option<u64>,
     /// From print jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prints: Option<u64>,
-    /// From the glass.
+    /// Copies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<u64>,
     /// Received faxes put on paper.
@@ -133,7 +133,7 @@ pub struct Supply {
     /// prtMarkerSuppliesDescription.
     #[schema(value_type = String)]
     pub name: SharedStr,
-    /// What it is.
+    /// The kind of supply.
     pub kind: SupplyKind,
     /// `black`, `cyan`, `magenta`, `yellow`...
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -149,10 +149,10 @@ pub struct Supply {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub unit: Option<SharedStr>,
-    /// From level and max, or as the device itself reports it.
+    /// What is left, from level and max or as the device reports it. For a waste box, the free capacity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub percent: Option<u8>,
-    /// In a word.
+    /// The level as a keyword. A full waste box is `empty`; `some` means that an unknown amount is left.
     pub state: SupplyState,
 }
 

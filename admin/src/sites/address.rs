@@ -8,7 +8,7 @@ use crate::jobs::{JobKind, add_job};
 use crate::model::ActionError;
 use crate::store::AdminStore;
 
-/// What became of the announcement to one site.
+/// The result of sending the new address to one site.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AddressJobLine {
     /// The site's name.

@@ -42,7 +42,7 @@ pub(crate) struct ReturnedLine {
     pub(crate) kind: &'static str,
     /// A user's email address, or the id of a token or site.
     pub(crate) id: String,
-    /// For people.
+    /// Its display name.
     pub(crate) name: String,
     /// When it was removed or revoked.
     #[schema(format = DateTime)]
@@ -69,7 +69,7 @@ enum RecoveryAction {
 #[serde(deny_unknown_fields)]
 pub(crate) struct RecoveryDecision {
     action: RecoveryAction,
-    /// Of an unknown site, or of what came back.
+    /// The id of an entry of `unknown_sites` or `came_back`.
     id: Option<String>,
     /// `accept`: another name for the site.
     site: Option<String>,

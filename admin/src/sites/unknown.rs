@@ -41,7 +41,7 @@ struct UnknownRow {
 /// A site that waits to be accepted.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct UnknownSiteLine {
-    /// In its certificates.
+    /// The site's id, as in its certificates.
     pub(crate) id: String,
     /// Its name. Without `customer`, this is only what the site calls itself.
     pub(crate) site: String,
