@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use quire_proto::id::Millis;
 use quire_web::JsonRow;
+use quire_web::settings_form::{EditorMode, outcome_in_words};
 use serde::Deserialize;
 
 use crate::clock;
 use crate::console::pages::find_device;
+use crate::console::site::wording::reword;
 use crate::console::{AdminCaller, PageError, sentence};
 use crate::jobs::{self, JobLine, SiteStatus, site_status};
 use crate::model::href::{device_href, percent_encode};
@@ -78,12 +80,21 @@ pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Ve
     let mut statuses: BTreeMap<String, Option<SiteStatus>> = BTreeMap::new();
     let mut views = Vec::with_capacity(jobs.len());
     for job in jobs {
-        let (mut title, mut href) = (job.title(), None);
+        let (mut names, mut href) = (Vec::new(), None);
         for id in named_devices(&job) {
-            let Some(device) = find_device(caller, &job.site, id).await? else { continue };
-            let name = JsonRow::of(&device).title();
-            title = title.replace(id, &format!("{name} ({})", device.serial.as_deref().unwrap_or(id)));
+            let Some(device) = find_device(caller, &job.site, id).await? else {
+                names
+                    .push(if is_device_id(id) { "an entry that is no longer listed" } else { id }.to_owned());
+                continue;
+            };
+            let row = JsonRow::of(&device);
+            let mark = ["serial", "address"].into_iter().map(|key| row.text(key)).find(|it| !it.is_empty());
+            names.push(format!("{}{}", row.title(), mark.map(|it| format!(" ({it})")).unwrap_or_default()));
             href = Some(device_href(&job.site, id));
+        }
+        let mut title = job.title();
+        if let Some(verb) = title.strip_suffix(&named_devices(&job).join(" and ")) {
+            title = format!("{verb}{}", names.join(" and "));
         }
         if job.is_open() && !statuses.contains_key(&job.site) {
             let status = match caller.store.site_key(&job.site).await? {
@@ -110,6 +121,13 @@ fn named_devices(job: &JobLine) -> Vec<&str> {
     }
 }
 
+/// Whether a text has the form of an id. Serial numbers have no lower-case letters, as a rule.
+fn is_device_id(text: &str) -> bool {
+    text.len() == 13
+        && text.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
+        && text.bytes().any(|byte| byte.is_ascii_lowercase())
+}
+
 /// What an open job waits for, and the time that completes the sentence.
 fn describe_wait(job: &JobLine, status: &SiteStatus, now: Millis) -> (String, String) {
     let check_in = status.next_check_in.as_deref().filter(|_| !status.connected);
@@ -130,7 +148,8 @@ fn describe_wait(job: &JobLine, status: &SiteStatus, now: Millis) -> (String, St
     (text.to_owned(), String::new())
 }
 
-fn describe_result(job: &JobLine) -> String {
+/// The result of a job that has ended.
+pub(super) fn describe_result(job: &JobLine) -> String {
     let detail = job.detail.as_deref().unwrap_or_default();
     if let Some(meters) = job.result.as_ref().filter(|meters| !meters.counters.is_empty()) {
         let meters = JsonRow::of(meters).meters();
@@ -139,6 +158,7 @@ fn describe_result(job: &JobLine) -> String {
         return sentence(&named.join(", "));
     }
     match (job.kind.as_str(), job.state.as_str()) {
+        ("settings", "done") => outcome_in_words(detail, EditorMode::Remote).join("\n"),
         ("bundle", "done") => "The bundle is ready.".to_owned(),
         ("sweep", "done") if detail.ends_with(" 0 units") => "The site has no network to sweep.".to_owned(),
         ("sweep", "done") => "The sweep has started.".to_owned(),
@@ -146,7 +166,10 @@ fn describe_result(job: &JobLine) -> String {
         ("identity", "done") if job.argument.starts_with("merge ") => "They are one device now.".to_owned(),
         ("identity", "done") if job.argument.starts_with("split ") => "It is two devices now.".to_owned(),
         ("identity", "done") if job.argument.starts_with("keep ") => "The case is closed.".to_owned(),
-        _ if detail.is_empty() => String::new(),
-        _ => sentence(detail),
+        ("node", "done") if job.argument.starts_with("drain ") => {
+            "The other collectors take over its networks.".to_owned()
+        }
+        ("node", "done") => "It can read printers again.".to_owned(),
+        _ => reword(detail),
     }
 }

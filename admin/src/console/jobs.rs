@@ -42,12 +42,6 @@ struct JobsPage {
     pager: ListPager,
 }
 
-impl JobsPage {
-    fn is_chosen(&self, state: &str) -> bool {
-        self.address.value("state") == state
-    }
-}
-
 /// The filter of the list of jobs.
 pub(super) fn job_filter(list: &ListRequest) -> Result<JobFilter, ActionError> {
     let filter: JobFilter = list.address.parse()?;

@@ -58,7 +58,8 @@ pub(crate) async fn offered_installers(
     // The URL can come from a request's Host header.
     if !downloads.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_[]".contains(&byte)) {
         return Err(ActionError::Invalid(
-            "the Web Admin's address is not a plain URL: start it with --console-url".to_owned(),
+            "the Web Admin's address is not a plain URL: the server's admin must set the console's URL"
+                .to_owned(),
         ));
     }
     let releases = installable(store, now).await?;

@@ -3,7 +3,11 @@
 use quire_admin::jobs::{JobKind, add_job, jobs};
 use quire_admin::store::ListScope;
 use quire_admin::store::accounts::AdminRole;
+use quire_proto::upstream::{
+    JobResult, JobSupport, ReportedChecks, ReportedFinding, ReportedNode, SiteReport, StatusUpdate, from_site,
+};
 
+use super::site_jobs::{connect, next_job};
 use crate::site::http::ConsoleClient;
 use crate::site::{database, enrolled, entries, now, received};
 
@@ -69,14 +73,70 @@ async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
     }
     assert_has(&get("").await.text, &["<button>Sweep all networks<", "Sweep this network"]);
     let page = get("/devices/d1").await.text;
-    assert_has(&page, &["primary\">Read now<", "<button disabled>Edit<", "does not know “device” jobs"]);
+    assert_has(&page, &["primary\">Read now<", "<button disabled>Edit<", "does not support editing devices"]);
     let edit = format!("{SITE}/devices/d1/edit");
-    assert_has(&press(&client, &edit, "name=hall").await, &["notice bad", "Upgrade all its nodes first."]);
+    assert_has(
+        &press(&client, &edit, "name=hall").await,
+        &["notice bad", "Upgrade all its collectors first."],
+    );
     assert_has(&press(&client, &edit, "name=hall+&shown_name=hall").await, &["Nothing was changed."]);
     assert!(jobs(&ListScope::new(&admin.store, None)).await.unwrap().is_empty());
 
     assert_eq!(get("?q=d1&page=0").await.headers["location"], "/sites/acme-berlin/devices?q=d1&page=0");
     let devices = admin.store.sites(now()).await.unwrap()[0].devices;
     assert_eq!(get("/devices?format=csv").await.text.lines().count() as u64, 1 + devices);
+    admin.stop().await;
+}
+
+#[tokio::test]
+async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = connect(&admin, &cluster, 5).await;
+    let client =
+        ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+    for detail in [
+        "took back 1293: merged devices 0tdhqn95xjare and 27ftvr5f3amt9",
+        "device 0tdhqn95xjare does not answer at 10.1.0.5: check it. Its last reading is of 2026-11-30T23:58:00Z",
+        "something <new> failed: `quire doctor` says why",
+    ] {
+        add_job(&admin.store, 1, &JobKind::Read("0tdhqn95xjare".into()), now()).await.unwrap();
+        let result =
+            JobResult { id: next_job(&mut link).await.id, ok: false, detail: detail.into(), read: None };
+        link.send(5, from_site::What::JobResult(result)).await;
+    }
+    let findings = [
+        ("size", "1 of 1 votes: the loss of one that votes stops the cluster"),
+        ("reach", "10.1.0.2:7440: connection refused"),
+        ("members", "the leader does not hear it (zone default)"),
+        ("later", "the fan is loud; `quire fan` stops it"),
+    ]
+    .map(|(check, what)| ReportedFinding {
+        check: check.into(),
+        about: "n{1}".into(),
+        state: "problem".into(),
+        what: what.into(),
+        fix: "a `--witness` will do".into(),
+    });
+    let report = SiteReport {
+        nodes: vec![
+            ReportedNode { alive: true, draining: true, ..ReportedNode::default() },
+            ReportedNode::default(),
+        ],
+        doctor: Some(ReportedChecks { passed: 3, findings: findings.into() }),
+        ..SiteReport::default()
+    };
+    let jobs = Some(JobSupport { kinds: vec!["read".into()], ..JobSupport::default() });
+    link.send(5, from_site::What::Status(StatusUpdate { jobs, report: Some(report) })).await;
+    assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
+
+    let page = client.send(&format!("GET {SITE}"), "").await.text;
+    assert_has(&page, &["The merge is undone", "last read on 30 Nov 2026, 23:58", "; failed.<"]);
+    assert_has(&page, &["The site has one collector", "The fan is loud.<", "each is drained, offline"]);
+    assert_has(&page, &["<button disabled>Resume<", "does not support draining and resuming collectors"]);
+    assert_eq!(page.matches("Collector n{1} is offline").count(), 1, "{page}");
+    for raw in ["0tdhqn95xjare", "back 1293", "votes", "witness", "leader", "quire doctor", "<new>"] {
+        assert!(!page.contains(raw), "{raw} is in {page}");
+    }
+    assert_has(&client.send(&format!("GET /api/v1{SITE}/report"), "").await.text, &["1 of 1 votes"]);
     admin.stop().await;
 }

@@ -77,10 +77,11 @@ fn a_site_connects_by_its_link_gets_its_networks_and_is_listed_in_a_roll_out() -
     })?;
 
     browser.goto(&format!("{console}/sites"));
+    browser.click("Administration");
     browser.click("Updates");
     browser.inspect("updates-start");
     browser.click("Start roll-out");
-    browser.wait_for_text("Node n1 has not opted in");
+    browser.wait_for_text("Collector n1 does not allow updates");
     browser.click("Pause");
     browser.inspect("updates-paused");
     assert!(cluster.quire_admin(&["release", "remove", VERSION])?.ok().is_err());

@@ -105,12 +105,13 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     cluster.apply(&settings(port, is_isolated))?;
     cluster.enroll(SITE)?;
     log_in(&browser, &cluster, "operator")?;
+    browser.click("Administration");
     browser.click("Jobs");
     browser.wait_for_text("No jobs yet.");
     browser.click("Choose a site");
     browser.inspect("admin-overview");
     browser.click(SITE);
-    browser.within(&cluster.leader()?).wait_for_text("Online, leader");
+    browser.within(&cluster.leader()?).wait_for_text("Online");
     browser.wait_for_text("All devices (4)");
     browser.wait_for_text(" passed");
 
@@ -138,6 +139,7 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     drop(first);
     let _first = printer(port, (5, 1), "KX7730291", 950)?;
     read_while_the_leader_dies(&browser, &mut cluster)?;
+    drain_and_resume(&browser, &cluster)?;
     switch_service_mode(&browser);
     list_jobs(&browser);
     show_limits(&browser, &cluster, &settings(port, is_isolated))?;
@@ -184,7 +186,8 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click("Keep as it is");
     browser.wait_for_text("Nothing to review");
     browser.click("Undo");
-    browser.wait_for_text("Done: Undo");
+    browser.wait_for_text("The devices are listed for review again.");
+    assert_plain_words(browser);
     browser.click("Merge");
     browser.click("Confirm");
     browser.wait_for_text("Done: Merge devices");
@@ -277,7 +280,36 @@ fn read_while_the_leader_dies(browser: &TestBrowser, cluster: &mut TestCluster) 
     assert_eq!(browser.eval("window.isSamePage"), true, "the page was loaded again");
     open_site(browser);
     browser.within(&format!("{leader} {}", cluster.node(&leader)?.listen)).wait_for_text("Offline");
-    browser.wait_for_text("Online, leader");
+    browser.wait_for_text(&format!("Collector {leader} is offline"));
+    assert_plain_words(browser);
+    Ok(())
+}
+
+#[track_caller]
+fn assert_plain_words(browser: &TestBrowser) {
+    let text = browser.text().to_lowercase();
+    for word in
+        ["`", "--", "“quire", "node", "leader", "vote", "cluster", "segment", "took back", "has a finding"]
+    {
+        assert!(!text.contains(word), "{word} is in {text}");
+    }
+}
+
+/// One of the three nodes is dead by now.
+fn drain_and_resume(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+    let leader = cluster.leader()?;
+    let members = cluster.list(&["members"])?;
+    let other = members.iter().find(|member| member["alive"] == true && member["name"] != leader);
+    let other = other.and_then(|member| member["name"].as_str()).context("no second node")?;
+    let row = |name: &str| cluster.node(name).map(|node| format!("{name} {}", node.listen));
+    browser.within(&row(&leader)?).click("Drain");
+    browser.wait_for_text(&format!("Done: Drain collector {leader}."));
+    browser.within(&row(other)?).click("Drain");
+    browser.wait_for_text(&format!("Failed: Drain collector {other}. No other collector is working"));
+    browser.inspect("admin-site-drained");
+    browser.click("Resume");
+    browser.wait_for_text(&format!("Done: Resume collector {leader}."));
+    browser.within(&row(&leader)?).wait_for_text("Online");
     Ok(())
 }
 
@@ -294,9 +326,11 @@ fn switch_service_mode(browser: &TestBrowser) {
 
 fn list_jobs(browser: &TestBrowser) {
     browser.click("Sites");
+    browser.click("Administration");
     browser.click("Jobs");
     browser.wait_for_text("operator@example.com");
     browser.inspect("admin-jobs");
+    assert_plain_words(browser);
     browser.fill("State", "Failed");
     browser.fill("Search jobs", "NOT answer");
     browser.click("Search");
@@ -318,7 +352,7 @@ fn show_limits(browser: &TestBrowser, cluster: &TestCluster, settings: &str) -> 
     ))?;
     browser.wait_for_text("It refuses sweeps, reading a device.");
     browser.wait_for_text("This site does not send locations.");
-    browser.wait_for_text("This site refuses “sweep” jobs.");
+    browser.wait_for_text("This site refuses sweeps.");
     browser.inspect("admin-site-limited");
 
     log_in(browser, cluster, "viewer")?;

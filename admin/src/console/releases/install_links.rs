@@ -96,7 +96,7 @@ fn url_warning(url: &str) -> Option<String> {
     let host = uri.host()?;
     if quire_web::is_loopback_host(host) || !host.contains(['.', ':']) {
         return Some(format!(
-            "Links begin with {url}, which customers cannot reach. Open the Web Admin under its public name, or start it with --console-url."
+            "Links begin with {url}, which customers cannot reach. Open the Web Admin under its public name, or ask the server's admin to set that name."
         ));
     }
     (uri.scheme_str() == Some("http")).then(|| "This console has no HTTPS, so others on the network could change the command that the customer runs. Set up HTTPS first.".to_owned())
@@ -109,10 +109,10 @@ async fn page(
     created: Option<CreatedInstallLink>,
 ) -> FormResult {
     let (store, site, now) = (&caller.store, find_site(caller, name).await?, clock::now());
-    let no_release = installable(store, now).await?.is_empty().then(|| {
-        "There is no release to download yet. The server's admin adds one with “quire-admin release add”."
-            .to_owned()
-    });
+    let no_release = installable(store, now)
+        .await?
+        .is_empty()
+        .then(|| "There is no release to download yet. The server's admin must add one.".to_owned());
     let warnings = [no_release, url_warning(caller.console_url()), public_address(console, caller).warning()];
     let (valid_until, can_mail) =
         (install_link::valid_until(store, site.key, now).await?, has_relay(store).await?);

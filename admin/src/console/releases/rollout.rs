@@ -15,6 +15,7 @@ use crate::console::error::ManageResult;
 use crate::console::list::{CustomerParams, ListRequest, TableColumn, TableView};
 use crate::console::manage::rights::PostedFields;
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
+use crate::console::site::wording::reword;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::list::ListFilter;
 use crate::model::href::{device_href, site_href};
@@ -75,6 +76,20 @@ impl UpdatesPage {
             typed,
             problem: String::new(),
         })
+    }
+
+    /// Why the roll-out stopped. The reason ends with the detail of the site that stopped it.
+    fn reason(&self) -> Option<String> {
+        let reason = self.status.reason.as_deref()?;
+        let mut details = self.status.sites.iter().filter_map(|site| site.detail.as_deref());
+        let parts =
+            details.find_map(|detail| Some((reason.strip_suffix(detail)?.strip_suffix(": ")?, detail)));
+        Some(
+            parts.map_or_else(
+                || sentence(reason),
+                |(what, why)| format!("{} {}", sentence(what), reword(why)),
+            ),
+        )
     }
 
     fn can_act(&self) -> bool {

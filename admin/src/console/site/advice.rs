@@ -102,8 +102,9 @@ fn wording(fault: Option<SiteFault>) -> (&'static str, Option<&'static str>) {
             Some("Please restart the collector's service."),
         ),
         Some(SiteFault::NotCollecting) => (
-            "No machine of the site can read printers. The list of nodes has the reason.",
-            Some("Please check the free disk space on the collector's machine."),
+            "No collector of the site reads printers: each is drained, offline or out of disk space. Resume a drained \
+             one under Collectors.",
+            Some("Please check that every collector's machine is on and has free disk space."),
         ),
         Some(SiteFault::NoNetworks) => (
             "The site has no network to search for printers.",

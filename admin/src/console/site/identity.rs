@@ -11,8 +11,9 @@ use serde::Deserialize;
 use crate::console::job_view::FollowedJob;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::{DeviceOnPage, find_device};
+use crate::console::site::wording::reword;
 use crate::console::site::{SiteHeader, SiteResult, device, render};
-use crate::console::{AdminCaller, PageError, PageFrame, sentence};
+use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::jobs::{DevicePart, device_parts};
 use crate::list::{ListPage, PAGE_ROWS};
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
@@ -21,7 +22,7 @@ use crate::store::device_query::{DeviceOrder, DeviceQuery};
 const DEVICES_SHOWN: usize = 10;
 
 const DECISION_COLUMNS: &[TableColumn] =
-    &[("what", "Decision", ""), ("by", "By", "extra"), ("at", "When", "extra")];
+    &[("what", "Decision", ""), ("by", "By", "extra"), ("at", "When", "extra"), ("", "Actions", "buttons")];
 const DECISION_CSV: &[Column] =
     &[("ID", "id"), ("AT", "at"), ("BY", "by"), ("WHAT", "what"), ("DEVICES", "devices")];
 
@@ -35,13 +36,6 @@ pub(super) struct CasePageQuery {
 struct CaseOnPage {
     line: ReportedDuplicate,
     devices: Vec<DeviceOnPage>,
-}
-
-impl CaseOnPage {
-    /// The site's explanation, without the advice for its command line.
-    fn why(&self) -> String {
-        sentence(self.line.why.split("; `quire ").next().unwrap_or_default())
-    }
 }
 
 #[derive(Template)]
@@ -78,8 +72,13 @@ pub(super) async fn show_duplicates(
     list: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/duplicates", &followed).await?;
-    let (all, decisions) =
+    let (all, mut decisions) =
         head.report().map(|report| (report.duplicates.clone(), report.decisions.clone())).unwrap_or_default();
+    if !list.address.is_csv() {
+        for decision in &mut decisions {
+            decision.what = reword(&decision.what);
+        }
+    }
     let table = TableView::new(decisions, &list, DECISION_COLUMNS).await?;
     if let Some(file) = table.export("decisions", DECISION_CSV)? {
         return Ok(file);

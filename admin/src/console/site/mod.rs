@@ -2,7 +2,7 @@
 //!
 //! `overview` is the site's own page and its networks, `devices` the device list, `device` one device, `identity`
 //! duplicates, merges and splits, and `profiles` uploaded profiles. `actions` turns a button into a job.
-//! `advice` says why readings do not arrive.
+//! `advice` says why readings do not arrive, and `wording` rewords what a site says.
 //!
 //! A button leads back to its page with `?job=ID`. The page shows that job's state, which live refresh keeps current.
 
@@ -13,6 +13,7 @@ mod devices;
 mod identity;
 mod overview;
 mod profiles;
+pub(crate) mod wording;
 
 use askama::Template;
 use axum::response::{Html, IntoResponse as _, Response};

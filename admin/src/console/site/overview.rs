@@ -4,7 +4,7 @@ use askama::Template;
 use axum::extract::{Path, Query, RawQuery};
 use axum::response::{IntoResponse as _, Redirect};
 use quire_coordinator::discovery::routers::MIN_V4_PREFIX_LEN;
-use quire_proto::upstream::{ReportedNetwork, ReportedSweep};
+use quire_proto::upstream::{ReportedNetwork, ReportedNode, ReportedSweep};
 use quire_web::columns::Column;
 use serde::Serialize;
 
@@ -13,9 +13,10 @@ use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::DeviceOnPage;
 use crate::console::site::advice::SiteAdvice;
+use crate::console::site::wording::FindingOnPage;
 use crate::console::site::{SiteHeader, SiteResult, render};
 use crate::console::{AdminCaller, PageFrame};
-use crate::jobs::{JobFilter, recent_jobs};
+use crate::jobs::{JobFilter, job_label, recent_jobs};
 use crate::list::{ListPage, SUMMARY_ROWS};
 use crate::model::href::site_href;
 use crate::store::ListScope;
@@ -41,6 +42,7 @@ const NETWORK_COLUMNS: &[TableColumn] = &[
     ("label", "State", ""),
     ("devices", "Devices", "number extra"),
     ("swept_at", "Last sweep", "extra"),
+    ("", "Actions", "buttons"),
 ];
 const NETWORK_CSV: &[Column] = &[
     ("NETWORK", "network"),
@@ -95,6 +97,17 @@ impl SiteHeader {
         self.report().is_some_and(|report| report.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone))
     }
 
+    /// Whether the site has a second collector that could take a drained one's work.
+    fn has_several_collectors(&self) -> bool {
+        self.report()
+            .is_some_and(|report| report.nodes.iter().filter(|node| node.role != "witness").count() > 1)
+    }
+
+    fn findings(&self) -> Vec<FindingOnPage> {
+        let checks = self.report().and_then(|report| report.doctor.as_ref());
+        checks.map(|checks| FindingOnPage::all(&checks.findings)).unwrap_or_default()
+    }
+
     fn sweep(&self) -> Option<&ReportedSweep> {
         self.report()?.sweep.as_ref()
     }
@@ -110,22 +123,21 @@ impl SiteHeader {
 
     /// What the site refuses, as the buttons call it.
     fn denied(&self) -> Vec<&str> {
-        self.status.jobs.denied.iter().map(|kind| denied_label(kind)).collect()
+        self.status.jobs.denied.iter().map(|kind| job_label(kind)).collect()
     }
 }
 
-fn denied_label(kind: &str) -> &str {
-    match kind {
-        "sweep" => "sweeps",
-        "read" => "reading a device",
-        "settings" => "changes to its settings",
-        "script" => "profile uploads",
-        "bundle" => "support bundles",
-        "service-mode" => "switching ServiceMode",
-        "segment" => "decisions on found networks",
-        "device" => "editing devices",
-        "identity" => "merging and splitting devices",
-        other => other,
+/// A collector's state, its CSS class, and a remark.
+fn collector_state(node: &ReportedNode) -> (&'static str, &'static str, &str) {
+    match (node.alive, node.draining) {
+        (false, true) => ("Offline", "bad", "Also drained"),
+        (false, false) => ("Offline", "bad", ""),
+        _ if !node.trouble.is_empty() => ("Cannot read printers", "bad", &node.trouble),
+        (true, true) => ("Drained", "warn", "Reads no printers until it is resumed"),
+        _ if node.role == "witness" => {
+            ("Online", "good", "Only helps the others to take over, and reads no printers")
+        }
+        _ => ("Online", "good", ""),
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) const MAX_UPLOAD_BYTES: usize = 4 << 20;
 
 const PROFILE_COLUMNS: &[TableColumn] = &[
     ("name", "Profile", ""),
-    ("state", "Rollout", ""),
+    ("state", "State", ""),
     ("runs", "Runs", "number extra"),
     ("failures", "Failures", "number extra"),
     ("put_at", "Uploaded", "extra"),
