@@ -10,6 +10,7 @@ use crate::database::{AdminStoreError, SqlConditions, int, uint};
 use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
 use crate::model::format_time;
 use crate::store::{AdminStore, ListScope};
+use crate::supplies::level::{PresentLevel, level_text};
 
 /// When the supply of the open alert `a` was ordered, while that order is open.
 macro_rules! ordered_sql {
@@ -26,29 +27,29 @@ pub(crate) use ordered_sql;
 pub struct AlertLine {
     /// The site's name.
     pub site: String,
-    /// Unique for ever.
+    /// Its id, which is never reused.
     pub id: String,
     /// The device's id, where it is about one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub device: String,
-    /// Of its rule.
+    /// The name of its rule.
     pub name: String,
     /// `open` or `cleared`.
     pub state: &'static str,
     /// What exactly it is about, as the site names it.
     pub subject: String,
-    /// For people.
+    /// Its subject and the values that opened it, in words.
     pub what: String,
     /// RFC 3339.
     #[schema(format = DateTime)]
     pub raised_at: String,
-    /// How often it came back within the same episode.
+    /// How many times it has opened.
     pub raises: u64,
     /// RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub cleared_at: Option<String>,
-    /// What cleared it, for people.
+    /// What cleared it, in words.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub why: String,
     /// The name of the site's customer.
@@ -94,6 +95,9 @@ pub struct AlertLine {
     /// All notes, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<AlertNote>,
+    /// The supply of an open alert as it is now. `what` has its level when the alert opened.
+    #[serde(skip)]
+    pub(crate) level: Option<PresentLevel>,
 }
 
 /// The open alerts that are neither acknowledged nor snoozed, without those of unmanaged devices.
@@ -171,6 +175,10 @@ pub(crate) struct AlertFilter {
     #[arg(long)]
     #[param(required = false)]
     pub(crate) desc: bool,
+    /// Neither shows nor searches the staff's notes, for a customer's pages.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) without_notes: bool,
 }
 
 /// A filter's text, unless it is empty.
@@ -188,12 +196,16 @@ impl AlertFilter {
         conditions.and_if("a.device = ?", given(&self.device));
         conditions.and_if("lower(a.name) = lower(?)", given(&self.rule));
         for term in quire_web::search::terms(given(&self.q).unwrap_or_default()) {
-            let text =
-                "s.folded || ' ' || c.folded || ' ' || lower(a.name || ' ' || a.what || ' ' || a.notes)";
+            let (notes, names) = (self.notes_sql(), "s.folded || ' ' || c.folded");
+            let text = format!("{names} || ' ' || lower(a.name || ' ' || a.what || ' ' || {notes})");
             conditions.and_contains(&format!("{text} || coalesce(l.search, '')"), &term);
         }
         let now = conditions.bind(now_ms);
         (conditions, now)
+    }
+
+    fn notes_sql(&self) -> &'static str {
+        if self.without_notes { "CAST('' AS TEXT)" } else { "a.notes" }
     }
 
     fn order(&self) -> String {
@@ -215,17 +227,20 @@ impl AlertFilter {
     fn page_sql(&self, scope: &ListScope, page: ListPage, now_ms: i64) -> (String, SqlConditions) {
         let ((mut conditions, now), order) = (self.conditions(scope, now_ms), self.order());
         let (state, condition) = (self.state.unwrap_or(AlertView::All).sql(&now), conditions.sql());
-        let (page, ordered) = (page.sql(&mut conditions), ordered_sql!());
+        let (page, ordered, notes) = (page.sql(&mut conditions), ordered_sql!(), self.notes_sql());
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
-                    a.notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
-                    e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms
+                    {notes} AS notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
+                    e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms,
+                    v.name AS supply, v.kind, v.color, v.percent, v.fills, v.state AS supply_state
              FROM (SELECT a.* FROM alerts a {JOINS} WHERE {state} AND {condition}
                    ORDER BY {order} {page}) a {JOINS}
              LEFT JOIN devices d ON d.site = a.site AND d.id = a.device
              LEFT JOIN typed t ON t.site = a.site AND t.device = a.device
              LEFT JOIN equipment e ON e.site = a.site AND e.device = a.device
+             LEFT JOIN supplies v ON v.site = a.site AND v.device = a.device AND a.open = 1
+                 AND a.subject LIKE '%/supply/' || v.slot
              ORDER BY {order}");
         (sql, conditions)
     }
@@ -256,6 +271,20 @@ struct AlertDbRow {
     equipment_id: Option<String>,
     managed: i64,
     ordered_at_ms: Option<i64>,
+    supply: Option<String>,
+    kind: Option<String>,
+    color: Option<String>,
+    percent: Option<i64>,
+    fills: Option<i64>,
+    supply_state: Option<String>,
+}
+
+impl AlertDbRow {
+    fn level(&self) -> Option<PresentLevel> {
+        let percent = self.percent.map(uint);
+        let text = level_text(self.kind.as_ref()?, self.supply_state.as_ref()?, percent, self.fills? != 0);
+        Some(PresentLevel { name: self.supply.clone()?, color: self.color.clone(), percent, text })
+    }
 }
 
 fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
@@ -271,6 +300,7 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
         .map(|note| AlertNote { by: store.shown_author(note.by), ..note })
         .collect();
     AlertLine {
+        level: row.level(),
         site: row.site,
         id: row.id,
         device: row.device,

@@ -25,6 +25,7 @@ pub(crate) use self::list::{
 pub use self::list::{AlertLine, AlertsToDo, alerts, alerts_to_do, count_open_alerts};
 pub use self::overdue::{clear_overdue_alerts, raise_overdue_alerts};
 pub(crate) use self::overdue_delay::{OverdueDelay, overdue_delay, set_overdue_delay};
+pub(crate) use self::wording::rule_label;
 pub use self::work::AlertNote;
 pub(crate) use self::work::{AlertAction, AlertVerb, act_on_alerts, redact_notes};
 use crate::clock;

@@ -1,34 +1,102 @@
 //! An alert in the words of pages and messages.
 
 use jiff::tz::TimeZone;
+use quire_proto::input::parse_duration_ms;
+use quire_proto::reading::{Condition, SupplyKind};
 use quire_web::JsonRow;
 
 use crate::alerts::AlertLine;
 use crate::model::href::percent_encode;
 use crate::model::period::local_time;
 
+/// The beginnings of a site's texts about anything but a device, and a dealer's words for them.
+const SUBJECT_WORDS: [(&str, &str); 4] = [
+    ("node ", "Collector "),
+    ("unit any:", "Address range "),
+    ("unit ", "Address range "),
+    ("cluster ", "Site "),
+];
+
+/// The same for the beginnings of values.
+const VALUE_WORDS: [(&str, &str); 4] = [
+    ("a node reads", "a collector reads"),
+    ("no node reads", "no collector reads"),
+    ("log entries that it lacks", "changes not yet received"),
+    ("entries that wait for the Web Admin", "readings not yet uploaded"),
+];
+
+fn replace_start(text: &str, words: &[(&str, &str)]) -> String {
+    let replaced =
+        words.iter().find_map(|(start, word)| Some(format!("{word}{}", text.strip_prefix(start)?)));
+    replaced.unwrap_or_else(|| text.to_owned())
+}
+
+/// One of the values in an alert's text, without the notation of rules.
+fn value_in_words(value: &str) -> String {
+    if let Some(ms) = value.strip_prefix("silent for ").and_then(|time| parse_duration_ms(time).ok()) {
+        let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
+        let (length, unit) = units.into_iter().find(|unit| ms >= unit.0).unwrap_or((1000, "second"));
+        return format!("no answer for {} or more", quire_web::counted(&(ms / length), unit));
+    }
+    match Condition::from_word(value).is_some() || SupplyKind::from_word(value).is_some() {
+        true => value.replace('-', " "),
+        false => replace_start(value, &VALUE_WORDS),
+    }
+}
+
+fn capitalised(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+/// A rule's name on a dealer's page.
+pub(crate) fn rule_label(name: &str) -> String {
+    match name {
+        "node down" | "node down (built-in)" => name.replace("node down", "Collector offline"),
+        _ => capitalised(name),
+    }
+}
+
 impl AlertLine {
-    /// The rule's name with a capital letter.
+    /// The rule's name, as pages show it.
     pub fn title(&self) -> String {
-        let mut letters = self.name.chars();
-        letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+        rule_label(&self.name)
     }
 
     /// `what` without the device's model and address, for a place that shows the device beside it.
     pub fn detail(&self) -> String {
-        self.without_device(&self.what)
+        capitalised(&self.in_words(&self.what))
     }
 
-    /// A site words an alert as `[SUPPLY of ]MODEL[ at ADDRESS]: VALUES`.
+    /// [`Self::detail`], or only the supply's name where its present level is shown beside it.
+    pub(crate) fn subject_text(&self) -> String {
+        self.level.as_ref().map_or_else(|| self.detail(), |level| level.name.clone())
+    }
+
+    fn in_words(&self, text: &str) -> String {
+        if text.starts_with("what it was about is gone") {
+            return "the rule no longer applies".to_owned();
+        }
+        let text = if self.device.is_empty() {
+            replace_start(text, &SUBJECT_WORDS)
+        } else {
+            self.without_device(text)
+        };
+        let values = |part: &str| part.split(", ").map(value_in_words).collect::<Vec<_>>().join(", ");
+        text.split(": ").map(values).collect::<Vec<_>>().join(": ")
+    }
+
+    /// A site words an alert as `[SUPPLY of ]MODEL[ at ADDRESS]: VALUES`. The make or the id stands in for an unknown model.
     fn without_device(&self, text: &str) -> String {
-        let shortened = self.model.as_deref().and_then(|model| {
+        let model = self.model.as_deref().or(self.vendor.as_deref()).unwrap_or(&self.device);
+        let shortened = || {
             let (supply, rest) = match text.rsplit_once(&format!(" of {model}")) {
                 Some((supply, rest)) => (format!("{supply}: "), rest),
                 None => (String::new(), text.strip_prefix(model)?),
             };
             Some(supply + rest.split_once(": ")?.1)
-        });
-        shortened.unwrap_or_else(|| text.to_owned())
+        };
+        shortened().unwrap_or_else(|| text.to_owned())
     }
 
     /// The list of the open alerts of its device, or else of its site.
@@ -41,11 +109,11 @@ impl AlertLine {
         format!("/alerts?site={}{device}&state=open", percent_encode(&self.site))
     }
 
-    /// The device's make and model; empty if it is about no device that is known.
+    /// The device's make and model.
     pub(crate) fn device_title(&self) -> String {
         match self.model.is_some() || self.vendor.is_some() {
             true => JsonRow::of(self).title(),
-            false => self.device.clone(),
+            false => "Unknown model".to_owned(),
         }
     }
 
@@ -54,7 +122,7 @@ impl AlertLine {
         let by = self.handled_by.as_deref().unwrap_or_default();
         let date = |at: &String| local_time(at, zone);
         match (&self.cleared_at, &self.snoozed_until, &self.acknowledged_at) {
-            (Some(at), ..) => ("good", format!("Cleared {}: {}", date(at), self.without_device(&self.why))),
+            (Some(at), ..) => ("good", format!("Cleared {}: {}", date(at), self.in_words(&self.why))),
             (_, Some(until), _) => ("off", format!("Snoozed until {} by {by}", date(until))),
             (_, _, Some(at)) => ("warn", format!("Acknowledged {} by {by}", date(at))),
             _ => ("bad", String::new()),

@@ -12,6 +12,7 @@ use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
 use crate::model::{ActionError, format_time};
 use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
+use crate::supplies::level::{end_word, level_text};
 use crate::supplies::selection::{
     EARLY_PERCENT, ListedTable, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage, select_supplies,
 };
@@ -62,7 +63,7 @@ pub struct SupplyPlace {
 impl SupplyPlace {
     /// The device's make and model.
     pub fn title(&self) -> String {
-        JsonRow(json!({"vendor": self.vendor, "model": self.model, "id": self.device})).title()
+        JsonRow(json!({"vendor": self.vendor, "model": self.model, "id": "Unknown model"})).title()
     }
 }
 
@@ -111,30 +112,19 @@ pub struct SupplyLine {
 impl SupplyLine {
     /// The level in words: `4 %`, `Some left`.
     pub fn level_text(&self) -> String {
-        match (self.percent, self.state.as_str()) {
-            (Some(percent), _) => format!("{percent} %{}", if self.fills { " full" } else { "" }),
-            (None, "ok" | "some") => "Some left".to_owned(),
-            (None, "low") => "Low".to_owned(),
-            (None, "empty") => self.end_word().to_owned(),
-            (None, "unlimited") => "Unlimited".to_owned(),
-            (None, _) => "Not reported".to_owned(),
-        }
+        level_text(&self.place.kind, &self.state, self.percent, self.fills)
     }
 
     /// The forecast in words: `3 days left`, `Empty`, or why there is none.
     pub fn outlook(&self) -> String {
         let is_spent = if self.fills { self.percent == Some(100) } else { self.state == "empty" };
         match (self.days_left, self.percent) {
-            (Some(0), _) if is_spent => self.end_word().to_owned(),
+            (Some(0), _) if is_spent => end_word(&self.place.kind).to_owned(),
             (Some(0), _) => "Due now".to_owned(),
             (Some(days), _) => format!("{} left", counted(&days, "day")),
             (None, Some(_)) => "Too little history".to_owned(),
             (None, None) => "No forecast".to_owned(),
         }
-    }
-
-    fn end_word(&self) -> &'static str {
-        if self.place.kind == "waste-toner" { "Full" } else { "Empty" }
     }
 }
 

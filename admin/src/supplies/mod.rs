@@ -9,6 +9,7 @@
 mod filter;
 pub mod forecast;
 mod history;
+pub(crate) mod level;
 mod list;
 pub(crate) mod model_parts;
 mod orders;

@@ -137,6 +137,16 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     let file = client.send("GET /alerts?state=acknowledged&format=csv", "").await.text;
     assert!(file.lines().count() == 2 && file.contains(",SN1,Küche,") && file.contains("'=called"), "{file}");
 
+    admin.add_user("reader@example.com", AdminRole::Viewer, &["Default"]).await;
+    let customer = ConsoleClient::new(&admin).log_in("reader@example.com").await;
+    for path in
+        ["/alerts?state=open", "/alerts?state=open&format=csv", "/sites/acme-berlin/devices/d1?tab=activity"]
+    {
+        let page = customer.send(&format!("GET {path}"), "").await.text;
+        assert!(page.contains("ow toner") && !page.contains("=called"), "{path}: {page}");
+    }
+    assert!(customer.send("GET /alerts?state=open&q=called", "").await.text.contains("No alert matches"));
+
     // A repeated report is not new work, but another opening is. The notes stay.
     site.send(&[alert("a", true)]).await;
     assert_eq!(listed(&client, "state=acknowledged").await, "a");

@@ -11,10 +11,10 @@ use quire_web::Notice;
 use crate::alerts::work::{AlertActionResult, MAX_SELECTED};
 use crate::alerts::{
     AlertAction, AlertFilter, AlertLine, AlertVerb, AlertView, act_on_alerts, count_alert_work,
-    filtered_alerts, rules_with_alerts,
+    filtered_alerts, rule_label, rules_with_alerts,
 };
 use crate::clock;
-use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableHead};
+use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableColumn, TableHead};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::database::AdminStoreError;
 use crate::list::ListPage;
@@ -24,17 +24,14 @@ use crate::model::href::{device_href, percent_encode, site_href};
 use crate::model::period::local_time;
 use crate::store::{AdminStore, ListScope};
 
-/// The list of what [`crate::alerts::alerts_to_do`] counts.
-pub(crate) const TO_DO_HREF: &str = "/alerts?managed=yes";
-
 const ALERTS_OF_A_DEVICE: u32 = 10;
 
-/// Sort key, heading and CSS class.
-const COLUMNS: [(&str, &str, &str); 6] = [
+const COLUMNS: [TableColumn; 7] = [
     ("rule", "Alert", ""),
-    ("customer", "Customer", "extra"),
-    ("model", "Model", "extra"),
+    ("", "Level now", ""),
+    ("model", "Device", "extra"),
     ("serial", "Serial number", "extra"),
+    ("customer", "Customer", "extra"),
     ("location", "Location", "extra"),
     ("raised", "Since", "extra"),
 ];
@@ -119,7 +116,11 @@ impl AlertListPage<'_> {
     }
 
     fn heads(&self) -> Vec<TableHead> {
-        COLUMNS.iter().map(|column| self.address.head(column)).collect()
+        let head = |column: &TableColumn| match column.0 {
+            "location" if self.view != AlertView::Todo => self.address.head(&("", "State", "extra")),
+            _ => self.address.head(column),
+        };
+        COLUMNS.iter().map(head).collect()
     }
 
     fn is_filtered(&self) -> bool {
@@ -128,7 +129,7 @@ impl AlertListPage<'_> {
             || self.pager.previous.is_some()
     }
 
-    /// The alerts of all pages, if they can be selected at once.
+    /// The alerts of all pages, if there are several pages and they can be selected at once.
     fn selectable(&self) -> Option<u64> {
         let count = match self.view {
             AlertView::Todo => self.counts[0],
@@ -137,7 +138,7 @@ impl AlertListPage<'_> {
             AlertView::Open => self.counts.iter().sum(),
             AlertView::Cleared | AlertView::All => 0,
         };
-        Some(count).filter(|count| (2..=MAX_SELECTED as u64).contains(count))
+        Some(count).filter(|count| (self.alerts.len() as u64 + 1..=MAX_SELECTED as u64).contains(count))
     }
 }
 
@@ -145,7 +146,15 @@ impl AlertListPage<'_> {
 fn page_filter(list: &ListRequest) -> Result<AlertFilter, ActionError> {
     let mut filter: AlertFilter = list.address.parse()?;
     filter.state.get_or_insert(AlertView::Todo);
+    filter.without_notes = list.scope.caller.customer_view.is_some();
     Ok(filter)
+}
+
+/// The page lists what Home counts: the alerts of managed devices, unless others or one device are asked for.
+fn narrow_to_managed(list: &mut ListRequest) {
+    if !list.address.has_any(["device"]) {
+        list.prefer_managed();
+    }
 }
 
 async fn render(
@@ -161,8 +170,8 @@ async fn render(
     let customers = store.customers().await?.into_iter().map(|customer| customer.name).collect();
     let mut rules = rules_with_alerts(store).await?;
     rules.extend(filter.rule.clone().filter(|rule| !rules.contains(rule)));
-    let options = |names: Vec<String>| {
-        let options = names.into_iter().map(|name| (name.clone(), name));
+    let options = |names: Vec<String>, label: fn(&str) -> String| {
+        let options = names.into_iter().map(|name| (name.clone(), label(&name)));
         [(String::new(), "All".to_owned())].into_iter().chain(options).collect()
     };
     let page = AlertListPage {
@@ -172,8 +181,8 @@ async fn render(
         address: list.address.clone(),
         view: filter.state.unwrap_or(AlertView::Todo),
         counts: count_alert_work(&list.scope, &filter, now).await?,
-        customers: options(customers),
-        rules: options(rules),
+        customers: options(customers, str::to_owned),
+        rules: options(rules, rule_label),
         alerts,
         pager,
         typed,
@@ -182,19 +191,21 @@ async fn render(
     Ok(Html(page.render()?))
 }
 
-async fn show(caller: AdminCaller, list: ListRequest) -> Result<Response, PageError> {
+async fn show(caller: AdminCaller, mut list: ListRequest) -> Result<Response, PageError> {
     if list.address.is_csv() {
         let alerts = filtered_alerts(&list.scope, &page_filter(&list)?, ListPage::ALL, clock::now()).await?;
         return CsvDownload::of(list.store(), "alerts", ALERT_EXPORT, &alerts);
     }
+    narrow_to_managed(&mut list);
     Ok(render(&caller, &list, &AlertFields::default(), String::new()).await?.into_response())
 }
 
 async fn act(
     caller: AdminCaller,
-    list: ListRequest,
+    mut list: ListRequest,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Result<Response, PageError> {
+    narrow_to_managed(&mut list);
     let (fields, now) = (AlertFields(fields), clock::now());
     let verb = match fields.get("action") {
         "acknowledge" => AlertVerb::Acknowledge,
@@ -259,7 +270,11 @@ pub(crate) async fn device_alerts(
     now: Millis,
 ) -> Result<DeviceAlertsCard, AdminStoreError> {
     let href = format!("/alerts?site={}&device={}&state=all", percent_encode(site), percent_encode(device));
-    let filter = AlertFilter { device: Some(device.to_owned()), ..AlertFilter::default() };
+    let filter = AlertFilter {
+        device: Some(device.to_owned()),
+        without_notes: store.customer_view.is_some(),
+        ..AlertFilter::default()
+    };
     let alerts = filtered_alerts(
         &ListScope::new(store, Some(site)),
         &filter,

@@ -5,7 +5,6 @@ use axum::response::Html;
 use quire_proto::id::Millis;
 
 use crate::clock;
-use crate::console::alerts::list::TO_DO_HREF;
 use crate::console::pages::{DeviceOnPage, PageResult};
 use crate::console::{AdminCaller, PageFrame};
 use crate::fleet::home::{self, HomeSummary};
@@ -14,12 +13,13 @@ use crate::model::SiteLine;
 use crate::model::href::{device_href, site_href};
 use crate::releases::rollout::stopped_version;
 use crate::sites::recovery::{self, RecoveryState};
+use crate::store::device_query::DeviceQuery;
 
 const SITES_HREF: &str = "/sites?show=problems";
-const SILENT_HREF: &str = "/devices?silent=true&managed=true";
+const SILENT_HREF: &str = "/devices?silent=true";
 const SUPPLIES_HREF: &str = "/supplies?show=due";
 const METERS_HREF: &str = "/usage/checks?kind=missing";
-const NEW_HREF: &str = "/devices?new=true&managed=true&sort=first_seen&desc=true";
+const NEW_HREF: &str = "/devices?new=true&sort=first_seen&desc=true";
 
 /// One number at the top of the page.
 struct HomeTile {
@@ -38,6 +38,8 @@ struct HomePage {
     frame: PageFrame,
     now: Millis,
     home: HomeSummary,
+    /// The length of the device list, which includes those of revoked sites.
+    devices: u64,
     conflicts: u64,
     /// Empty for all but admins.
     recovery: RecoveryState,
@@ -51,12 +53,12 @@ impl HomePage {
         let home = &self.home;
         [
             tile("Sites to check", home.sites.count, SITES_HREF, "bad"),
-            tile("Silent printers", home.silent.count, SILENT_HREF, "bad"),
-            tile("Open alerts", home.alerts.count, TO_DO_HREF, "bad"),
+            tile("Alerts to do", home.alerts.count, "/alerts", "bad"),
             HomeTile {
                 is_capped: home.supplies.capped,
                 ..tile("Supplies to order", home.supplies.count, SUPPLIES_HREF, "warn")
             },
+            tile("Silent devices", home.silent.count, SILENT_HREF, "bad"),
             tile("Missing meters", home.meters.count, METERS_HREF, "warn"),
             tile("New devices", home.new.count, NEW_HREF, "new"),
         ]
@@ -74,12 +76,16 @@ impl HomePage {
         self.home.all_sites.chunks(SUMMARY_ROWS as usize).next().unwrap_or_default()
     }
 
-    fn summary(&self) -> String {
+    fn reporting(&self) -> String {
         let sites = &self.home.all_sites;
         let (all, reporting) = (sites.len() as u64, sites.iter().filter(|site| site.is_reporting()).count());
-        let devices = quire_web::counted(&sites.iter().map(|site| site.devices).sum(), "device");
-        format!("{devices}, {reporting} of {} reporting", quire_web::counted(&all, "site"))
+        format!("{reporting} of {} reporting", quire_web::counted(&all, "site"))
     }
+}
+
+/// `Nov 2026` for `2026-11`.
+fn month_name(month: &str) -> String {
+    format!("{month}-01").parse().map_or_else(|_| month.to_owned(), quire_web::date::month)
 }
 
 pub(super) async fn show(caller: AdminCaller) -> PageResult {
@@ -90,5 +96,6 @@ pub(super) async fn show(caller: AdminCaller) -> PageResult {
         false => RecoveryState::default(),
     };
     let stopped = stopped_version(&caller.store).await?;
-    Ok(Html(HomePage { stopped, frame: caller.frame(), now, home, conflicts, recovery }.render()?))
+    let devices = caller.store.count_devices(&DeviceQuery::default()).await?;
+    Ok(Html(HomePage { stopped, frame: caller.frame(), now, home, devices, conflicts, recovery }.render()?))
 }

@@ -15,9 +15,9 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.click("Alerts");
     browser.wait_for_text(SERIAL);
     browser.inspect("alerts-to-do");
-    browser.fill("Search", "room 8 toner");
-    browser.click("Filter");
-    for shown in ["To do (1)", "Black Toner TK-4000K: toner, low, 6 % left", CUSTOMER, MODEL, "Room 8"] {
+    browser.fill("Search alerts", "room 8 toner");
+    browser.within("Download as CSV").click("Search");
+    for shown in ["To do (1)", "Black Toner TK-4000K", "6 %", CUSTOMER, MODEL, "Room 8"] {
         browser.wait_for_text(shown);
     }
     browser.check(&format!("Select low toner {SERIAL}"), true);
@@ -54,11 +54,12 @@ fn edit_a_rule(office: &Office) -> Result<()> {
     browser.fill("Only if the location contains", "room 8");
     browser.click("Preview");
     browser.wait_for_text("1 alert would open");
+    browser.wait_for_text("opens an alert when: Toner or ink has less than 35 % left");
     browser.wait_for_text(SERIAL);
     ensure!(!settings()?.contains(RULE) && !browser.text().contains("Total pages"));
     browser.inspect("alert-rule-preview");
     browser.click("Save rule");
-    browser.wait_for_text("alert added: Order early");
+    browser.wait_for_text("Added the alert rule “Order early”");
     browser.wait_for_text("Toner or ink has less than 35 % left");
     browser.inspect("alert-rules");
     browser.click("Alerts");
@@ -72,7 +73,7 @@ fn edit_a_rule(office: &Office) -> Result<()> {
     browser.wait_for_text("less than 25 % left");
     browser.click(RULE);
     browser.confirm("Remove rule");
-    browser.wait_for_text("alert removed: Order early");
+    browser.wait_for_text("Removed the alert rule “Order early”");
     let left = settings()?;
     ensure!(!left.contains(RULE) && left.contains("127.97.0.0/28"), "{left}");
 
