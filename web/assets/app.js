@@ -213,7 +213,7 @@
   document.addEventListener("change", ({ target }) => target.hasAttribute("data-submit") && target.form.requestSubmit());
 
   document.addEventListener("keydown", ({ key: pressed, target }) => {
-    const question = pressed === "Escape" && target.closest?.("details.confirm[open]");
+    const question = pressed === "Escape" && target.closest?.("details:is(.confirm, .drawer)[open]");
     if (!question) return;
     question.open = false;
     question.querySelector("summary").focus();

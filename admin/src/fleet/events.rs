@@ -9,12 +9,12 @@ use crate::model::{device, tally};
 /// One thing that happened to a device.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub(crate) struct DeviceEvent {
-    /// Of the first reading that showed it.
+    /// The time of the first reading that showed it.
     #[schema(format = DateTime)]
     pub(crate) at: String,
     /// `first-seen`, `counter-reset`, `supply-replaced`, `condition`, `condition-ended`, `status`, `changed` or `gap`.
     pub(crate) kind: &'static str,
-    /// For people.
+    /// The event's description.
     pub(crate) what: String,
 }
 

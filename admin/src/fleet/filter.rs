@@ -29,7 +29,7 @@ pub(crate) struct DeviceFilter {
     #[arg(long)]
     #[serde(default)]
     pub(crate) new: bool,
-    /// Also those that left the reports because they were not read for too long
+    /// Include expired devices, which have not been read for too long
     #[arg(long)]
     #[serde(default)]
     pub(crate) all: bool,

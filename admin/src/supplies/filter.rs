@@ -13,13 +13,13 @@ use crate::supplies::selection::{SupplyQuery, SupplySort, SupplyStage};
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct SupplyFilter {
-    /// Of the device with this id alone
+    /// Only the device with this id
     #[arg(long, value_name = "ID")]
     pub(crate) device: Option<String>,
     /// Words that must all occur in the supply, its device, site or customer
     #[arg(long = "search", value_name = "WORDS")]
     pub(crate) q: Option<String>,
-    /// Of this kind alone: toner, ink, drum, waste-toner, fuser, transfer, maintenance-kit, staples or other
+    /// Only this kind: toner, ink, drum, waste-toner, fuser, transfer, maintenance-kit, staples or other
     #[arg(long)]
     pub(crate) kind: Option<String>,
     /// Supplies that are empty within this time, or cartridges that were replaced within it: 14d

@@ -227,12 +227,14 @@ impl SupplySelection<'_> {
                 conditions.and(format!("({supply} OR {location})"));
                 continue;
             }
-            let named =
-                key_list(sites.iter().filter(|site| site.1.contains(&term) || site.2.contains(&term)));
+            let named = key_list(sites.iter().filter(|site| {
+                quire_web::search::contains(&site.1, &term) || quire_web::search::contains(&site.2, &term)
+            }));
             let [device, supply, title, location, other] =
                 ["l.search", "p.search", "l.title", "l.location", "q.search"]
                     .map(|text| conditions.contains(text, &term));
-            let or_own_part = match self.own_parts.iter().any(|part| part.contains(&term)) {
+            let or_own_part = match self.own_parts.iter().any(|part| quire_web::search::contains(part, &term))
+            {
                 true => format!(" OR {}", conditions.contains(&format!("lower({})", own_part_sql()), &term)),
                 false => String::new(),
             };

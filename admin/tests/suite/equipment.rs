@@ -153,7 +153,6 @@ async fn forms_and_api_change_devices_in_scope_or_nothing() {
     let (admin, operator) = dealer(dir.path()).await;
     let form = "POST /sites/A%2FS/devices/a/equipment";
     operator.expect(303, form, "equipment_id=+%3Cb%3E1%C2%A0").await;
-    assert!(operator.send("GET /sites/A%2FS/devices/a", "").await.text.contains("value=\"&#60;b&#62;1\""));
     let long = "9".repeat(65);
     let refused = operator.send(form, &format!("managed=true&equipment_id={long}")).await;
     assert!(refused.status == 400 && refused.text.contains(&long) && refused.text.contains("at most 64"));
@@ -181,6 +180,12 @@ async fn forms_and_api_change_devices_in_scope_or_nothing() {
     assert_eq!(
         (entries.len(), entries[4].as_str()),
         (5, "equipment.set A/S CNB-100: no equipment ID (was <b>1)")
+    );
+
+    // Last, because this page links devices of one serial number, which then share the ID.
+    operator.expect(303, form, "equipment_id=%3Cb%3E1").await;
+    assert!(
+        operator.send("GET /sites/A%2FS/devices/a/machine", "").await.text.contains("value=\"&#60;b&#62;1\"")
     );
     admin.stop().await;
 }

@@ -1,5 +1,7 @@
 //! Tests of the first page, the device list with its search, the list of sites, and a device's history.
 
+mod figures;
+
 use prost::Message as _;
 use quire_admin::store::accounts::AdminRole;
 use quire_admin::store::device_query::DeviceQuery;
@@ -242,7 +244,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
     let home = fleet.root.expect(200, "GET /api/v1/home", "").await;
     assert_eq!(
         home["sites"]["first"][0]["problems"],
-        json!(["1 of 3 nodes offline", "1 of 3 printers silent"])
+        json!(["1 of 3 collectors offline", "1 of 3 printers silent"])
     );
     assert_eq!([&home["sites"]["count"], &home["silent"]["count"], &home["new"]["count"]], [2, 2, 1]);
     assert_eq!([ids(&home["silent"]["first"]), ids(&home["new"]["first"])], ["kyo oki", "m607"]);
@@ -256,7 +258,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
     let sites = fleet.page("/sites").await;
     assert_shows(
         &sites,
-        &["Version 0.10.0: 1 site", "Version 0.1.0 (first release): 1 site", "0.10.0<small>2 nodes<"],
+        &[">0.10.0: 1 site", ">0.1.0 (first release): 1 site", "0.10.0<small>2 collectors<"],
     );
     for query in ["version=0.10.0", "q=0.10+zenith"] {
         let page = fleet.page(&format!("/sites?{query}")).await;
@@ -356,10 +358,11 @@ async fn the_history_has_pages_levels_and_events() {
         (40, &json!([replaced]))
     );
 
-    let page = fleet.page("/sites/Berlin/devices/canon?period=90d").await;
+    let page = fleet.page("/sites/Berlin/devices/canon?tab=history&period=90d").await;
+    assert_shows(&page, &["Pages a day", "Pages a month", ": 100, Mono 60, Colour 30, Unclassified 10<"]);
     assert_shows(
-        &page,
-        &["Pages a day", "Pages a month", ": 100, Mono 60, Colour 30, Unclassified 10<", "class=\"mark\""],
+        &fleet.page("/sites/Berlin/devices/canon?tab=supplies&period=90d").await,
+        &["class=\"mark\""],
     );
     fleet.root.expect(400, "GET /api/v1/sites/Berlin/devices/canon/history?period=ever", "").await;
     fleet.admin.stop().await;

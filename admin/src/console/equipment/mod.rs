@@ -95,7 +95,8 @@ async fn save(
             let state = if managed { "managed" } else { "not managed" };
             let id = lines.into_iter().find_map(|line| line.equipment_id);
             let id = id.map_or_else(|| "no equipment ID".to_owned(), |id| format!("the equipment ID {id}"));
-            Ok(Notice::success(format!("Saved. The device is {state} and has {id}.")).redirect(&href))
+            Ok(Notice::success(format!("Saved. The device is {state} and has {id}."))
+                .redirect(&format!("{href}/machine")))
         }
         Err(ActionError::Invalid(why)) => {
             let card = EquipmentForm { href, managed, equipment_id, can_edit: true };

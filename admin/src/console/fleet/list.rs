@@ -14,7 +14,7 @@ use crate::database::fold_case;
 use crate::fleet::filter::DeviceFilter;
 use crate::list::columns::device_columns;
 use crate::list::writer::ListingFormat;
-use crate::list::{ListFilter, ListPage, ManagedFilter};
+use crate::list::{ListFilter, ListPage};
 use crate::model::href::{device_href, site_href};
 use crate::model::{DeviceLine, SiteLine};
 use crate::store::device_query::DeviceQuery;
@@ -23,23 +23,20 @@ use crate::store::device_query::DeviceQuery;
 struct FilterChoice {
     name: &'static str,
     label: &'static str,
-    /// Value and label of each option, and whether it is the chosen one.
-    options: Vec<(String, String, bool)>,
+    /// Value and label of each option.
+    options: Vec<(String, String)>,
+    chosen: String,
 }
 
 impl FilterChoice {
     /// The chosen value is always among the options.
-    fn new(name: &'static str, label: &'static str, values: Vec<String>, chosen: Option<&str>) -> Self {
-        let folded = chosen.map(fold_case);
-        let option = |value: String| {
-            let is_chosen = folded.as_ref().is_some_and(|chosen| *chosen == fold_case(&value));
-            (value.clone(), value, is_chosen)
-        };
-        let mut options: Vec<_> = values.into_iter().map(option).collect();
-        if !options.iter().any(|option| option.2) {
-            options.extend(chosen.map(str::to_owned).map(option));
-        }
-        FilterChoice { name, label, options }
+    fn new(name: &'static str, label: &'static str, mut values: Vec<String>, chosen: Option<&str>) -> Self {
+        let typed = chosen.unwrap_or_default();
+        let known = values.iter().find(|value| fold_case(value) == fold_case(typed)).cloned();
+        values.extend(chosen.filter(|_| known.is_none()).map(str::to_owned));
+        let options = values.into_iter().map(|value| (value.clone(), value));
+        let options = [(String::new(), "All".to_owned())].into_iter().chain(options).collect();
+        FilterChoice { name, label, options, chosen: known.unwrap_or_else(|| typed.to_owned()) }
     }
 }
 
@@ -62,6 +59,13 @@ impl ListedDevice {
         let names = line.supplies.iter().map(|supply| supply.name.to_string());
         let site_absence = absent_sites.iter().find(|site| site.0 == line.key).map(|site| site.1.clone());
         ListedDevice { found_supplies: names.filter(is_found).take(2).collect(), site_absence, line, row }
+    }
+
+    /// The line below its status.
+    fn remarks(&self) -> String {
+        let absence = self.site_absence.iter().map(|absence| format!("site {absence}"));
+        let expired = self.line.expired_at.iter().map(|_| "expired".to_owned());
+        absence.chain(expired).chain(self.row.words("conditions")).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -88,8 +92,13 @@ impl DeviceList {
     pub(crate) async fn load(
         caller: &AdminCaller,
         site: Option<(&SiteLine, PrivacyMask)>,
-        list: ListRequest,
+        mut list: ListRequest,
     ) -> Result<DeviceList, PageError> {
+        // Silent and new devices are those that Home counts, unless others are asked for.
+        let prefers_managed = ["silent", "new"].iter().any(|key| list.address.value(key) == "true");
+        if prefers_managed {
+            list.prefer_managed();
+        }
         let (store, (site, mask)) = (&caller.store, site.unzip());
         let (list, filter, query) = parse(list, site)?;
         let ListPage { limit, offset } = list.address.page();
@@ -99,12 +108,13 @@ impl DeviceList {
         let ((lines, total), names, makes) = tokio::try_join!(store.device_page(&mut query), names, makes)?;
         let mut choices = if site.is_some() { Vec::new() } else { place_choices(names, &list.filter) };
         let statuses = Status::ALL.iter().map(|status| status.word().to_owned()).collect();
-        let managed = [(ManagedFilter::Yes, "Managed"), (ManagedFilter::No, "Not managed")]
-            .map(|(value, label)| (value.word().to_owned(), label.to_owned(), query.managed == value));
+        let managed = [(if prefers_managed { "all" } else { "" }, "All"), ("yes", "Yes"), ("no", "No")]
+            .map(|(value, label)| (value.to_owned(), label.to_owned()));
+        let chosen = list.address.value("managed").to_owned();
         choices.extend([
             FilterChoice::new("make", "Make", makes, filter.make.as_deref()),
             FilterChoice::new("status", "Status", statuses, filter.status.as_deref()),
-            FilterChoice { name: "managed", label: "Managed", options: managed.into() },
+            FilterChoice { name: "managed", label: "Managed", options: managed.into(), chosen },
         ]);
         let absent = if site.is_some() { Vec::new() } else { store.absent_sites(clock::now()).await? };
         let terms = quire_web::search::terms(filter.q.as_deref().unwrap_or_default());

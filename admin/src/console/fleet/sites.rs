@@ -14,23 +14,24 @@ use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::list::columns::SITES;
 use crate::model::SiteLine;
 use crate::model::href::{customer_href, site_href};
+use crate::store::device_query::DeviceQuery;
 
 const SITE_COLUMNS: &[TableColumn] = &[
     ("site", "Site", ""),
     ("customer", "Customer", "extra"),
-    ("devices", "Devices", "number extra"),
     ("connection", "Connection", ""),
-    ("version", "Version", ""),
     ("last_message", "Last contact", "extra"),
+    ("version", "Version", "extra"),
+    ("devices", "Devices", "number"),
+    ("alive", "Collectors online", "number extra"),
     ("readings", "Readings", "number extra"),
     ("pending", "Not yet uploaded", "number extra"),
-    ("alive", "Nodes online", "extra"),
 ];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct SiteListFilter {
-    /// `problems` leaves out the sites without one.
+    /// `problems` leaves out the sites without one, and `reporting` those whose readings do not arrive.
     show: String,
     /// Only the sites at which a node runs this.
     version: String,
@@ -40,7 +41,6 @@ pub(super) struct SiteListFilter {
 #[derive(Serialize)]
 struct SiteOnPage {
     site: String,
-    cluster: Option<String>,
     customer: String,
     devices: u64,
     connection: Vec<String>,
@@ -50,13 +50,12 @@ struct SiteOnPage {
     readings: u64,
     pending: Option<u64>,
     alive: Option<u64>,
-    leader: Option<String>,
     #[serde(skip)]
     line: SiteLine,
 }
 
 impl SiteOnPage {
-    fn new(line: SiteLine, leader: Option<String>) -> SiteOnPage {
+    fn new(line: SiteLine) -> SiteOnPage {
         let mut versions: BTreeSet<String> = line.node_versions.keys().cloned().collect();
         let note = if line.earlier_release { " (first release)" } else { "" };
         versions.extend(
@@ -71,7 +70,6 @@ impl SiteOnPage {
         let connection = std::iter::once(line.connection().0).chain(line.other_problems()).chain(mode);
         SiteOnPage {
             site: line.name.clone(),
-            cluster: line.cluster.clone().filter(|cluster| *cluster != line.name),
             customer: line.customer.clone(),
             devices: line.devices,
             connection: connection.map(str::to_owned).collect(),
@@ -80,7 +78,6 @@ impl SiteOnPage {
             readings: line.readings,
             pending: line.pending,
             alive: line.alive.filter(|_| !line.overdue),
-            leader,
             line,
         }
     }
@@ -88,7 +85,7 @@ impl SiteOnPage {
     /// On how many nodes a version runs, where they differ.
     fn nodes_with(&self, version: &str) -> String {
         let nodes = self.line.node_versions.get(version).filter(|_| self.version.len() > 1);
-        nodes.map(|nodes| quire_web::counted(nodes, "node")).unwrap_or_default()
+        nodes.map(|nodes| quire_web::counted(nodes, "collector")).unwrap_or_default()
     }
 }
 
@@ -104,15 +101,28 @@ struct SitesPage {
     all: u64,
     troubled: u64,
     alive: usize,
-    enrolled: usize,
+    /// The length of the device list.
     devices: u64,
+    /// Those of them that belong to no row.
+    revoked_devices: u64,
     readings: u64,
     pending: u64,
 }
 
 impl SitesPage {
-    fn tab_href(&self, show: &str, version: &str) -> String {
-        self.table.address.href(&[("q", ""), ("show", show), ("version", version)])
+    fn tab_href(&self, show: &str) -> String {
+        self.table.address.href(&[("q", ""), ("show", show), ("version", "")])
+    }
+
+    fn devices_href(&self) -> String {
+        self.table.address.at("/devices").without(["q", "show", "version", "sort", "desc", "site", "managed"])
+    }
+
+    fn version_choices(&self) -> Vec<(&str, String)> {
+        let versions = self.versions.iter().map(|(version, sites)| {
+            (version.as_str(), format!("{version}: {}", quire_web::counted(sites, "site")))
+        });
+        [("", "All".to_owned())].into_iter().chain(versions).collect()
     }
 }
 
@@ -122,14 +132,12 @@ pub(super) async fn show(
     Query(filter): Query<SiteListFilter>,
 ) -> Result<Response, PageError> {
     let now = clock::now();
-    let links = caller.store.links(None).await?;
-    let mut leaders: BTreeMap<String, String> =
-        links.into_iter().map(|link| (link.site, link.node)).collect();
-    let on_page = |line: SiteLine| {
-        let leader = leaders.remove(&line.name);
-        SiteOnPage::new(line, leader)
-    };
-    let sites: Vec<SiteOnPage> = list.store().current_sites(now).await?.into_iter().map(on_page).collect();
+    let sites: Vec<SiteOnPage> =
+        list.store().current_sites(now).await?.into_iter().map(SiteOnPage::new).collect();
+    let devices = caller
+        .store
+        .count_devices(&DeviceQuery { customer: list.scope.customer, ..DeviceQuery::default() })
+        .await?;
     let mut versions = BTreeMap::<String, u64>::new();
     for version in sites.iter().flat_map(|site| &site.version) {
         *versions.entry(version.clone()).or_default() += 1;
@@ -138,6 +146,7 @@ pub(super) async fn show(
     versions.sort_by_cached_key(|(version, _)| std::cmp::Reverse(natural_key(version)));
     let is_shown = |site: &SiteOnPage| {
         (filter.show != "problems" || !site.line.problems.is_empty())
+            && (filter.show != "reporting" || site.line.is_reporting())
             && (filter.version.is_empty() || site.version.contains(&filter.version))
     };
     let page = SitesPage {
@@ -147,8 +156,8 @@ pub(super) async fn show(
         all: sites.len() as u64,
         troubled: sites.iter().filter(|site| !site.line.problems.is_empty()).count() as u64,
         alive: sites.iter().filter(|site| site.line.is_reporting()).count(),
-        enrolled: sites.iter().filter(|site| site.line.state == "enrolled").count(),
-        devices: sites.iter().map(|site| site.devices).sum(),
+        devices,
+        revoked_devices: devices.saturating_sub(sites.iter().map(|site| site.devices).sum()),
         readings: sites.iter().map(|site| site.readings).sum(),
         pending: sites.iter().filter_map(|site| site.pending).sum(),
         table: TableView::new(sites.into_iter().filter(is_shown).collect(), &list, SITE_COLUMNS).await?,

@@ -36,7 +36,7 @@ impl<T: Serialize> TableView<T> {
         let (rows, address) = (list.scope.keep(rows).await?, list.address.clone());
         let sort = Some(address.value("sort")).filter(|sort| columns.iter().any(|column| column.0 == *sort));
         let (sort, terms) = (sort.unwrap_or_default(), quire_web::search::terms(address.value("q")));
-        let is_match = |text: String| terms.iter().all(|term| text.contains(term));
+        let is_match = |text: String| terms.iter().all(|term| quire_web::search::contains(&text, term));
         let with_json = rows.into_iter().map(|row| (serde_json::to_value(&row).unwrap_or_default(), row));
         let matching = with_json.filter(|(json, _)| terms.is_empty() || is_match(search_text(json)));
         let mut rows: Vec<(Value, T)> = matching.map(|(json, row)| (json[sort].clone(), row)).collect();

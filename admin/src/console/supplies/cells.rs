@@ -1,7 +1,6 @@
 //! The texts of a supply's row that depend on the time and the time zone, and the supplies' card on a device's page.
 
 use askama::Template;
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 
@@ -22,18 +21,15 @@ pub(super) struct PageClock {
 impl PageClock {
     /// `30 Nov 2026`.
     pub(super) fn date(&self, at: &str) -> String {
-        let date = |at: Timestamp| at.to_zoned(self.zone.clone()).strftime("%-d %b %Y").to_string();
-        at.parse().map(date).unwrap_or_default()
+        quire_web::date::day(at, &self.zone)
     }
 
-    /// `28 Nov to 4 Dec`; empty if the range is one day.
+    /// `28 Nov to 4 Dec 2026`; empty if the range is one day.
     pub(super) fn range(&self, line: &SupplyLine) -> String {
-        let [from, to] =
-            [&line.empty_earliest, &line.empty_latest].map(|at| self.date(at.as_deref().unwrap_or("")));
-        let is_near = line.days_left.is_some_and(|days| days < 120);
-        let short =
-            |date: &str| date.rsplit_once(' ').filter(|_| is_near).map_or(date, |(day, _)| day).to_owned();
-        if from == to { String::new() } else { format!("{} to {}", short(&from), short(&to)) }
+        let day = |at: &Option<String>| Some(self.zone.to_datetime(at.as_ref()?.parse().ok()?).date());
+        let days =
+            day(&line.empty_earliest).zip(day(&line.empty_latest)).filter(|(first, last)| first != last);
+        days.map(|(first, last)| quire_web::date::days(first, last)).unwrap_or_default()
     }
 
     pub(super) fn is_stale(&self, line: &SupplyLine) -> bool {

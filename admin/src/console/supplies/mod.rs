@@ -10,7 +10,7 @@ use askama::Template;
 use axum::extract::Form;
 use axum::response::{Html, IntoResponse as _, Response};
 use quire_proto::reading::SupplyKind;
-use quire_web::{JsonRow, Notice, grouped};
+use quire_web::{Notice, grouped};
 
 use crate::clock;
 use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableColumn, TableHead};
@@ -60,6 +60,8 @@ struct SuppliesPage {
     supplies: Vec<SupplyLine>,
     cartridges: Vec<CartridgeLine>,
     count: SupplyCount,
+    /// The length of the list "To order" with the same filters.
+    due: Option<SupplyCount>,
     is_computing: bool,
 }
 
@@ -93,7 +95,7 @@ impl SuppliesPage {
     }
 
     /// Address and label of each list, and whether it is this one. The filters stay.
-    fn tabs(&self) -> Vec<(String, &'static str, bool)> {
+    fn tabs(&self) -> Vec<(String, String, bool)> {
         let href = |path, show: &str, early| {
             self.address.at(path).href(&[
                 ("sort", ""),
@@ -103,15 +105,20 @@ impl SuppliesPage {
                 ("early", early),
             ])
         };
-        let supplies =
-            |stage, label| (href(SUPPLIES_PATH, &word_of(&stage), ""), label, self.is_stage(stage));
-        let cartridges = |early, label| {
-            let is_here = self.lists_cartridges() && self.filter.early == early;
-            (href(CARTRIDGES_PATH, "", if early { "true" } else { "" }), label, is_here)
+        let supplies = |stage, label: &str| {
+            (href(SUPPLIES_PATH, &word_of(&stage), ""), label.to_owned(), self.is_stage(stage))
         };
+        let cartridges = |early, label: &str| {
+            let is_here = self.lists_cartridges() && self.filter.early == early;
+            (href(CARTRIDGES_PATH, "", if early { "true" } else { "" }), label.to_owned(), is_here)
+        };
+        let due = self
+            .due
+            .as_ref()
+            .map(|due| format!("To order ({}{})", grouped(&due.count), if due.capped { "+" } else { "" }));
         vec![
             supplies(SupplyStage::Open, "Not ordered"),
-            supplies(SupplyStage::Due, "To order"),
+            supplies(SupplyStage::Due, due.as_deref().unwrap_or("To order")),
             supplies(SupplyStage::Ordered, "Ordered"),
             cartridges(false, "Replaced"),
             cartridges(true, "Replaced early"),
@@ -212,6 +219,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
     let page = SuppliesPage {
         frame: caller.frame(),
         clock: PageClock { now, zone: store.zone() },
+        due: count_due(&list, &filter).await?,
         address: list.address,
         filter,
         customers: store.customers().await?.into_iter().map(|customer| customer.name).collect(),
@@ -221,6 +229,16 @@ async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
         is_computing: has_uncomputed_supplies(store).await?,
     };
     Ok(Html(page.render()?).into_response())
+}
+
+/// `None` during a search, which would take twice as long.
+async fn count_due(list: &ListRequest, filter: &SupplyFilter) -> Result<Option<SupplyCount>, ActionError> {
+    if filter.q.is_some() {
+        return Ok(None);
+    }
+    let (device, kind) = (filter.device.clone(), filter.kind.clone());
+    let query = SupplyQuery { device, kind, view: SupplyStage::Due, ..SupplyQuery::new(ListPage::first(1)) };
+    Ok(Some(crate::supplies::supplies(&list.scope, &query, clock::now()).await?.1))
 }
 
 async fn download(list: &ListRequest, query: &SupplyQuery) -> SupplyPageResult {
@@ -258,7 +276,7 @@ async fn change(
     let device = named.first().filter(|_| fields.iter().any(|field| field.0 == "on_device"));
     let back = device.map_or_else(
         || list.address.at(SUPPLIES_PATH).current_href(),
-        |one| device_href(&one.site, &one.device),
+        |one| format!("{}?tab=supplies", device_href(&one.site, &one.device)),
     );
     let notice = match change_orders(&caller.store, action, &named, clock::now()).await {
         Ok(count) => Notice::success(action.report(count)),

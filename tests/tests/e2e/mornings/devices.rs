@@ -13,13 +13,21 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.wait_for_text("New devices");
     browser.inspect("home");
 
+    browser.press("/");
+    ensure!(browser.eval("document.activeElement.id") == "header-search");
+    browser.fill("Search everything", "4400912");
+    browser.press("Enter");
+    browser.wait_for_text("KX4400912");
+    browser.click("Devices");
     browser.fill("Search devices", "tk-4000k nielsen 4400912");
-    browser.click("Search");
+    browser.press("Enter");
     browser.wait_for_text("1 device");
     browser.click(MODEL);
+    browser.click("History");
     browser.click("7 days");
     browser.wait_for_text("Pages a day");
     ensure!(browser.html().contains(": 250, "), "today's bar is missing: {}", browser.html());
+    browser.click("Supplies");
     let lines =
         browser.eval("[...document.querySelectorAll('.part')].map((part) => part.getClientRects().length)");
     ensure!(

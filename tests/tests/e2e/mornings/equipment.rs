@@ -37,6 +37,15 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     ensure!(record(first)? == (false, "EQ-1001".to_owned()));
 
     browser.click("Show the devices");
+    let listed = browser.html().matches("name=\"device\"").count();
+    browser.check("Select all", true);
+    browser.wait_for_text(&format!("{listed} selected"));
+    browser.check(first, false);
+    browser.wait_for_text(&format!("{} selected", listed - 1));
+    ensure!(browser.eval("document.querySelector('[data-pick-all]').indeterminate") == true);
+    browser.check("Select all", true);
+    browser.check("Select all", false);
+    browser.wait_for_no_text("Mark as managed");
     browser.check(first, true);
     browser.click("Mark as managed");
     browser.click("Confirm");
@@ -47,7 +56,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     let id = lines.split_whitespace().find(|word| word.len() == 13 && *word != second).context("no id")?;
     let console = office.cluster.admin().context("no Web Admin")?.console;
     browser.goto(&format!("http://{console}/sites/{}/devices/{id}", super::SITE.replace('/', "%2F")));
-    for button in ["Managed from", "Show the effect", "Confirm", "Show the device"] {
+    for button in ["Contract", "Managed from", "Show the effect", "Confirm"] {
         browser.click(button);
     }
     browser.fill("Equipment ID", "EQ-2002");

@@ -1,0 +1,142 @@
+//! Tests that Home and Sites count what the lists show, and that an alert shows the present level.
+
+use quire_admin::supplies::refresh_supplies;
+use quire_proto::reading::{Reading, SupplyState};
+use quire_proto::store::{AlertNews, OutboxEntry};
+
+use super::super::alerts::alert;
+use super::{ReportingSite, TwoSites, assert_shows, printer, read};
+use crate::site::{database, now};
+
+fn low_printer(model: &str, percent: u8) -> Reading {
+    let mut reading = printer("HP", model, "Black");
+    let supply = &mut reading.supplies[0];
+    (supply.level, supply.percent, supply.state) =
+        (Some(u64::from(percent) * 10), Some(percent), SupplyState::Low);
+    reading
+}
+
+fn raise(device: &str, rule: &str, subject: &str, what: &str) -> OutboxEntry {
+    let open = alert(subject, true);
+    let [device, rule, subject, what] = [device, rule, subject, what].map(str::to_owned);
+    OutboxEntry { alert: Some(AlertNews { device, rule, subject, what, ..open }), ..OutboxEntry::default() }
+}
+
+fn low_toner(device: &str) -> OutboxEntry {
+    raise(
+        device,
+        "low toner",
+        &format!("device/{device}/supply/1"),
+        &format!("Black of {device}: toner, low, 9 % left"),
+    )
+}
+
+fn without_tags(html: &str) -> String {
+    html.split(['<', '>']).step_by(2).collect()
+}
+
+/// The address of the link with this text.
+#[track_caller]
+fn link(page: &str, text: &str) -> String {
+    let found = page.split("<a href=\"").skip(1).find_map(|rest| {
+        let (tag, content) = rest.split_once("</a>")?.0.split_once('>')?;
+        tag.split('"').next().filter(|_| without_tags(content) == text)
+    });
+    found.unwrap_or_else(|| panic!("no link {text:?} in {page}")).replace("&#38;", "&")
+}
+
+fn rows(page: &str) -> usize {
+    page.split_once("<tbody>").map_or(0, |(_, body)| body.matches("</tr>").count())
+}
+
+#[tokio::test]
+async fn each_figure_is_the_length_of_its_list() {
+    let mut fleet = TwoSites::new().await;
+    // Both are new, silent and low on toner, but one is not managed.
+    for id in ["billed", "spare"] {
+        fleet.berlin.send(vec![read(id, 5, false, &low_printer(id, 4)), low_toner(id)]).await;
+    }
+    let unmanage = "INSERT INTO equipment (site, device, managed, search) VALUES (1, 'spare', 0, '')";
+    database::execute(fleet.dir.path(), unmanage).await;
+    let mut former = ReportingSite::new(&fleet.admin, &fleet.root, ["Former", "Rome"], 3).await;
+    former.send(vec![read("left", 5, true, &low_printer("left", 4)), low_toner("left")]).await;
+    fleet.root.expect(200, "POST /api/v1/sites/Rome/revoke", "").await;
+    fleet.admin.add_site("Not yet connected").await;
+    refresh_supplies(&fleet.admin.store, now()).await.unwrap();
+
+    for (path, text, count) in [
+        ("/", "8 devices", 8),
+        ("/sites", "8 devices", 8),
+        ("/sites", "5", 5),
+        ("/sites?customer=Zenith", "5 devices", 5),
+        ("/", "2 of 3 sites reporting", 2),
+        ("/sites", "Reporting (2)", 2),
+        ("/sites", "All (3)", 3),
+        ("/", "Sites to check 2", 2),
+        ("/sites", "To check (2)", 2),
+        ("/", "Alerts to do 1", 1),
+        ("/alerts", "To do (1)", 1),
+        ("/", "Supplies to order 1", 1),
+        ("/supplies", "To order (1)", 1),
+        ("/", "Silent devices 3", 3),
+        ("/", "New devices 2", 2),
+    ] {
+        let href = link(&fleet.page(path).await, text);
+        assert_eq!(rows(&fleet.page(&href).await), count, "{text} on {path} leads to {href}");
+    }
+    // Which meters are missing depends on the day of the month.
+    fleet.oslo.send(vec![read("unread", 70, true, &printer("HP", "M404", "Black"))]).await;
+    let missing = rows(&fleet.page("/usage/checks?kind=missing").await);
+    assert!(missing > 0);
+    assert_eq!(
+        link(&fleet.page("/").await, &format!("Missing meters {missing}")),
+        "/usage/checks?kind=missing"
+    );
+
+    for (path, count) in [
+        ("/devices?new=true&managed=", 2),
+        ("/devices?new=true&managed=all", 3),
+        ("/alerts?managed=all", 2),
+        ("/alerts?site=Berlin&device=spare", 1),
+    ] {
+        assert_eq!(rows(&fleet.page(path).await), count, "{path}");
+    }
+    // The page's download has the page's rows. Without a filter, a download has all.
+    assert_shows(&fleet.page("/alerts").await, &["/alerts?managed=yes&#38;format=csv"]);
+    assert_eq!(fleet.page("/alerts?format=csv").await.lines().count(), 3);
+    // Selecting all pages leaves the alerts that the list does not show.
+    fleet.root.send("POST /alerts", &format!("action=acknowledge&all={}", now().rfc3339())).await;
+    assert_shows(&fleet.page("/alerts?managed=all").await, &["To do (1)", "Acknowledged (1)"]);
+    fleet.admin.stop().await;
+}
+
+#[tokio::test]
+async fn an_alert_shows_the_present_level_and_plain_words() {
+    let mut fleet = TwoSites::new().await;
+    let entries = vec![
+        read("m404", 2, true, &low_printer("m404", 9)),
+        low_toner("m404"),
+        read("m404", 0, true, &low_printer("m404", 3)),
+        raise("", "node down", "node/7", "node hall: does not answer"),
+        raise("", "unread", "unit/any:10.1.0.0/24", "unit any:10.1.0.0/24: no node reads it"),
+        raise("oki", "broken", "device/oki", "C650 at 10.1.0.7: service-requested, silent for 259261s"),
+    ];
+    fleet.berlin.send(entries).await;
+    refresh_supplies(&fleet.admin.store, now()).await.unwrap();
+    let shown = without_tags(&fleet.page("/alerts").await);
+    assert!(shown.contains("3 %") && !shown.contains("9 %"), "{shown}");
+    assert_shows(
+        &shown,
+        &[
+            "Collector offline",
+            "Collector hall: does not answer",
+            "Address range 10.1.0.0/24: no collector reads it",
+            "Service requested, no answer for 3 days or more",
+        ],
+    );
+    assert_shows(
+        &fleet.page("/sites/Berlin/devices/m404?tab=activity").await,
+        &["Level now: 3 %", "9 % left"],
+    );
+    fleet.admin.stop().await;
+}
