@@ -145,7 +145,7 @@ async fn sums_and_counts_are_scoped(world: &ScopeWorld, ours: &ConsoleClient) {
         assert!(metrics.contains(&format!("\nquire_admin_alerts_open {count}\n")), "{metrics}");
         assert_eq!(metrics.contains("_total"), count > 1, "{metrics}");
         assert!(client.send("GET /alerts", "").await.text.contains(&format!(">To do ({count})<")));
-        assert!(client.send("GET /sites", "").await.text.contains(&format!("<dt>Devices</dt><dd>{count}<")));
+        assert!(client.send("GET /sites", "").await.text.contains(&format!(">{count} device")));
     }
     let sums = ours.expect(200, "GET /api/v1/usage/sums?from=2023-11-01", "").await;
     assert_eq!((sums.as_array().unwrap().len(), sums[0]["devices"].as_u64()), (1, Some(1)), "{sums}");
