@@ -169,11 +169,13 @@ impl AlertRuleDraft {
     }
 
     /// The rule in words.
-    pub(super) fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         let supply = typed(&self.supply).unwrap_or("toner-or-ink");
         let supply =
             SUPPLY_CHOICES.iter().find(|choice| choice.0 == supply).map_or(supply, |choice| choice.1);
         let text = |text| typed(text).unwrap_or_default();
+        let time =
+            |text: &str| quire_web::settings_form::duration_in_words(text).unwrap_or_else(|| text.to_owned());
         let mut words = match self.kind {
             AlertRuleKind::SupplyBelow => {
                 format!("{supply} has less than {} % left", self.percent.unwrap_or(0))
@@ -182,17 +184,17 @@ impl AlertRuleDraft {
             AlertRuleKind::Problem => {
                 format!("The printer reports “{}”", text(&self.problem).replace('-', " "))
             }
-            AlertRuleKind::Silent => format!("No answer for {}", text(&self.silent_for)),
+            AlertRuleKind::Silent => format!("No answer for {}", time(text(&self.silent_for))),
             AlertRuleKind::Pages => {
                 format!("{} pages are reached", quire_web::grouped(&self.pages.unwrap_or(0)))
             }
-            AlertRuleKind::NodeDown => "A node does not answer".to_owned(),
+            AlertRuleKind::NodeDown => "A collector is offline".to_owned(),
             AlertRuleKind::Expression => text(&self.when).to_owned(),
         };
         for (label, value) in [("model has", &self.model), ("location has", &self.location)] {
             words.extend(typed(value).map(|value| format!(", {label} “{value}”")));
         }
-        words.extend(typed(&self.delay).map(|delay| format!(", after {delay}")));
+        words.extend(typed(&self.delay).map(|delay| format!(", after {}", time(delay))));
         words
     }
 
@@ -234,9 +236,9 @@ mod tests {
                 r#"conditions contains "door-open" && device.model contains "M605" && device.location contains "Ann's""#,
                 "The printer reports “door open”, model has “M605”, location has “Ann's”",
             ),
-            ("device.silent_for > 2d", "No answer for 2d"),
+            ("device.silent_for > 2d", "No answer for 2 days"),
             ("counters.total >= 500", "500 pages are reached"),
-            ("!node.alive", "A node does not answer"),
+            ("!node.alive", "A collector is offline"),
             ("supply.percent < 5 && supply.index == 1", "supply.percent < 5 && supply.index == 1"),
         ] {
             let draft = AlertRuleDraft::from_condition("a \"b\"\\", when, None);

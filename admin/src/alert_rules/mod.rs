@@ -36,7 +36,7 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 7] = [
     ("waste box full", "The waste box is full, by its level or as the printer reports"),
     ("service needed", "The printer asks for service, or its maintenance is overdue"),
     ("printer silent", "No answer for three days"),
-    ("node down", "A node has not answered for a minute"),
+    ("node down", "A collector has been offline for a minute"),
     (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
 ];
 

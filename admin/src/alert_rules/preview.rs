@@ -141,7 +141,11 @@ pub(crate) async fn preview_alert_rule(
             continue;
         }
         if let Some(before) = ReportedRules::of(status.report.as_ref()).named(&rule.name) {
-            let remark = format!("Replaces the rule of this name: {}.", before.draft().description());
+            let remark = format!(
+                "Replaces the rule of this name: {} → {}.",
+                before.draft().description(),
+                draft.description()
+            );
             remarks.entry(remark).or_default().push(site.name.clone());
         }
         match scope {

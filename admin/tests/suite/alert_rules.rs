@@ -52,7 +52,7 @@ async fn a_rule_is_previewed_sent_listed_and_removed() {
     assert_eq!(counts, [1, 1, 1, 1, 1, 0, 2, 1], "the site's rule replaces a built-in one: {rules}");
     assert_eq!(
         (&rules[7]["description"], &rules[7]["upstream"]),
-        (&json!("A node does not answer"), &json!(false))
+        (&json!("A collector is offline"), &json!(false))
     );
 
     for (rule, count) in [

@@ -1,5 +1,7 @@
 //! End-to-end test of the settings forms in Chromium: in a node's console, and at a Web Admin for that site.
 
+mod words;
+
 use anyhow::{Context, Result, ensure};
 use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
@@ -90,7 +92,13 @@ fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.inspect("node-settings-error");
     browser.fill("Network", "127.173.0.0/30");
     browser.click("Review changes");
-    browser.wait_for_text("auth_pass = \"… (new)\"");
+    browser.wait_for_text("Adds the network 127.173.0.0/30");
+    browser.wait_for_text("Removes an SNMP community (credential 1)");
+    browser.wait_for_text("Authentication password: New, not shown");
+    ensure!(
+        !browser.text().contains("auth_pass") && browser.html().contains("auth_pass"),
+        "the TOML is folded"
+    );
     ensure!(!browser.html().contains("hush") && !shown(cluster)?.contains("127.173"));
     browser.inspect("node-settings-review");
     browser.click("Save settings");
@@ -112,8 +120,10 @@ fn on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.click("Save settings");
     ensure!(shown(cluster)?.contains("every = \"3h\""));
     browser.click("History");
+    browser.wait_for_text("Read every: 2 hours → 3 hours.");
     browser.inspect("node-settings-history");
     browser.click(&format!("Version {}", version(cluster)? - 1));
+    browser.within("What restoring it would change").wait_for_text("Read every: 3 hours → 2 hours");
     browser.inspect("node-settings-version");
     browser.confirm("Restore this version");
     browser.wait_for_text("are restored");
@@ -162,8 +172,8 @@ fn at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
         browser.value("Read every") == "5h" && browser.eval("document.activeElement.id") == "metering.every"
     );
     browser.click("Review changes");
-    browser.within("Changed meanwhile").wait_for_text("rate = 321");
-    browser.within("Your change, not saved").wait_for_text("every = \"5h\"");
+    browser.within("Changed meanwhile").wait_for_text("Packets a second: 500 → 321");
+    browser.within("Your change, not saved").wait_for_text("Read every: 2 hours → 5 hours");
     browser.inspect("admin-settings-conflict");
 
     browser.fill("Read every", "5h");
@@ -216,7 +226,7 @@ fn several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.click("Add “Paper jam”");
     browser.inspect("admin-settings-merge");
     browser.click("Review changes");
-    browser.within("At each site").wait_for_text("name = \"Paper jam\"");
+    browser.within("At each site").wait_for_text("Adds the alert rule “Paper jam”");
     browser.inspect("admin-settings-merge-review");
     browser.click("Send to sites");
     browser.wait_for_text("The change was sent to 2 sites.");

@@ -1,11 +1,12 @@
-//! The line diff of two settings texts, without secrets.
+//! The difference of two settings texts as a page shows it, and their line diff. Neither has secrets.
 
 use std::time::Duration;
 
 use askama::Template;
 use similar::{ChangeTag, TextDiff};
 
-use super::secrets;
+use super::changes::{self, SectionChanges};
+use super::{EditorMode, secrets};
 
 /// Unchanged lines shown around a change.
 const CONTEXT_LINES: usize = 2;
@@ -17,15 +18,19 @@ const TIME_LIMIT: Duration = Duration::from_millis(500);
 #[derive(Template)]
 #[template(path = "settings/diff.html")]
 struct DiffView {
+    /// `None` if a text is not TOML.
+    sections: Option<Vec<SectionChanges>>,
     hunks: Vec<Vec<(ChangeTag, String)>>,
 }
 
-/// Renders the changes from `old` to `new`. Secrets are masked, also if a text has them in clear.
-pub fn diff(old: &str, new: &str) -> String {
-    DiffView { hunks: hunks(old, new) }.to_string()
+/// Renders the changes from `old` to `new` in words, with the line diff folded away. Both texts must be normalised.
+/// Secrets are masked, also if a text has them in clear.
+pub fn diff(old: &str, new: &str, mode: EditorMode) -> String {
+    let sections = changes::compare(&secrets::mask_all(old), &secrets::mask_all(new), mode);
+    DiffView { sections, hunks: hunks(old, new) }.to_string()
 }
 
-/// The same as plain text: lines begin with `+`, `-` or a space, and each group of them with a line `@@`.
+/// The line diff as plain text: lines begin with `+`, `-` or a space, and each group of them with a line `@@`.
 pub fn unified_diff(old: &str, new: &str) -> String {
     let group = |lines: Vec<(ChangeTag, String)>| {
         lines.iter().fold("@@\n".to_owned(), |text, (tag, line)| text + &format!("{tag}{line}\n"))

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, RawString, Table, TableLike, Value};
 
-use super::schema::{FieldCondition, FieldKind, FieldSpec, SECTIONS, SEGMENTS, SectionSpec};
+use super::schema::{SECTIONS, SEGMENTS};
 use super::secrets::{self, WEBHOOK};
-use super::values::{FormValues, MAILTO, row_prefix, scalar, split_list, webhooks};
+use super::spec::{FieldCondition, FieldKind, FieldSpec, SectionSpec};
+use super::values::{FormValues, MAILTO, is_option, row_prefix, scalar, split_list, webhooks};
 
 /// Makes each masked secret name its place, so that it still means the same secret after rows were removed.
 pub(super) fn name_secret_places(document: &mut DocumentMut) {
@@ -190,7 +191,7 @@ fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
         }
         FieldKind::Set(options) => {
             return write_list(table, field, texts(), |item| {
-                options.iter().any(|(option, _)| *option == item)
+                options.iter().any(|(option, _)| is_option(item, option))
             });
         }
         FieldKind::Mailboxes => {
@@ -213,7 +214,11 @@ fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
         FieldKind::Flag => Some(Value::from(text == "true")),
         _ if text.is_empty() => None,
         FieldKind::Number => Some(number(text)),
-        FieldKind::Text | FieldKind::TimeZone | FieldKind::Secret | FieldKind::Choice(_) => Some(text.into()),
+        FieldKind::Text
+        | FieldKind::Duration
+        | FieldKind::TimeZone
+        | FieldKind::Secret
+        | FieldKind::Choice(_) => Some(text.into()),
     };
     match (value, table.get_mut(field.key).and_then(Item::as_value_mut)) {
         (Some(value), Some(stored)) => replace_value(stored, value),

@@ -1,4 +1,4 @@
-//! The settings editor of both consoles: forms or TOML text, then a review with a diff, then saving.
+//! The settings editor of both consoles: forms or TOML text, then a review in words, then saving.
 //!
 //! The editor works on the masked TOML that `quire settings show` prints, and neither validates nor stores settings.
 //! A console passes each posted form to [`SettingsEditor::submit`], and checks or saves the draft that it gets back.
@@ -6,11 +6,15 @@
 //! Invariant: no page holds a secret. Typed secrets and the change under review stay in this process's memory, for
 //! a limited time and for the login that made them.
 
+mod changes;
 mod diff;
 mod edit;
 mod limits;
+mod outcome;
+mod reference;
 mod schema;
 mod secrets;
+mod spec;
 mod values;
 mod view;
 
@@ -27,9 +31,12 @@ use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
 
 use crate::expiring::ExpiringStore;
+pub use changes::duration_in_words;
 pub use diff::{diff, unified_diff};
 use edit::FormChange;
 pub use limits::limit_work;
+pub use outcome::outcome_in_words;
+pub use reference::reference;
 use schema::{NETWORKS, SECTIONS, SNMP};
 use secrets::TypedSecrets;
 use values::FormValues;
@@ -55,6 +62,16 @@ pub enum EditorMode {
     Merge,
     /// At the Web Admin, for a site whose settings are not known: a text that replaces them.
     Replace,
+}
+
+impl EditorMode {
+    /// A text of the schema for this console: the Web Admin calls a node a collector.
+    fn wording(self, text: &str) -> String {
+        match self {
+            EditorMode::Site => text.to_owned(),
+            _ => text.replace("node", "collector").replace("Node", "Collector"),
+        }
+    }
 }
 
 /// The query of the editor's page.
@@ -86,8 +103,8 @@ impl FormProblem {
 /// What the review shows beside the diff.
 #[derive(Debug, Default)]
 pub struct ReviewNotes {
-    /// The effects of the change, in sentences.
-    pub changes: Vec<String>,
+    /// What follows from the change, in sentences.
+    pub effects: Vec<String>,
     /// Effects that the user may not expect.
     pub warnings: Vec<String>,
     /// Further HTML below the diff.
@@ -162,6 +179,8 @@ pub struct SettingsEditor<'a> {
     pub mode: EditorMode,
     /// Shows the settings without buttons.
     pub read_only: bool,
+    /// Rewrites typed spellings as they will be stored, so that the review shows what takes effect.
+    pub normalize: fn(&str) -> Zeroizing<String>,
 }
 
 /// What a page of the editor shows beside the input.
@@ -243,8 +262,8 @@ impl SettingsEditor<'_> {
 
     /// The review of a valid draft, with the buttons to save it and to go back.
     pub fn review(&self, draft: SettingsDraft, notes: &ReviewNotes) -> String {
-        let diff = diff(&draft.before, &draft.masked);
-        let removals = removals(&draft.before, &draft.masked);
+        let diff = self.diff(&draft.before, &draft.masked);
+        let removals = removals(&draft.before, &(self.normalize)(&draft.masked));
         ReviewView { editor: self, draft: hold(draft.state), diff, removals, notes }.to_string()
     }
 
@@ -252,6 +271,10 @@ impl SettingsEditor<'_> {
     pub fn reject(&self, draft: SettingsDraft, problems: &[FormProblem]) -> String {
         let problems = &problems[..problems.len().min(MAX_SHOWN_PROBLEMS)];
         self.render(draft.state, &PageExtras { problems, ..PageExtras::default() })
+    }
+
+    fn diff(&self, old: &str, new: &str) -> String {
+        diff(&(self.normalize)(old), &(self.normalize)(new), self.mode)
     }
 
     fn begin(&self, base: &str, version: u64, wants_text: bool) -> FormState {
@@ -336,8 +359,8 @@ impl SettingsEditor<'_> {
             let view = if matches!(state.input, FormInput::Text(_)) { "text" } else { "" };
             let editor = self.show(&EditorQuery { view: view.to_owned() });
             let page = ConflictView {
-                theirs: diff(&state.base, self.current),
-                yours: diff(&before, &masked),
+                theirs: self.diff(&state.base, self.current),
+                yours: self.diff(&before, &masked),
                 editor,
             };
             return EditorStep::Page(StatusCode::CONFLICT, page.to_string());
@@ -376,7 +399,7 @@ impl SettingsEditor<'_> {
             }
             FormInput::Forms(values) => {
                 let problems: Vec<_> =
-                    extras.problems.iter().map(|problem| view::locate(values, problem)).collect();
+                    extras.problems.iter().map(|problem| view::locate(values, problem, self.mode)).collect();
                 let cards =
                     CardSource { values, mode: self.mode, problems: &problems, new_row: extras.new_row }
                         .cards();

@@ -1,147 +1,16 @@
-//! The forms as data: every key of `docs/settings.md` with its label, help text and kind of field.
+//! Every key of the settings with its label, help text and kind of field: the source of the forms, the review and
+//! `docs/settings.md`.
 
-/// Pairs of a stored value and its label.
-pub(super) type Options = &'static [(&'static str, &'static str)];
-
-/// One card of the page.
-pub(super) struct SectionSpec {
-    pub(super) id: &'static str,
-    pub(super) title: &'static str,
-    pub(super) intro: &'static str,
-    /// The dotted TOML path of the table, or of the list of rows. It begins the name of each field.
-    pub(super) path: &'static str,
-    pub(super) rows: Option<RowsSpec>,
-    pub(super) fields: &'static [FieldSpec],
-}
-
-/// The wording of a card whose entries can be added and removed.
-pub(super) struct RowsSpec {
-    pub(super) noun: &'static str,
-    pub(super) add: &'static str,
-    pub(super) empty: &'static str,
-    /// Buttons that add a filled-in row: the label, and pairs of field name and value.
-    pub(super) presets: &'static [(&'static str, Options)],
-}
-
-/// One field of a card or a row.
-#[derive(Clone, Copy)]
-pub(super) struct FieldSpec {
-    pub(super) key: &'static str,
-    /// The last part of the field's name. It differs from `key` where several fields share one list.
-    pub(super) name: &'static str,
-    pub(super) label: &'static str,
-    pub(super) hint: &'static str,
-    pub(super) kind: FieldKind,
-    /// What the settings mean without the key.
-    pub(super) default: &'static str,
-    pub(super) suggestions: Options,
-    pub(super) needs: FieldCondition,
-    /// Written even if it has its default.
-    pub(super) is_required: bool,
-    /// Shown under "More options".
-    pub(super) is_advanced: bool,
-    pub(super) is_wide: bool,
-}
-
-/// The control of a field, and the TOML type behind it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldKind {
-    Text,
-    TimeZone,
-    Number,
-    Secret,
-    Flag,
-    Choice(Options),
-    /// A list of texts, one a line.
-    Lines,
-    /// A list of texts on one line.
-    Names,
-    /// A list of numbers on one line.
-    Numbers,
-    /// The items of a list that are among the options, as checkboxes.
-    Set(Options),
-    /// The `mailto:` items of a list.
-    Mailboxes,
-    /// The `webhook:` items of a list.
-    Webhooks,
-}
-
-/// When a field applies. Otherwise its key is removed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldCondition {
-    Always,
-    /// For SNMP v1 and v2c.
-    Community,
-    /// For SNMPv3.
-    Usm,
-    /// The named field is not empty.
-    Filled(&'static str),
-    /// The first field is not empty, and the second one is.
-    FilledWithout(&'static str, &'static str),
-    /// For SNMPv3, if the named field is not empty.
-    UsmAndFilled(&'static str),
-}
-
-impl SectionSpec {
-    /// Whether only the site itself may change it.
-    pub(super) fn is_site_only(&self) -> bool {
-        matches!(self.path, "remote" | "privacy" | "update")
-    }
-}
-
-const fn field(key: &'static str, label: &'static str, kind: FieldKind, hint: &'static str) -> FieldSpec {
-    FieldSpec {
-        key,
-        name: key,
-        label,
-        hint,
-        kind,
-        default: "",
-        suggestions: &[],
-        needs: FieldCondition::Always,
-        is_required: false,
-        is_advanced: false,
-        is_wide: matches!(kind, Flag),
-    }
-}
-
-impl FieldSpec {
-    const fn or(self, default: &'static str) -> Self {
-        FieldSpec { default, ..self }
-    }
-
-    const fn suggest(self, suggestions: Options) -> Self {
-        FieldSpec { suggestions, ..self }
-    }
-
-    const fn when(self, needs: FieldCondition) -> Self {
-        FieldSpec { needs, ..self }
-    }
-
-    const fn named(self, name: &'static str) -> Self {
-        FieldSpec { name, ..self }
-    }
-
-    const fn required(self) -> Self {
-        FieldSpec { is_required: true, ..self }
-    }
-
-    const fn advanced(self) -> Self {
-        FieldSpec { is_advanced: true, ..self }
-    }
-
-    const fn wide(self) -> Self {
-        FieldSpec { is_wide: true, ..self }
-    }
-}
-
-use FieldCondition::{Community, Filled, FilledWithout, Usm, UsmAndFilled};
-use FieldKind::{
-    Choice, Flag, Lines, Mailboxes, Names, Number, Numbers, Secret, Set, Text, TimeZone, Webhooks,
+use super::spec::FieldCondition::{Community, Filled, FilledWithout, Usm, UsmAndFilled};
+use super::spec::FieldKind::{
+    Choice, Duration, Flag, Lines, Mailboxes, Names, Number, Numbers, Secret, Set, Text, TimeZone, Webhooks,
 };
+use super::spec::{FieldSpec, Options, RowsSpec, SectionSpec, field};
 
 const ZONE: FieldSpec =
     field("zone", "Zone", Text, "Only for the nodes that were started in this zone. Empty means all nodes.")
+        .if_empty("Any")
+        .doc("Only for the nodes of this [zone](cluster.md#zones).")
         .advanced();
 
 /// The path of the one list whose rows may be plain texts, which then stand for their first field.
@@ -154,9 +23,12 @@ pub(super) const NETWORKS: SectionSpec = SectionSpec {
     path: SEGMENTS,
     rows: Some(RowsSpec { noun: "Network", add: "Add a network", empty: "No networks yet.", presets: &[] }),
     fields: &[
-        field("prefix", "Network", Text, ""),
+        field("prefix", "Network", Text, "")
+            .doc("Required: an IPv4 network, or an IPv6 prefix of /116 or longer."),
         ZONE,
-        field("confirm_large", "Search it even if it has more than a million addresses", Flag, "").advanced(),
+        field("confirm_large", "Search it even if it has more than a million addresses", Flag, "")
+            .doc("Required above the size of a /12. All networks together may have four times a /8.")
+            .advanced(),
     ],
 };
 
@@ -167,8 +39,13 @@ const EXCLUSIONS: SectionSpec = SectionSpec {
     path: "discovery",
     rows: None,
     fields: &[
-        field("exclude", "Never contact", Lines, "Quire sends nothing to these addresses."),
-        field("hide", "Keep on site", Lines, "These printers are read, but never reported to the Web Admin."),
+        field("exclude", "Never contact", Lines, "Quire sends nothing to these addresses.")
+            .doc("Networks that are never contacted, in any zone. Known devices there become `unknown`."),
+        field("hide", "Keep on site", Lines, "These printers are read, but never reported to the Web Admin.")
+            .doc(
+                "Networks whose devices are read, but [never reported](privacy.md). The Web Admin keeps \
+             earlier readings. Pages printed while hidden are billed once the device is reported again.",
+            ),
     ],
 };
 
@@ -201,14 +78,20 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
         presets: &[],
     }),
     fields: &[
-        field("version", "SNMP version", Choice(SNMP_VERSIONS), "").or("2c").required(),
-        field("community", "Community", Secret, "").when(Community),
-        field("user", "User", Text, "").when(Usm),
-        field("auth", "Authentication", Choice(AUTH), "").when(Usm),
+        field("version", "SNMP version", Choice(SNMP_VERSIONS), "").doc("Required.").or("2c").required(),
+        field("community", "Community", Secret, "")
+            .doc("Required for v1 and v2c: 1 to 255 bytes.")
+            .when(Community),
+        field("user", "User", Text, "").doc("Required for v3: 1 to 32 bytes.").when(Usm),
+        field("auth", "Authentication", Choice(AUTH), "").doc("Needs `auth_pass`.").when(Usm),
         field("auth_pass", "Authentication password", Secret, "At least 8 characters.")
+            .doc("At least 8 characters.")
             .when(UsmAndFilled("auth")),
-        field("priv", "Encryption", Choice(PRIVACY_PROTOCOLS), "Needs authentication.").when(Usm),
+        field("priv", "Encryption", Choice(PRIVACY_PROTOCOLS), "Needs authentication.")
+            .doc("Needs `priv_pass` and `auth`.")
+            .when(Usm),
         field("priv_pass", "Encryption password", Secret, "At least 8 characters.")
+            .doc("At least 8 characters.")
             .when(UsmAndFilled("priv")),
         field(
             "permission",
@@ -216,8 +99,13 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
             Text,
             "Required: who allowed this user. Printers lock it after wrong passwords.",
         )
+        .doc("Required for v3: who allowed this user, which devices lock after wrong passwords.")
         .when(Usm),
         field("context", "Context name", Text, "Only if the printer's SNMPv3 page shows one.")
+            .doc(
+                "The SNMPv3 context. List the user once for each; a wrong password is then sent that often. \
+             `Jetdirect` is tried automatically.",
+            )
             .when(Usm)
             .advanced(),
         field(
@@ -226,6 +114,7 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
             Choice(KEY_EXTENSIONS),
             "For AES-192 and AES-256. Many printers use Reeder.",
         )
+        .doc("For AES-192 and AES-256. The first is the default; many printers use the second.")
         .when(UsmAndFilled("priv"))
         .advanced(),
     ],
@@ -242,7 +131,7 @@ const SEARCH: SectionSpec = SectionSpec {
     path: "discovery",
     rows: None,
     fields: &[
-        field("schedule", "Schedule", Text, "Such as “daily 02:00”, “Mon,Thu 02:00” or “every 6h”.")
+        field("schedule", "Schedule", Text, "Such as “daily 02:00”, “Mon,Thu 02:00” or “every 6h”.").doc("When sweeps begin; also `\"daily 02:00\"`, or `\"every 6h\"` (1 minute to 28 days).")
             .or("Mon,Thu 02:00")
             .suggest(SCHEDULES),
         field(
@@ -250,34 +139,37 @@ const SEARCH: SectionSpec = SectionSpec {
             "Time zone",
             TimeZone,
             "Of the schedule and the working hours, such as Europe/Berlin.",
-        )
+        ).doc("The IANA zone of all times of day. A time that daylight saving skips runs an hour later; a \
+             repeated one runs once.")
         .or("UTC"),
         field(
             "without_snmp",
             "Also find printers that have SNMP switched off",
             Flag,
-            "Asks silent addresses by IPP and HTTP.",
-        ),
+            "Uses IPP and HTTP where SNMP gets no answer.",
+        ).doc("Also find and read printers by IPP and HTTP."),
         field(
             "hops",
-            "Also search nearby networks",
+            "Router hops to search",
             Number,
-            "How many routers away, 0 to 32. 0 means the nodes' own networks; empty means none.",
-        )
+            "Also searches networks this many routers away, 0 to 32. 0 means the nodes' own networks; empty means none.",
+        ).doc("Also search networks up to this many routers away, 0 (the nodes' own) to 32. Unset, only \
+             `segments` are searched.")
         .advanced(),
-        field("accept", "Networks found that way", Choice(ACCEPT), "The others wait until you accept them.")
+        field("accept", "Found networks", Choice(ACCEPT), "The others wait until you accept them.")
             .or("private")
             .advanced(),
-        field("rate", "Packets a second", Number, "0 means no limit.").or("500").advanced(),
+        field("rate", "Packets a second", Number, "0 means no limit.").doc("Packets a second, up to 1,000,000; 0 is unlimited.").or("500").advanced(),
         field(
             "rate_per",
-            "That limit holds for",
+            "Packet limit applies to",
             Choice(&[("zone", "All nodes of a zone together"), ("node", "Each node")]),
             "",
-        )
+        ).doc("Who has the whole `rate`. One /24 never gets more, but a link to several can get it from \
+             each node.")
         .or("zone")
         .advanced(),
-        field("port", "SNMP port", Number, "The same UDP port on all printers.").or("161").advanced(),
+        field("port", "SNMP port", Number, "The same UDP port on all printers.").doc("The SNMP port of all devices.").or("161").advanced(),
         field("local", "Report printers on the nodes' own USB and parallel ports", Flag, "")
             .or("true")
             .advanced(),
@@ -294,20 +186,29 @@ const READINGS: SectionSpec = SectionSpec {
     path: "metering",
     rows: None,
     fields: &[
-        field("every", "Read every", Text, "From 10 seconds to 28 days.").or("1h").suggest(INTERVALS),
+        field("every", "Read every", Duration, "From 10 seconds to 28 days.")
+            .doc("The time between reads, 10 seconds to 28 days.")
+            .or("1h")
+            .suggest(INTERVALS),
         field(
             "hours",
             "Working hours",
             Text,
             "Read only then, so that printers can sleep: “Mon-Fri 07:00-19:00”. Empty means always.",
         )
+        .if_empty("Always")
+        .doc(
+            "When devices are read: `\"always\"` (the default), or periods such as `\"Mon-Fri \
+             07:00-19:00; Sat 22:00-02:00\"`.",
+        )
         .suggest(HOURS),
         field(
             "expire_after",
             "Drop a silent printer after",
-            Text,
+            Duration,
             "It leaves the reports, and returns when it answers again.",
         )
+        .doc("When a silent device leaves the reports: 1 minute to 10 years, and at least `every`.")
         .or("42d"),
     ],
 };
@@ -322,7 +223,7 @@ const CONDITIONS: Options = &[
     (JAM, "Paper jam"),
     (r#"conditions contains "service-requested""#, "The printer asks for service"),
     (SILENT, "No answer for 3 days"),
-    (NODE_DOWN, "A node is down"),
+    (NODE_DOWN, "A node is offline"),
 ];
 
 const ALERTS: SectionSpec = SectionSpec {
@@ -338,26 +239,36 @@ const ALERTS: SectionSpec = SectionSpec {
             ("Add “Low toner”", &[("name", "Low toner"), ("when", LOW_TONER)]),
             ("Add “Paper jam”", &[("name", "Paper jam"), ("when", JAM), ("for", "10m")]),
             ("Add “Silent printer”", &[("name", "Silent printer"), ("when", SILENT)]),
-            ("Add “Node down”", &[("name", "Node down"), ("when", NODE_DOWN), ("for", "2m")]),
+            ("Add “Node offline”", &[("name", "Node down"), ("when", NODE_DOWN), ("for", "2m")]),
         ],
     }),
     fields: &[
-        field("name", "Rule name", Text, ""),
+        field("name", "Rule name", Text, "")
+            .doc("Required and unique, at most 100 bytes. A built-in rule's name replaces that rule."),
         field(
             "for",
             "Only after",
-            Text,
+            Duration,
             "How long the condition must hold, such as 10m. Empty means at once.",
-        ),
+        )
+        .if_empty("At once")
+        .doc("How long the condition must hold, from `\"0s\"` (the default) to 7 days."),
         field(
             "when",
             "Condition",
             Text,
             "Empty the field to see examples. Join conditions with && (and) or || (or).",
         )
+        .doc("The required [condition](alerts.md#conditions).")
         .suggest(CONDITIONS)
         .wide(),
-        field("notify", "Notify", Set(&[("upstream", "The Web Admin")]), "").or("upstream").required(),
+        field("notify", "Notify", Set(&[("upstream", "The Web Admin")]), "")
+            .doc(
+                "A required list of 0 to 16 targets: `\"upstream\"`, `\"webhook:https://HOST/PATH\"`, \
+             `\"mailto:NAME@HOST\"`.",
+            )
+            .or("upstream")
+            .required(),
         field(
             "notify",
             "Send mail to",
@@ -378,7 +289,7 @@ const ALERTS: SectionSpec = SectionSpec {
 const BUILTIN_ALERTS: SectionSpec = SectionSpec {
     id: "builtin-alerts",
     title: "Built-in alerts",
-    intro: "Toner low or empty, waste box full, service needed, printer silent for three days, node down.",
+    intro: "Toner low or empty, waste box full, service needed, printer silent for three days, node offline.",
     path: "alerts",
     rows: None,
     fields: &[field(
@@ -387,6 +298,7 @@ const BUILTIN_ALERTS: SectionSpec = SectionSpec {
         Flag,
         "Their alerts are listed here and at the Web Admin. The site sends no mail or webhook for them.",
     )
+    .doc("Use the [built-in rules](alerts.md#built-in-rules).")
     .or("true")],
 };
 
@@ -402,9 +314,15 @@ const MAIL: SectionSpec = SectionSpec {
             "Mail server",
             Text,
             "smtps://mail.example.org for TLS, or smtp://mail.example.org:587 for STARTTLS.",
+        )
+        .doc(
+            "Required: `smtps://HOST[:465]`, or `smtp://HOST[:587]` with STARTTLS (unencrypted on \
+             loopback).",
         ),
-        field("from", "Sender address", Text, "Such as quire@example.org."),
-        field("user", "Mail user", Text, "Only if the server asks for a login."),
+        field("from", "Sender address", Text, "Such as quire@example.org.")
+            .doc("The required sender address."),
+        field("user", "Mail user", Text, "Only if the server asks for a login.")
+            .doc("Needs `password` or OAuth."),
         field("password", "Mail password", Secret, "").when(FilledWithout("user", "client_id")),
         field(
             "client_id",
@@ -412,12 +330,20 @@ const MAIL: SectionSpec = SectionSpec {
             Text,
             "To log in by OAuth instead of a password, as at Microsoft 365.",
         )
+        .doc("Log in by [OAuth](notifications.md#microsoft-365-and-oauth).")
         .advanced(),
-        field("client_secret", "OAuth client secret", Secret, "").when(Filled("client_id")).advanced(),
-        field("token_url", "OAuth token URL", Text, "The token endpoint of the app registration.")
+        field("client_secret", "OAuth client secret", Secret, "")
+            .doc("Required for OAuth.")
             .when(Filled("client_id"))
             .advanced(),
-        field("scope", "OAuth scope", Text, "Empty for Microsoft 365.").when(Filled("client_id")).advanced(),
+        field("token_url", "OAuth token URL", Text, "The token endpoint of the app registration.")
+            .doc("Required for OAuth.")
+            .when(Filled("client_id"))
+            .advanced(),
+        field("scope", "OAuth scope", Text, "Empty for Microsoft 365.")
+            .doc("By default that of Microsoft 365.")
+            .when(Filled("client_id"))
+            .advanced(),
     ],
 };
 
@@ -429,6 +355,10 @@ const WEB_PAGES: SectionSpec = SectionSpec {
     rows: None,
     fields: &[
         field("ports", "Web ports", Numbers, "Tried in this order. Empty means that no pages are read.")
+            .doc(
+                "The devices' web ports; `[]` reads no pages. 515 and 9100 to 9102 print what they receive, \
+             and are refused.",
+            )
             .or("80, 443, 8080"),
         field("chromium", "Open pages that need JavaScript in Chromium, on nodes that have it", Flag, "")
             .or("true"),
@@ -443,9 +373,10 @@ const WEB_LOGINS: SectionSpec = SectionSpec {
     path: "http_login",
     rows: Some(RowsSpec { noun: "Login", add: "Add a web login", empty: "No web logins.", presets: &[] }),
     fields: &[
-        field("segment", "For the printers in", Text, "A network or one address."),
-        field("user", "Web user", Text, ""),
-        field("password", "Web password", Secret, ""),
+        field("segment", "For the printers in", Text, "A network or one address.")
+            .doc("The required prefix or address."),
+        field("user", "Web user", Text, "").doc("Required."),
+        field("password", "Web password", Secret, "").doc("Required."),
         ZONE,
     ],
 };
@@ -462,9 +393,11 @@ const PLACEMENT: SectionSpec = SectionSpec {
         presets: &[],
     }),
     fields: &[
-        field("segment", "For the network", Text, "Such as 10.1.8.0/21."),
-        field("pin", "Prefer the node", Text, "Other nodes step in while it is down."),
-        field("forbid", "Never use the nodes", Names, "Names, with commas between them."),
+        field("segment", "For the network", Text, "Such as 10.1.8.0/21.").doc("The required prefix."),
+        field("pin", "Prefer the node", Text, "Other nodes step in while it is offline.")
+            .doc("The preferred node; others step in while it cannot work."),
+        field("forbid", "Never use the nodes", Names, "Names, with commas between them.")
+            .doc("Nodes that never work there, even if no other can. They still measure their route."),
         ZONE,
     ],
 };
@@ -480,7 +413,9 @@ const UPSTREAM: SectionSpec = SectionSpec {
     fields: &[
         field("mode", "Connection", Choice(MODES), "While connected (ServiceMode), jobs arrive at once.")
             .or("service"),
-        field("check_in", "Check in every", Text, "While not connected: from 10 seconds to 7 days.").or("5m"),
+        field("check_in", "Check in every", Duration, "While not connected: from 10 seconds to 7 days.")
+            .doc("The interval in `normal` mode, 10 seconds to 7 days.")
+            .or("5m"),
     ],
 };
 
@@ -495,6 +430,7 @@ const JOB_KINDS: Options = &[
     ("device", "Edit devices"),
     ("identity", "Merge and split devices"),
     ("update", "Install new releases"),
+    ("node", "Drain and resume nodes"),
 ];
 const LIFTS: Options = &[("exclude", "Never contact"), ("hide", "Keep on site")];
 
@@ -506,7 +442,8 @@ const REMOTE: SectionSpec = SectionSpec {
     rows: None,
     fields: &[
         field("deny", "The site refuses to", Set(JOB_KINDS), ""),
-        field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), ""),
+        field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), "")
+            .doc("The lists from which a job may remove the site's entries; otherwise they are kept."),
         field(
             "private_targets",
             "Webhooks and a mail server that the Web Admin adds may have private addresses",
@@ -523,8 +460,15 @@ const UPDATE: SectionSpec = SectionSpec {
     path: "update",
     rows: None,
     fields: &[
-        field("window", "Install only on", Text, "Such as “Mon-Thu 18:00-22:00”. Empty means always."),
-        field("rate", "Download limit", Number, "In kbit/s.").or("2000"),
+        field("window", "Install only on", Text, "Such as “Mon-Thu 18:00-22:00”. Empty means always.")
+            .if_empty("Any day")
+            .doc(
+                "When a node may begin to install, written like `hours`; by default `\"always\"`. Choose a \
+             time when some printers are on.",
+            ),
+        field("rate", "Download limit in kbit/s", Number, "At least 16.")
+            .doc("The limit of each download in kbit/s, 16 to 10,000,000. Downloads ignore the window.")
+            .or("2000"),
     ],
 };
 
@@ -541,7 +485,9 @@ const PRIVACY: SectionSpec = SectionSpec {
     intro: "Billing works without these, and the Web Admin forgets what it already has of them.",
     path: "privacy",
     rows: None,
-    fields: &[field("mask", "Never send to the Web Admin", Set(MASKS), "")],
+    fields: &[
+        field("mask", "Never send to the Web Admin", Set(MASKS), "").doc("What [stays on site](privacy.md).")
+    ],
 };
 
 /// The cards, in the order of the page.

@@ -22,7 +22,7 @@ pub(super) const MASK: &str = "…";
 pub(super) const WEBHOOK: &str = "webhook:";
 /// The part of a key that is examined for each of its values.
 const MAX_KEY_BYTES: usize = 64;
-const STORED: &str = "…@";
+pub(super) const STORED: &str = "…@";
 const TYPED: &str = "…new-";
 
 /// The secrets that were typed into one form, as TOML values by placeholder.
@@ -105,10 +105,17 @@ pub(super) fn mask_all(text: &str) -> String {
 
 /// A line of masked text for people: `…` for a stored secret, and `… (new)` for a typed one.
 pub(super) fn readable(line: &str) -> String {
-    rewrite(line, |token| match token.content.split_once(TYPED) {
-        Some((public, _)) => Some(quoted(&format!("{public}{MASK} (new)"))),
-        None => token.content.contains(STORED).then(|| quoted(&without_place(&token.content))),
+    rewrite(line, |token| {
+        let shown = readable_value(&token.content);
+        (shown != token.content).then(|| quoted(&shown))
     })
+}
+
+/// The same for one value.
+pub(super) fn readable_value(value: &str) -> String {
+    value
+        .split_once(TYPED)
+        .map_or_else(|| without_place(value), |(public, _)| format!("{public}{MASK} (new)"))
 }
 
 /// Whether a value is a mask or a placeholder, and nothing else.

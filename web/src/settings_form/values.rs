@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use toml_edit::{DocumentMut, Item, Value};
 
-use super::schema::{FieldKind, FieldSpec, SECTIONS, SectionSpec};
+use super::schema::SECTIONS;
 use super::secrets::{self, MASK, TypedSecrets, WEBHOOK};
+use super::spec::{FieldKind, FieldSpec, SectionSpec};
 
 /// Further rows of a posted form are ignored, and no more can be added.
 const MAX_NEW_ROWS: usize = 500;
@@ -183,15 +184,23 @@ fn canonical(field: &FieldSpec, value: &str) -> String {
         FieldKind::Lines | FieldKind::Webhooks => items.join("\n"),
         FieldKind::Names | FieldKind::Numbers | FieldKind::Mailboxes => items.join(", "),
         FieldKind::Set(options) => {
-            let chosen = options.iter().map(|(option, _)| *option).filter(|option| items.contains(option));
+            let chosen = options
+                .iter()
+                .map(|(option, _)| *option)
+                .filter(|option| items.iter().any(|item| is_option(item, option)));
             chosen.collect::<Vec<_>>().join("\n")
         }
         _ => value.replace(['\r', '\n'], " ").trim().to_owned(),
     }
 }
 
+/// Whether a list's item means this option. The settings' parser takes any case, and `_` or a space for `-`.
+pub(super) fn is_option(item: &str, option: &str) -> bool {
+    item.trim().replace(['_', ' '], "-").eq_ignore_ascii_case(option)
+}
+
 /// A TOML value as its field shows it.
-fn display(field: &FieldSpec, item: &Item) -> String {
+pub(super) fn display(field: &FieldSpec, item: &Item) -> String {
     let list = || item.as_array().into_iter().flatten().map(scalar);
     let text = match field.kind {
         FieldKind::Secret => MASK.to_owned(),

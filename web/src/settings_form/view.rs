@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::schema::{FieldCondition, FieldKind, FieldSpec, SECTIONS, SectionSpec};
+use super::schema::SECTIONS;
 use super::secrets::{self, MASK};
+use super::spec::{FieldCondition, FieldKind, FieldSpec, SectionSpec};
 use super::values::{FormValues, field_name};
 use super::{EditorMode, FormProblem};
 
@@ -27,7 +28,7 @@ pub(super) struct FieldGroup {
 
 pub(super) struct FieldView {
     pub(super) name: String,
-    pub(super) label: &'static str,
+    pub(super) label: String,
     pub(super) hint: String,
     pub(super) control: FieldControl,
     pub(super) value: String,
@@ -77,7 +78,7 @@ impl FieldView {
 }
 
 /// Finds the field that a problem's key names, such as `snmp[2].auth_pass` or `discovery.exclude[3]`.
-pub(super) fn locate(values: &FormValues, problem: &FormProblem) -> ProblemView {
+pub(super) fn locate(values: &FormValues, problem: &FormProblem, mode: EditorMode) -> ProblemView {
     let in_section = |section: &&'static SectionSpec| {
         let mut rest = problem.key.strip_prefix(section.path)?;
         let (mut prefix, mut place) = (section.path.to_owned(), section.title.to_owned());
@@ -100,7 +101,7 @@ pub(super) fn locate(values: &FormValues, problem: &FormProblem) -> ProblemView 
         let field = candidates
             .find(|other| problem.reason.contains(other.name.trim_end_matches("to")))
             .unwrap_or(field);
-        Some((field_name(&prefix, field), format!("{place}, {}", field.label)))
+        Some((field_name(&prefix, field), format!("{place}, {}", mode.wording(field.label))))
     };
     let (target, place) =
         SECTIONS.iter().find_map(in_section).unwrap_or_else(|| (String::new(), problem.key.clone()));
@@ -180,7 +181,8 @@ impl CardSource<'_> {
             label: label.to_owned(),
             is_chosen: value.split('\n').any(|chosen| chosen == option),
         };
-        let mut options: Vec<_> = options.iter().map(|(value, label)| option(value, label)).collect();
+        let mut options: Vec<_> =
+            options.iter().map(|(value, label)| option(value, &self.mode.wording(label))).collect();
         if field.kind == FieldKind::TimeZone {
             options = time_zones().iter().map(|zone| option(zone, "")).collect();
         }
@@ -192,7 +194,7 @@ impl CardSource<'_> {
                 options.push(option(&value, &value));
             }
         }
-        let (mut hint, mut placeholder) = (field.hint.to_owned(), "");
+        let (mut hint, mut placeholder) = (self.mode.wording(field.hint), "");
         if is_optional && !matches!(control, FieldControl::Lines) {
             placeholder = "No change";
             hint = hint.split(" Empty means").next().unwrap_or_default().replace("; empty means none", "");
@@ -209,7 +211,7 @@ impl CardSource<'_> {
         let name = field_name(prefix, field);
         FieldView {
             name,
-            label: field.label,
+            label: self.mode.wording(field.label),
             hint,
             control,
             value,

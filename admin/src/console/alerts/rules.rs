@@ -46,7 +46,7 @@ const KIND_CHOICES: [(&str, &str); 7] = [
     ("problem", "A printer reports a problem"),
     ("silent", "A printer does not answer"),
     ("pages", "A printer reaches a page count"),
-    ("node-down", "A node is down"),
+    ("node-down", "A collector is offline"),
     ("expression", "A written condition holds"),
 ];
 
@@ -98,6 +98,10 @@ impl RuleFormPage<'_> {
     /// Whether the form changes a rule that sites have. Its name is then fixed.
     fn is_change(&self) -> bool {
         !self.fields.get("change").is_empty()
+    }
+
+    fn description(&self) -> String {
+        draft_of(self.fields).description()
     }
 
     fn problem_choices(&self) -> Vec<(&'static str, String)> {

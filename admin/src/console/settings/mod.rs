@@ -22,6 +22,7 @@ use quire_proto::upstream::ReportedSettings;
 use quire_web::Notice;
 use quire_web::settings_form::{
     EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
+    outcome_in_words,
 };
 
 use crate::clock;
@@ -111,6 +112,7 @@ impl SettingsTarget {
             version: reported.map_or(0, |settings| settings.version),
             mode: if reported.is_some() { EditorMode::Remote } else { EditorMode::Replace },
             read_only: !caller.can_operate() || self.why_refused(reported.is_some()).is_some(),
+            normalize: settings::normalize,
         }
     }
 
@@ -275,7 +277,10 @@ async fn send_and_wait(
     match wait_for_job(store, &id, timeout).await? {
         Some(job) if job.state == "done" => {
             Ok(match job.detail.filter(|detail| detail.contains("warning: ")) {
-                Some(detail) => Notice::warning(format!("The site applied the change: {detail}")),
+                Some(detail) => {
+                    let lines = outcome_in_words(&detail, EditorMode::Remote);
+                    Notice::warning(format!("The site applied the change.\n{}", lines.join("\n")))
+                }
                 None => Notice::success("The site applied the change."),
             })
         }

@@ -10,6 +10,7 @@ use quire_coordinator::settings;
 use quire_proto::id::Millis;
 use quire_proto::input::same_name;
 use quire_web::Notice;
+use quire_web::search::contains;
 use quire_web::settings_form::{
     self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsEditor,
 };
@@ -57,8 +58,9 @@ impl SiteChoice {
     async fn listed(&self, store: &AdminStore) -> Result<Vec<SiteLine>, AdminStoreError> {
         let search = fold_case(self.search());
         let mut sites = store.sites(clock::now()).await?;
-        let matches =
-            |site: &SiteLine| site.folded.contains(&search) || fold_case(&site.customer).contains(&search);
+        let matches = |site: &SiteLine| {
+            contains(&site.folded, &search) || contains(&fold_case(&site.customer), &search)
+        };
         sites.retain(|site| site.state != "revoked" && matches(site));
         Ok(sites)
     }
@@ -118,6 +120,7 @@ fn editor<'a>(caller: &'a AdminCaller, action: &'a str) -> SettingsEditor<'a> {
         version: 0,
         mode: EditorMode::Merge,
         read_only: false,
+        normalize: settings::normalize,
     }
 }
 
@@ -252,16 +255,16 @@ async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Resu
             (Some(why), _) => (format!("Not sent. {why}"), String::new()),
             (None, None) => (format!("{} The change waits for it.", target.why_unknown()), String::new()),
             (None, Some((before, after))) if before == after => {
-                ("It has all of this already.".to_owned(), String::new())
+                ("No change: this site already has these settings.".to_owned(), String::new())
             }
             (None, Some((before, after))) => {
                 adds_networks |= adds_networks_to_credentials(before, &after);
-                (String::new(), settings_form::diff(before, &after))
+                (String::new(), settings_form::diff(before, &after, EditorMode::Remote))
             }
         };
         previews.push(SitePreview { name: site.name.clone(), summary, is_skipped: refusal.is_some(), diff });
     }
     let html = PreviewView { unlisted: sites.len() - previews.len(), previews }.render()?;
     let warnings = adds_networks.then(|| CREDENTIALS_WARNING.to_owned()).into_iter().collect();
-    Ok(ReviewNotes { changes: Vec::new(), warnings, html })
+    Ok(ReviewNotes { effects: Vec::new(), warnings, html })
 }

@@ -60,6 +60,7 @@ fn editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a>
         version,
         mode: EditorMode::Site,
         read_only: false,
+        normalize: settings::normalize,
     }
 }
 
@@ -111,7 +112,7 @@ async fn submit(
             Ok(outcome) => {
                 let notes = ReviewNotes {
                     warnings: warnings(&outcome),
-                    changes: outcome.changes,
+                    effects: effects(&outcome),
                     html: String::new(),
                 };
                 (StatusCode::OK, editor.review(draft, &notes))
@@ -154,13 +155,23 @@ fn problems(error: PutSettingsError) -> Vec<FormProblem> {
     }
 }
 
+fn in_words(summary: &str) -> String {
+    settings_form::outcome_in_words(summary, EditorMode::Site).join(" ")
+}
+
+/// What the node says of a change beyond the values, which the review lists itself.
+fn effects(outcome: &SettingsOutcome) -> Vec<String> {
+    let is_effect = |line: &&String| line.starts_with("note: ") || line.starts_with("adopted ");
+    outcome.changes.iter().filter(is_effect).map(|line| in_words(line)).collect()
+}
+
 /// The warnings without those about `--merge`, which the review gives in its own words.
 fn warnings(outcome: &SettingsOutcome) -> Vec<String> {
     outcome
         .warnings
         .iter()
         .filter(|warning| !warning.contains("--merge"))
-        .map(|warning| sentence(warning))
+        .map(|warning| in_words(&format!("warning: {warning}")))
         .collect()
 }
 
@@ -259,7 +270,9 @@ async fn show_version(
         };
         return Ok(page.respond(StatusCode::NOT_FOUND));
     };
-    let diff_from = |old: &str| settings_form::diff(&settings::redact(old), &settings::redact(&row.toml));
+    let diff_from = |old: &str| {
+        settings_form::diff(&settings::redact(old), &settings::redact(&row.toml), EditorMode::Site)
+    };
     Ok(render_page(&VersionPage {
         head,
         row,

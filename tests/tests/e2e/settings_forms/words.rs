@@ -1,0 +1,140 @@
+//! The review in words and the generated reference, checked against the settings' parser.
+//!
+//! With `QUIRE_WRITE_DOCS=1` the test of `docs/settings.md` rewrites the file.
+
+use quire_coordinator::settings::{JOB_KINDS, Settings};
+use quire_web::settings_form::{EditorMode, diff, outcome_in_words, reference};
+
+/// The lines of a review above its folded TOML, without the headings.
+fn review(old: &str, new: &str, mode: EditorMode) -> Vec<String> {
+    let html = diff(old, new, mode);
+    assert!(!html.contains("hush"), "{html}");
+    let lines = html.split("<details").next().unwrap().lines().filter(|line| !line.contains("<ul>"));
+    let text = |line: &str| line.split(['<', '>']).step_by(2).collect::<String>();
+    lines.map(text).filter(|line| !line.is_empty()).collect()
+}
+
+#[test]
+fn a_review_names_labels_and_values() {
+    let cases: [(&str, &str, &[&str]); 10] = [
+        (
+            "discovery.segments = ['10.2.0.0/16', { prefix = '10.3.0.0/16', zone = 'hq' }]",
+            "discovery.segments = ['10.1.0.0/16', { prefix = '10.2.0.0/16' }]",
+            &["Adds the network 10.1.0.0/16", "Removes the network 10.3.0.0/16 in zone hq"],
+        ),
+        (
+            "discovery.hide = ['masked:0123456789ab']",
+            "discovery.exclude = ['10.1.0.5']",
+            &["Adds 10.1.0.5 to “Never contact”", "Removes (hidden by the site) from “Keep on site”"],
+        ),
+        ("metering.every = '1h30m'", "discovery.rate = 500", &["Read every: 90 minutes → 1 hour"]),
+        ("", "alerts.builtin = false", &["Use the built-in rules: Yes → No"]),
+        (
+            "remote.deny = ['Service_Mode']",
+            "remote.deny = ['node']",
+            &["The site refuses to: Switch ServiceMode → Drain and resume collectors"],
+        ),
+        (
+            "snmp = [{ community = '…@snmp[1].community' }, { community = '…@snmp[2].community' }]",
+            "snmp = [{ version = '1', community = '…@snmp[2].community' }]",
+            &[
+                "Changes an SNMP community (credential 2)",
+                "SNMP version: v2c (community) → v1 (community)",
+                "Removes an SNMP community (credential 1)",
+            ],
+        ),
+        (
+            "mail.password = '…'",
+            "mail.password = 'hush'\nalert = [{ name = '<node>', notify = ['webhook:https://a.example/hush'] }]",
+            &[
+                "Adds the alert rule “&#60;node&#62;”",
+                "Webhooks: https://a.example/… (new)",
+                "Mail password: New, not shown",
+            ],
+        ),
+        (
+            "placement = [{ segment = '10.0.0.0/8' }, { segment = '10.1.0.0/16' }]",
+            "placement = [{ segment = '10.1.0.0/16' }, { segment = '10.0.0.0/8' }]",
+            &["Changes the order of the entries"],
+        ),
+        ("", "snmp = []", &["Stops trying the community “public”"]),
+        ("", "[[snmp]\ncommunity = hush", &[]),
+    ];
+    for (old, new, wanted) in cases {
+        assert_eq!(review(old, new, EditorMode::Remote), wanted, "{new}");
+    }
+}
+
+#[test]
+fn a_merge_claims_no_old_value_and_lists_a_default() {
+    let lines = review("", "metering.every = '1h'\nhttp.ports = [81]", EditorMode::Merge);
+    assert_eq!(lines, ["Read every: 1 hour", "Adds 81 to “Web ports”"]);
+}
+
+#[test]
+fn a_long_list_hides_no_other_section() {
+    let networks: Vec<String> = (0..20_000).map(|n| format!("10.{}.{}.0/24", n / 256, n % 256)).collect();
+    let old = format!("discovery.segments = {:?}", &networks[..10_000]);
+    let new = format!("discovery.segments = {networks:?}\nmetering.every = '2h'");
+    let lines = review(&old, &new, EditorMode::Site);
+    assert_eq!(lines[50..], ["And 9950 more, shown in the text below.", "Read every: 1 hour → 2 hours"]);
+}
+
+#[test]
+fn the_summary_of_a_node_is_shown_in_the_words_of_the_form() {
+    let new = "discovery = { segments = ['10.1.0.0/16'], hops = 0 }\nprivacy.mask = ['name', 'mac']\n\
+        metering.hours = 'Mon 07:00-19:00; Sat 08:00-12:00'\nsnmp = [{ version = '1', community = 'hush' }]";
+    let (old, new) = (Settings::default(), Settings::parse(new).unwrap());
+    let summary = [old.changes(&new), old.notes(&new, "normal")].concat().join("; ");
+    let wanted = [
+        "Added the network 10.1.0.0/16.",
+        "Router hops to search: None → 0.",
+        "Working hours: always → Mon 07:00-19:00; Sat 08:00-12:00.",
+        "Added SNMP credential 1: v1 community.",
+        "Never send to the Web Admin: None → Printer names, MAC addresses.",
+        "The networks on the collectors' own links are swept, too.",
+        "The link to the Web Admin stays in normal mode: the choice at the Web Admin overrides this setting.",
+    ];
+    assert_eq!(outcome_in_words(&summary, EditorMode::Remote), wanted);
+}
+
+#[test]
+fn the_reference_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
+    if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
+        std::fs::write(path, reference()).unwrap();
+    }
+    let is_current = std::fs::read_to_string(path).unwrap() == reference();
+    assert!(is_current, "docs/settings.md is behind the code: run this test with QUIRE_WRITE_DOCS=1");
+}
+
+/// The keys that the parser suggests for an unknown one below these lines.
+fn known_keys(lines: &str) -> Vec<String> {
+    let problems = Settings::parse(&format!("{lines}\nunknown = 1")).unwrap_err().problems;
+    let keys = problems.iter().find_map(|problem| problem.reason.strip_prefix("is unknown here: use "));
+    keys.unwrap_or_else(|| panic!("{lines}: {problems:?}")).split(", ").map(str::to_owned).collect()
+}
+
+#[test]
+fn the_reference_has_every_key_and_default_of_the_parser() {
+    let page = reference();
+    for table in known_keys("") {
+        let section = page.split("\n## ").find(|section| section.starts_with(&table)).unwrap();
+        let keys = match table.as_str() {
+            "[[snmp]]" => {
+                ["1", "3"].map(|version| known_keys(&format!("{table}\nversion = '{version}'"))).concat()
+            }
+            _ => known_keys(&table),
+        };
+        for key in keys {
+            let (_, entry) =
+                section.split_once(&format!("- `{key}`")).unwrap_or_else(|| panic!("{table} {key}"));
+            let default = entry.strip_prefix(" (`").and_then(|rest| rest.split('`').next());
+            if let Some(default) = default.filter(|_| !table.starts_with("[[")) {
+                let with_default = Settings::parse(&format!("{table}\n{key} = {default}")).unwrap();
+                assert_eq!(with_default, Settings::parse(&table).unwrap(), "{table} {key}");
+            }
+        }
+    }
+    assert!(JOB_KINDS.iter().all(|kind| page.contains(&format!("`\"{kind}\"` ("))));
+}

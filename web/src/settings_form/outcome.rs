@@ -1,0 +1,99 @@
+//! Translation of a node's summary of a settings change (`metering.every: 1h -> 5h; segment added: …`) into the
+//! form's words.
+//!
+//! The history and the results of jobs store that summary, also from earlier releases. A part that is not
+//! recognised is shown as it is.
+
+use super::EditorMode;
+use super::changes::value_in_words;
+use super::schema::SECTIONS;
+use super::view::with_quotes;
+
+/// Phrases of notes and warnings that are written for the command line, and what a page says instead.
+const PHRASES: [(&str, &str); 8] = [
+    ("by `quire segments`", "under Networks"),
+    ("the segments on", "the networks on"),
+    ("all segments", "all networks"),
+    (", because a file replaces the settings", ""),
+    ("[mail] names a relay and a sender", "a mail server and a sender address are set"),
+    ("sets [remote] private_targets", "allows private ones under Remote control"),
+    (
+        "its job set that, and counts more than upstream.mode",
+        "the choice at the Web Admin overrides this setting",
+    ),
+    (
+        "everything is swept again, as more may be found",
+        "all networks are searched again, because more printers may answer",
+    ),
+];
+
+/// One sentence for each change, note and warning of a summary.
+pub fn outcome_in_words(summary: &str, mode: EditorMode) -> Vec<String> {
+    let mut parts: Vec<String> = Vec::new();
+    for piece in summary.lines().flat_map(|line| line.split("; ")) {
+        match parts.last_mut() {
+            // Working hours and notes have semicolons of their own.
+            Some(last) if !piece.contains(": ") => last.extend(["; ", piece]),
+            _ => parts.push(piece.to_owned()),
+        }
+    }
+    let sentence = |part: String| {
+        let text = translate(&part, mode).unwrap_or(part);
+        let mut letters = text.trim_end_matches('.').chars();
+        letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
+    };
+    parts.into_iter().map(sentence).collect()
+}
+
+fn translate(part: &str, mode: EditorMode) -> Option<String> {
+    if part == "adopt" {
+        return Some("Allowed the site's credentials in the Web Admin's networks".to_owned());
+    }
+    if let Some(version) = part.strip_prefix("rollback to ") {
+        return Some(format!("Restored {version}"));
+    }
+    let (subject, rest) = part.split_once(": ")?;
+    let (noun, verb) = subject.rsplit_once(' ').unwrap_or((subject, ""));
+    let preposition = if verb == "added" { "to" } else { "from" };
+    Some(match (noun, verb) {
+        ("note" | "warning", "") => note_in_words(rest, mode),
+        ("http_login", "") => format!("Web logins: {rest}"),
+        ("segment", "added" | "removed") => format!("{verb} the network {rest}"),
+        ("exclusion", "added" | "removed") => format!("{verb} {rest} {preposition} “Never contact”"),
+        ("hidden prefix", "added" | "removed") => format!("{verb} {rest} {preposition} “Keep on site”"),
+        ("login", "added" | "removed") => format!("{verb} the web login of {rest}"),
+        ("placement", "added" | "removed") => format!("{verb} the placement for {rest}"),
+        ("alert", "added" | "removed" | "changed") => format!("{verb} the alert rule “{rest}”"),
+        _ => match noun.strip_prefix("snmp[").and_then(|number| number.strip_suffix(']')) {
+            Some(number) => {
+                format!("{verb} SNMP credential {number}: {}", rest.replace(" -> ", " → ")).trim().to_owned()
+            }
+            None => changed_value(subject, rest, mode)?,
+        },
+    })
+}
+
+fn changed_value(key: &str, values: &str, mode: EditorMode) -> Option<String> {
+    let ((path, key), (old, new)) = (key.split_once('.')?, values.split_once(" -> ")?);
+    let sections = SECTIONS.into_iter().filter(|section| section.path == path);
+    let field = sections.flat_map(|section| section.fields).find(|field| field.key == key)?;
+    let [old, new] = [old, new].map(|value| {
+        let value = match value.strip_prefix('[').and_then(|list| list.strip_suffix(']')) {
+            Some(list) => list.replace('"', "").replace(", ", "\n"),
+            None if matches!(value, "unset" | "none") => String::new(),
+            None => value.to_owned(),
+        };
+        value_in_words(field, &value, mode)
+    });
+    Some(format!("{}: {old} → {new}", mode.wording(field.label)))
+}
+
+/// A note up to the clause that names a command or a flag.
+fn note_in_words(note: &str, mode: EditorMode) -> String {
+    let note = note.replace("the nodes'", &mode.wording("the nodes'"));
+    let note = PHRASES.iter().fold(note, |text, (phrase, words)| text.replace(phrase, words));
+    let command = ["`quire", " --"].into_iter().filter_map(|mark| note.find(mark)).min();
+    let end =
+        command.and_then(|at| [". ", "; ", ": "].into_iter().filter_map(|mark| note[..at].rfind(mark)).max());
+    with_quotes(&note[..end.unwrap_or(note.len())])
+}
