@@ -93,7 +93,7 @@ async fn drain(
     match members::drain(&site, &node, &caller.by).await {
         Ok((0, _)) => Notice::success(format!("Node {node} is drained. Its work goes to other nodes.")).redirect("/"),
         Ok((unassigned, all)) => Notice::warning(format!(
-            "Node {node} is drained. No other node can take {unassigned} of {all} units, so their devices are not read."
+            "Node {node} is drained. No other node can take {unassigned} of {all} address ranges, so their devices are not read."
         ))
         .redirect("/"),
         Err(error) => show_result("/", Err(error)),
@@ -143,7 +143,9 @@ mod tests {
         let html = ClusterPage { head: PageHeader::default(), status, alerts, now: Millis::default() }
             .render()
             .unwrap();
-        for text in ["No node reaches 1 of 1 unit.", ">Open alerts</h2>", r#"<a href="/alerts">All 7</a>"#] {
+        for text in
+            ["No node reaches 1 of 1 address range.", ">Open alerts</h2>", r#"<a href="/alerts">All 7</a>"#]
+        {
             assert!(html.contains(text), "{text} is not in {html}");
         }
     }

@@ -238,6 +238,26 @@ async fn reachability(
     Ok(render_page(&ReachabilityPage { head, matrix, query, has_networks, next: cursor(next), later }))
 }
 
+/// What a cell of the reachability matrix says.
+fn route_in_words(word: &str) -> String {
+    match word {
+        "0" => "Directly connected",
+        "yes" => "Reachable",
+        "no" => "No route",
+        "silent" => "Has a route, but devices are silent",
+        "inside" => "Connected to part of it",
+        "own links" => "Reaches only its own part",
+        "down" => "Node offline",
+        hops => {
+            return hops
+                .parse::<u64>()
+                .map(|hops| quire_web::counted(&hops, "router hop"))
+                .unwrap_or_default();
+        }
+    }
+    .to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -259,8 +279,9 @@ mod tests {
             ReachabilityPage { head, matrix, query, has_networks, next, later: false }.render().unwrap()
         };
         let html = page(&["3", "no", "1 9 ms"], true, "");
-        let (far, none) = (">10.1.0.0/24</th><td>3</td>", r#"<td><span class="bad">no</span></td>"#);
-        for text in [">vm1<", far, none, "<td>1<small>9 ms</small></td>"] {
+        let (far, none) =
+            (">10.1.0.0/24</th><td>3 router hops</td>", r#"<td><span class="bad">No route</span></td>"#);
+        for text in [">vm1<", far, none, "<td>1 router hop<small>9 ms</small></td>"] {
             assert!(html.contains(text), "{text} is not in {html}");
         }
         assert!(page(&[], false, "").contains("Add a network"));
