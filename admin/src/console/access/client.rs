@@ -30,8 +30,8 @@ pub(super) struct HttpClient {
 impl HttpClient {
     /// The warning on the pages where admins manage access.
     pub(super) fn open_console_warning(&self) -> Option<String> {
-        let text = "All customers can be read without a login by every user of the server, and through a reverse proxy on it. \
-                    To require a login, start the Web Admin with --login or QUIRE_LOGIN=1.";
+        let text = "All customers can be read without a login on the server, and through a proxy on it. \
+                    Ask whoever runs it to require a login: its log says how.";
         (self.is_console_open && matches!(self.path.as_str(), "/users" | "/tokens")).then(|| text.to_owned())
     }
 

@@ -125,7 +125,7 @@ async fn add(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResul
             Notice::warning("All missing meters are requested already. Withdraw a request to send it again.")
         }
         Ok(_) => Notice::warning(
-            "Nothing was sent. Add a contact with an email address, or enter an address here.",
+            "Nothing was sent. Add a contact with an email address, or enter one under Request meters.",
         ),
         Err(error) => return refuse_at(HREF, error),
     };
