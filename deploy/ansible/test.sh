@@ -16,6 +16,7 @@ work=$(mktemp -d)
 fail() { echo "ansible test: $*" >&2; exit 1; }
 status() { docker exec "${nodes[0]}" quire status --format json; }
 version_on() { docker exec "$1" dpkg-query -W -f '${Version}' quire; }
+console_status_on() { docker exec "$1" curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:7480/devices; }
 remove_machines() {
     docker rm --force --volumes "${nodes[@]}" >/dev/null 2>&1 || true
     docker network rm "$site" >/dev/null 2>&1 || true
@@ -46,7 +47,7 @@ printf '[discovery]\nsegments = ["127.0.9.0/30"]\n[[snmp]]\nversion = "2c"\ncomm
 cat >"$work/inventory" <<END
 [quire]
 ${nodes[0]}
-${nodes[1]} quire_zone=annex
+${nodes[1]} quire_zone=annex quire_environment="{'RUST_LOG': 'info'}"
 ${nodes[2]}
 [quire:vars]
 ansible_python_interpreter=/usr/bin/python3
@@ -64,6 +65,14 @@ status | jq -e '.cluster == "Acme Berlin" and .units == 1 and [.members[] | sele
 
 must_play "A second run changes nothing"
 [ "$(grep -c ' changed=0 ' "$work/out")" = 3 ] || fail "$(grep -B1 '^changed' "$work/out")"
+
+for node in "${nodes[@]}"; do
+    [[ $(console_status_on "$node") =~ ^(303|401)$ ]] || fail "the new member $node asks for no login"
+done
+
+docker exec "${nodes[1]}" sed -i /QUIRE_LOGIN/d /etc/quire/node.env
+must_play "A member without a login gets none" --limit "${nodes[1]}" --extra-vars '{"quire_environment": {"RUST_LOG": "warn"}}'
+[ "$(console_status_on "${nodes[1]}")" = 200 ] || fail "the role has turned the login on"
 
 old=$(version_on "${nodes[0]}")
 for package in "$packages"/quire{,-admin}_*.deb; do dpkg-deb --extract "$package" "$work/root"; done

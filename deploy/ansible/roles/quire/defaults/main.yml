@@ -13,7 +13,7 @@ quire_advertise: ""
 quire_witness: false
 
 # The contents of /etc/quire/node.env, such as {QUIRE_CONSOLE: "0.0.0.0:7480"}. Empty leaves the file as it is.
-# QUIRE_LOGIN is 1 unless it is set here.
+# Unless QUIRE_LOGIN is set here, a new member gets QUIRE_LOGIN=1 and an existing one keeps what it has.
 quire_environment: {}
 # A settings file on the machine that runs Ansible; it may be encrypted with ansible-vault. It replaces the cluster's settings.
 quire_settings: ""

@@ -22,6 +22,20 @@
   changed_when: false
   check_mode: false
 
+- name: Look for a node
+  ansible.builtin.stat:
+    path: /var/lib/quire/node.json
+  register: quire_node
+
+- name: Read a member's login option
+  ansible.builtin.command: grep -E '^ *QUIRE_LOGIN *=' /etc/quire/node.env
+  register: quire_login
+  changed_when: false
+  # The line or the file may be missing.
+  failed_when: false
+  check_mode: false
+  when: quire_node.stat.exists
+
 - name: Compare the environment file
   ansible.builtin.copy:
     content: "{{ quire_environment_text }}"
@@ -31,11 +45,6 @@
   diff: false
   register: quire_environment_file
   when: quire_environment | length > 0
-
-- name: Look for a node
-  ansible.builtin.stat:
-    path: /var/lib/quire/node.json
-  register: quire_node
 
 - name: Note which hosts are members, and which must be restarted
   ansible.builtin.set_fact:

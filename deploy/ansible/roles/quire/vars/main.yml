@@ -8,7 +8,12 @@ quire_node_options: >-
   {% for option, value in {'name': quire_name, 'zone': quire_zone, 'advertise': quire_advertise}.items() if value %}
   --{{ option }} {{ value | quote }}
   {% endfor %}
+# A member keeps its login option, so that those who read its console without a login still can.
+quire_login_lines: "{{ quire_login.stdout_lines if quire_node.stat.exists else ['QUIRE_LOGIN=1'] }}"
 quire_environment_text: |
-  {% for name, value in ({'QUIRE_LOGIN': 1} | combine(quire_environment)).items() %}
+  {% for line in quire_login_lines if 'QUIRE_LOGIN' not in quire_environment %}
+  {{ line }}
+  {% endfor %}
+  {% for name, value in quire_environment.items() %}
   {{ name }}={{ value | string | quote }}
   {% endfor %}
