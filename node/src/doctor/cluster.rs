@@ -372,7 +372,7 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
                 // What it had confirmed, it lacks: it goes on only with a site that is new to it.
                 detail if detail.contains("but confirmed them") => {
                     "the Web Admin was restored from an older copy: upgrade it, and this site resumes. Or there `quire-admin site \
-                     revoke NAME` and `quire-admin site add NAME`, then here `quire enroll` with the new code"
+                     code NAME`, then here `quire enroll` with the new connection string"
                 }
                 detail if detail.starts_with("unknown:") => {
                     "nothing needs to be done here: an admin of the Web Admin accepts the site on its page Recovery. Readings \
@@ -387,13 +387,13 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
                      one of the two. A single node resumes by itself once its copy is off. Otherwise, if these nodes are to stay: \
                      stop them, too, `quire recover` on one, start it, and let the others join it anew"
                 }
-                // Who leads is a member here, and the name of the site is still taken there.
+                // A new enrolment clears the Web Admin's record of removed nodes.
                 detail if detail.starts_with("removed:") => {
-                    "this cluster was put back to a day before its leader was removed: there `quire-admin site revoke NAME` and \
-                     `quire-admin site add NAME`, then here `quire enroll` with the new code"
+                    "this cluster was put back to a day before its leader was removed: there `quire-admin site code NAME`, \
+                     then here `quire enroll` with the new connection string"
                 }
                 _ => {
-                    "if the site was revoked there: `quire-admin site add NAME`, then `quire enroll` with the new code"
+                    "if the site was revoked there: `quire-admin site code NAME`, then `quire enroll` with the new connection string"
                 }
             };
             DoctorFinding::problem(CHECK, format!("{url} refuses this cluster{because}"), fix)
@@ -618,7 +618,7 @@ mod tests {
         );
         assert_eq!(judge("connecting", "normal", "").state, FindingState::Ok, "nobody knows yet");
         assert_eq!(judge("refused", "normal", "").state, FindingState::Problem);
-        assert!(judge("refused", "service", "revoked: …").fix.contains("site add"));
+        assert!(judge("refused", "service", "revoked: …").fix.contains("site code"));
         for copied in ["epoch: lower than 9, …", "replaced: another stream …"] {
             assert!(judge("refused", "service", copied).fix.contains("quire recover"));
         }
@@ -626,7 +626,7 @@ mod tests {
             quire_coordinator::upstream::window::WindowError::Behind { through: 7, acked: 9 }.to_string();
         for anew in [older.as_str(), "removed: the node was removed …"] {
             let fix = judge("refused", "service", anew).fix;
-            let steps = ["site revoke", "site add", "quire enroll"].map(|step| fix.find(step));
+            let steps = ["site code", "quire enroll"].map(|step| fix.find(step));
             assert!(steps.iter().all(Option::is_some) && steps.is_sorted(), "{fix}");
         }
         let foreign = judge(
