@@ -67,19 +67,19 @@ const FINDINGS: &[FindingWords] = &[
         ("size", "* of 1 vote*"),
         "The site has one collector",
         "While its computer is off, no printers are read.",
-        (OPTIONAL, "Three collectors keep working when one fails."),
+        (OPTIONAL, "Run three collectors, so that one may fail."),
     ),
     (
         ("size", "all * voters *"),
         "All collectors may be in one place",
         "A power or network failure there would stop all readings.",
-        (OPTIONAL, "Collectors in three places keep working when one place fails."),
+        (OPTIONAL, "Spread the collectors over three places."),
     ),
     (
         ("size", "*"),
         "The site depends on one of its collectors",
         "If that one fails, no readings arrive.",
-        (OPTIONAL, "Three collectors keep working when any one fails."),
+        (OPTIONAL, "Run three collectors, so that any one may fail."),
     ),
     (
         ("quorum", "*"),
@@ -260,7 +260,7 @@ const FINDINGS: &[FindingWords] = &[
         ("user", "*"),
         "A collector runs with administrator rights",
         "It does not need them.",
-        (OPTIONAL, "The installer sets Quire up with an account of its own."),
+        (OPTIONAL, "Run Quire under an account of its own, as the installer does."),
     ),
     (
         ("open-files", "*"),

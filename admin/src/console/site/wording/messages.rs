@@ -169,6 +169,9 @@ pub(super) const MESSAGES: &[(&str, &str)] = &[
         "{0} of {1} runs failed. With the version before, it was {2} of {3}.",
     ),
     // Updates
+    ("it is offline, and is updated*", "The site is overdue, and is updated when it is back."),
+    ("the site has gone offline since*", "The site is overdue since the update."),
+    ("* offline or without a meter since*", "{0} silent or without a meter since the update."),
     (
         "node * has not opted in*",
         "Collector {0} does not allow updates. The customer's IT must turn them on there.",
