@@ -247,7 +247,7 @@ mod tests {
             DevicePage { head: PageHeader::default(), now, device: JsonRow(device), readings, chart: None };
         let html = page.render().unwrap();
         let shown = [
-            r#"title="2023-11-14 22:13:12 UTC">8 s ago</time>"#,
+            r#"title="14 Nov 2023, 22:13 UTC">8 s ago</time>"#,
             "417\u{202f}562",
             r#"class="bar yellow good""#,
             "Yellow &#60;b&#62;",

@@ -199,7 +199,7 @@ fn show_result(path: &str, result: Result<String, ApiError>) -> Response {
 
 /// A message of the command line as a sentence: with a capital letter and a full stop.
 pub(super) fn sentence(message: &str) -> String {
-    let first_word = message.split([' ', ':', ',']).next().unwrap_or_default();
+    let first_word = message.split([' ', ',']).next().unwrap_or_default().trim_end_matches(':');
     let mut text = message.to_owned();
     // A node's name or an address keeps its spelling.
     if first_word.chars().all(|c| c.is_ascii_lowercase())

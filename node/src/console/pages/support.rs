@@ -33,6 +33,18 @@ struct SupportPage {
     passed: Vec<DoctorFinding>,
 }
 
+/// The subject of a check, where its key does not name it.
+fn check_title(finding: &DoctorFinding) -> &str {
+    match finding.check {
+        "upstream" => "Web Admin connection",
+        "size" => "cluster size",
+        "user" => "service account",
+        "segment" | "segments" => "network",
+        "unit" | "units" => "address ranges",
+        other => other,
+    }
+}
+
 async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
     let all = site.doctor.run_checks().await;
     let problems = all.iter().filter(|finding| finding.state == FindingState::Problem).count() as u64;
