@@ -178,7 +178,7 @@ fn change_the_settings(browser: &TestBrowser) {
     browser.click("Settings");
     browser.fill("Read every", "2h");
     browser.click("Review changes");
-    browser.wait_for_text("2h");
+    browser.wait_for_text("Read every: 1 hour → 2 hours");
     assert!(!browser.html().contains("s3cret"));
     browser.click("Save settings");
     browser.click("Settings");
