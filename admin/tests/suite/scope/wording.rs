@@ -12,8 +12,8 @@ use super::world::ScopeWorld;
 const JARGON: &str =
     "cluster epoch face follower leader learner node outbox quorum raft segment vote voter witness";
 const PROGRAMS: [&str; 5] = ["quire", "quire-admin", "sudo", "systemctl", "docker"];
-/// Needed as they are: the example of an export's date format, and the remedy for a console that is open without a login.
-const EXCEPTIONS: [&str; 2] = ["empty for 2026-12-31", "with --login or"];
+/// The one ISO date that a page needs: the default date format of an export layout.
+const FORMAT_EXAMPLE: &str = "empty for 2026-12-31";
 
 /// The text of a page without tags, and without the content of text fields.
 fn visible_text(page: &str) -> String {
@@ -37,7 +37,7 @@ fn is_unfit(word: &str, ids: &[&str]) -> bool {
 
 /// Each unfit word of a page with its neighbours.
 fn findings(page: &str, ids: &[&str]) -> Vec<String> {
-    let text = EXCEPTIONS.iter().fold(visible_text(page), |text, needed| text.replace(needed, ""));
+    let text = visible_text(page).replace(FORMAT_EXAMPLE, "");
     let words: Vec<&str> = text.split_whitespace().collect();
     let unfit = (0..words.len()).filter(|n| is_unfit(words[*n], ids));
     unfit.map(|n| words[n.saturating_sub(4)..words.len().min(n + 4)].join(" ")).collect()
