@@ -9,8 +9,8 @@ use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, int, uint};
 use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
 use crate::model::format_time;
+use crate::model::supply_level::{PresentLevel, level_text};
 use crate::store::{AdminStore, ListScope};
-use crate::supplies::level::{PresentLevel, level_text};
 
 /// When the supply of the open alert `a` was ordered, while that order is open.
 macro_rules! ordered_sql {

@@ -33,7 +33,7 @@ fn device_cause(device: &DeviceLine, site: &SiteLine) -> Option<String> {
              It returns with its next reading."
         ),
         Some(Status::Offline) => format!(
-            "It is offline, while its site is reporting. It may be switched off, unplugged or moved, or its SNMP \
+            "It does not answer, while its site is reporting. It may be switched off, unplugged or moved, or its SNMP \
              settings may have changed. Check the device{at}; a sweep finds it at a new address."
         ),
         _ if device.is_unpolled => format!(

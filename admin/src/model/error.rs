@@ -101,7 +101,7 @@ pub enum LinkRefusal {
     #[error("removed: the node was removed from its cluster")]
     Removed,
     /// `site revoke`, or a site that this server does not know.
-    #[error("revoked: the site is no longer welcome")]
+    #[error("revoked: this site may no longer connect")]
     Revoked,
     /// The site speaks a newer language.
     #[error("version: this server speaks wire version {}", quire_proto::WIRE_VERSION)]

@@ -11,6 +11,7 @@ pub(crate) mod packed_reading;
 pub mod period;
 mod restored_count;
 pub mod site;
+pub(crate) mod supply_level;
 pub(crate) mod tally;
 pub mod units;
 

@@ -9,10 +9,10 @@ use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, uint};
 use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
+use crate::model::supply_level::{end_word, level_text};
 use crate::model::{ActionError, format_time};
 use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
-use crate::supplies::level::{end_word, level_text};
 use crate::supplies::selection::{
     EARLY_PERCENT, ListedTable, OPEN_ORDER_SQL, SupplyCount, SupplyQuery, SupplyStage, select_supplies,
 };

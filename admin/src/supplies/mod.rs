@@ -9,7 +9,6 @@
 mod filter;
 pub mod forecast;
 mod history;
-pub(crate) mod level;
 mod list;
 pub(crate) mod model_parts;
 mod orders;

@@ -279,7 +279,7 @@ async fn a_device_says_why_it_does_not_report() {
     let mut fleet = TwoSites::new().await;
     fleet.berlin.send(vec![news("4250", "unknown", Vec::new())]).await;
     for (path, why) in [
-        ("Oslo%20A%2FS/devices/kyo", "It is offline, while its site is reporting."),
+        ("Oslo%20A%2FS/devices/kyo", "It does not answer, while its site is reporting."),
         ("Berlin/devices/4250", "Its site does not read it at 10.1.0.7 any more"),
         ("Berlin/devices/oki", "names no fault"),
     ] {

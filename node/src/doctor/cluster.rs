@@ -248,8 +248,9 @@ fn check_timing(beat_ms: u64, own: NodeLatency) -> DoctorFinding {
         us => format!("synced writes here take {:.1} ms (99 of 100)", us as f64 / 1e3),
     };
     let silence = max_silence_ms(beat_ms);
-    let what =
-        format!("heartbeats every {beat_ms} ms, a silent host is given up within {silence} ms; {disk}");
+    let what = format!(
+        "heartbeats every {beat_ms} ms, a node that does not answer counts as offline within {silence} ms; {disk}"
+    );
     let alone = beat_of(own.fsync_us, RttPercentiles::default());
     if own.fsync_us > 0 && alone > DEFAULT_BEAT_MS {
         let fix = format!(

@@ -29,7 +29,7 @@ const MAX_BROWSER_BYTES: usize = 200;
 /// A session without its secret.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct SessionLine {
-    /// Names it in a revocation.
+    /// The id by which the session can be ended.
     pub id: String,
     /// The IP address of the login.
     pub address: String,

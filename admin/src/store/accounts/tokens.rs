@@ -40,7 +40,7 @@ pub struct NewApiToken {
 /// A token without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct TokenLine {
-    /// Its second part.
+    /// The token's id, which is the second part of its text.
     pub id: String,
     /// What it may do, unless it is `read_only`.
     pub role: AdminRole,

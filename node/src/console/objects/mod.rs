@@ -1,4 +1,4 @@
-//! The objects of `docs/api.md`, made from the replicated tables for the API, the pages and the command line.
+//! The JSON objects, made from the replicated tables for the API, the pages and the command line.
 //!
 //! Invariant: the struct that a handler returns is its OpenAPI schema. Its fields are the JSON keys in their order,
 //! and its comments the descriptions.

@@ -25,6 +25,6 @@ pub(crate) fn level_text(kind: &str, state: &str, percent: Option<u64>, fills: b
 }
 
 /// The word for a supply of this kind that must be replaced.
-pub(super) fn end_word(kind: &str) -> &'static str {
+pub(crate) fn end_word(kind: &str) -> &'static str {
     if kind == "waste-toner" { "Full" } else { "Empty" }
 }
