@@ -35,7 +35,7 @@ pub(crate) fn get_packing_list(browser: &TestBrowser, serial: &str) -> String {
     browser.click("Supplies");
     browser.fill("Search supplies", serial);
     browser.click("Search");
-    browser.wait_for_text("Packing list");
+    browser.wait_for_text("TK-4000K");
     browser.eval("document.querySelector('[type=checkbox][name=supply]').click()");
     browser.click("Packing list");
     browser.wait_for_text("Send by mail");
