@@ -52,6 +52,8 @@ async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder()
         .no_proxy()
+        // The server closes a connection that is idle while the files are made.
+        .pool_max_idle_per_host(0)
         .redirect(reqwest::redirect::Policy::none())
         .tls_certs_only([])
         .build()

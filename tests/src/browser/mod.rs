@@ -280,20 +280,26 @@ impl PageScope<'_> {
     /// Replaces the text of a field, or selects an option by its text or value.
     #[track_caller]
     pub fn fill(self, label: &str, text: &str) {
-        self.run("fill", &[json!(label), json!(text)]);
+        self.act("fill", &[json!(label), json!(text)]);
     }
 
     /// Sets a checkbox or a radio button.
     #[track_caller]
     pub fn check(self, label: &str, checked: bool) {
-        self.run("check", &[json!(label), json!(checked)]);
+        self.act("check", &[json!(label), json!(checked)]);
     }
 
     /// Clicks a button, link or summary, and waits for the next page if the click loads one.
     #[track_caller]
     pub fn click(self, text: &str) {
-        let (script, mut loads) = (self.script("click", &[json!(text)]), 0);
-        let is_leaving = self.browser.retry(&format!("click {text:?}"), |tools| {
+        self.act("click", &[json!(text)]);
+    }
+
+    /// Runs an action, and waits for the page that it loads: a filter applies as soon as it is chosen.
+    #[track_caller]
+    fn act(self, action: &str, arguments: &[Value]) {
+        let (script, mut loads) = (self.script(action, arguments), 0);
+        let is_leaving = self.browser.retry(&format!("{action} {}", arguments[0]), |tools| {
             // Receives the events of earlier navigations, so that they are not taken for this one's.
             tools.evaluate("0", true)?;
             loads = tools.loads;

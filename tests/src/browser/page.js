@@ -66,12 +66,16 @@
       } else {
         field.value = text;
       }
+      this.watch();
       for (const kind of ["input", "change"]) field.dispatchEvent(new Event(kind, { bubbles: true }));
+      return window.quireLeaving;
     },
 
     check(scope, label, checked) {
       const box = enabled(find(scope, ["input[type=checkbox], input[type=radio]"], label));
+      this.watch();
       if (box.checked !== checked) box.click();
+      return window.quireLeaving;
     },
 
     // Sets `quireLeaving` when a form or a link begins to load another page.
