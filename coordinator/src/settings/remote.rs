@@ -133,7 +133,7 @@ pub(super) fn remote(mut form: TomlTable<'_>) -> RemoteSettings {
     if let Some(field) = field.filter(|field| field.cluster_version() < VERSION_10)
         && let Some(kind) = deny.iter().find(|kind| matches!(**kind, "update" | "node"))
     {
-        field.reject_until_upgrade(&format!("`{kind}`"));
+        field.reject_until_upgrade(format!("`{kind}`"));
     }
     let may_lift = words(form.take("may_lift").as_ref(), &LIFTABLE_LISTS);
     let private_targets =
