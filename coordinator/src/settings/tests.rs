@@ -332,7 +332,7 @@ fn more_than_a_cluster_can_plan_is_refused() {
     };
     assert!(Settings::parse_new(&text("")).is_ok());
     let said = Settings::parse_new(&text(", \"192.168.0.0/24\"")).unwrap_err().to_string();
-    assert!(said.starts_with("line 2: discovery.segments: these are 262145 units"), "{said}");
+    assert!(said.starts_with("line 2: discovery.segments: these are 262145 address ranges"), "{said}");
 }
 
 #[test]
