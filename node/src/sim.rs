@@ -1,12 +1,12 @@
 //! Re-exports for tests in other crates. Test support; a node never uses this module.
 //!
 //! The cluster simulation (`tests/sim`) gets the parts of a node that decide without a socket, disk or clock
-//! of their own, such as admission and the Raft configuration. Tests of real processes get read-only access
-//! to the database that a stopped node left behind.
+//! of their own, such as admission and the Raft configuration. Tests of real processes get access
+//! to the data directory that a stopped node left behind.
 
 pub use crate::cluster::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, StoppedNodeDump, check_introduction, dump_stopped_node,
-    raft_config, reply_counts, should_remember,
+    raft_config, reply_counts, should_remember, store_uncommitted_key,
 };
 pub use crate::collector::Handover;
 pub use crate::upstream::outbox_batch;

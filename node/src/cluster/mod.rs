@@ -55,6 +55,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
+use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
@@ -212,7 +213,7 @@ impl Cluster {
     /// # Errors
     /// When the tables cannot be read or `out` not be written.
     pub fn backup(&self, passphrase: Option<&str>, out: impl io::Write) -> io::Result<()> {
-        storage::backup::write(self.view(), self.keys(), passphrase, out)
+        storage::backup::write(self.view(), &self.keys(), passphrase, out)
     }
 
     fn from_running(running: lifecycle::launch::RunningNode) -> Cluster {
@@ -224,9 +225,15 @@ impl Cluster {
         &self.inner.me
     }
 
-    /// The cluster's secret key, in the generations that are here.
-    pub fn keys(&self) -> &ClusterKeys {
-        self.inner.node_keys.keys()
+    /// This node's generations of the cluster key, without any that differs from the committed one.
+    pub fn keys(&self) -> ClusterKeys {
+        match rotation::row(&self.view()) {
+            Ok(row) => self.inner.node_keys.keys().verified_against(&row),
+            Err(error) => {
+                tracing::warn!(%error, "the cluster keys cannot be verified, so none is used");
+                ClusterKeys::default()
+            }
+        }
     }
 
     /// This node's own observations that are not committed yet.

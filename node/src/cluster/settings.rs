@@ -112,7 +112,7 @@ impl Cluster {
     /// Parses a stored version. If it does not record who added its webhooks and mailboxes, the history tells that.
     fn parse_version(&self, meta: &Meta, stored: &SettingsVersion) -> Result<Settings, SettingsError> {
         let parse = |row: &SettingsVersion| {
-            Ok::<_, SettingsError>(parse_stored(&open_text(self.keys(), &row.toml)?, row)?)
+            Ok::<_, SettingsError>(parse_stored(&open_text(&self.keys(), &row.toml)?, row)?)
         };
         let settings = parse(stored)?;
         if !settings.lacks_target_origins() {

@@ -1,8 +1,8 @@
 //! The cluster module's exports for the simulation and for tests of real nodes, re-exported by
 //! [`crate::sim`].
 //!
-//! They are the admission logic, the change feed, the node's Raft configuration, and a reader for the
-//! database of a stopped node.
+//! They are the admission logic, the change feed, the node's Raft configuration, and access to the
+//! data directory of a stopped node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,8 +16,11 @@ pub use super::admission::incarnations::{check_introduction, reply_counts, shoul
 pub use super::admission::{AdmissionReplies, AdmissionState};
 pub use super::storage::change_feed::ChangeFeed;
 
+use super::lifecycle::node_identity::NodeIdentity;
+use super::pki::cluster_key;
+use super::pki::node_keys::NodeKeys;
 use super::raft::wire;
-use super::storage::data_dir::DB;
+use super::storage::data_dir::{DB, DataDir};
 use super::storage::db::{LOG, NodeDb, key};
 
 /// The contents of a stopped node's database.
@@ -61,6 +64,16 @@ pub fn dump_stopped_node(dir: &Path) -> io::Result<StoppedNodeDump> {
     }
     walk.status().map_err(io::Error::other)?;
     Ok(StoppedNodeDump { applied, tables, log })
+}
+
+/// Gives the stopped node in `dir` a random cluster key, as a leader has that died between storing a key and committing it.
+///
+/// # Errors
+/// When the directory is in use, or cannot be read or written.
+pub fn store_uncommitted_key(dir: &Path, generation: u64) -> anyhow::Result<()> {
+    let directory = DataDir::lock(dir, false)?;
+    let keys = NodeKeys::new(&NodeIdentity::load(&directory)?, directory)?;
+    Ok(keys.add_cluster_key(generation, cluster_key::random()?)?)
 }
 
 /// Raft's timing and sizes as a node has them, but for how many entries lie between two snapshots and behind the last.

@@ -97,7 +97,7 @@ pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::R
             node: site.cluster.me().name.clone(),
             doctor,
             view: Some(site.cluster.view()),
-            keys: Some(site.cluster.keys().clone()),
+            keys: Some(site.cluster.keys()),
             status: StatusObject::of(&site.cluster).ok(),
             metrics: Some(site.metrics.render()),
             log: telemetry::last_lines(),

@@ -123,6 +123,30 @@ fn key_and_ca_change_under_a_cluster_whose_leader_is_killed() -> Result<()> {
     cluster.finish()
 }
 
+#[test]
+fn a_leader_that_died_before_committing_its_key_reads_printers_after_its_return() -> Result<()> {
+    let (_fleet, settings) = fleet(3)?;
+    let mut cluster = TestCluster::start(&ALL)?;
+    settled(&cluster, &ALL)?;
+    let victim = cluster.leader()?;
+    cluster.kill(&victim)?;
+    quire_node::sim::store_uncommitted_key(&cluster.node(&victim)?.data, 2)?;
+    cluster.quire(&cluster.leader()?, &["rotate", "key"])?.ok()?;
+    cluster.apply(&settings)?;
+    cluster.restart(&victim)?;
+    cluster.await_all_alive()?;
+    ensure!(settled(&cluster, &ALL)?["cluster_key"]["generation"] == 2);
+    for other in ALL.into_iter().filter(|name| *name != victim) {
+        cluster.quire(&victim, &["drain", other])?.ok()?;
+    }
+    wait("a reading by the former leader", TRANSITION_TIMEOUT, || {
+        let readings = cluster.list(&["readings"])?;
+        ensure!(readings.iter().any(|reading| reading["node"] == victim.as_str()), "{:?}", readings.last());
+        Ok(())
+    })?;
+    cluster.finish()
+}
+
 /// A token of before the change leads nowhere, and says so; one of afterwards does.
 fn joins(cluster: &mut TestCluster, old_token: &str) -> Result<()> {
     let nowhere = cluster.scratch("nowhere").display().to_string();

@@ -1,7 +1,8 @@
 //! The cluster key, which encrypts ("seals") the secrets in the log, snapshots, backups and on disk.
 //!
 //! The cipher is XChaCha20-Poly1305. The key has numbered generations, and each ciphertext identifies its
-//! own. A node keeps older generations for as long as its log reaches back to their time.
+//! own. A node keeps older generations for as long as its log reaches back to their time. Two leaders can generate
+//! the same generation, so a key is identified by its generation together with the hash in the log.
 //!
 //! Invariant: key bytes never appear in `Debug` output, errors or logs, and no nonce is used twice.
 
@@ -11,6 +12,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use quire_coordinator::raft::rotation;
+use quire_proto::store::RotationRow;
 use zeroize::Zeroizing;
 
 /// First byte of a value sealed with the first generation. The nonce and the ciphertext follow.
@@ -50,7 +53,7 @@ pub enum KeyError {
 }
 
 /// The generations of the cluster key that this node has. Clones share them. Zeroed on drop.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct ClusterKeys(Arc<RwLock<BTreeMap<u64, KeyBytes>>>);
 
 impl fmt::Debug for ClusterKeys {
@@ -72,6 +75,11 @@ pub(crate) fn key_hash(generation: u64, key: &KeyBytes) -> [u8; 32] {
     said.extend_from_slice(&generation.to_be_bytes());
     said.extend_from_slice(key.as_slice());
     crate::tls::pin(&said)
+}
+
+/// Whether `hash` is that of this key. The first generation has an empty hash, which every key matches.
+pub(crate) fn matches_hash(generation: u64, key: &KeyBytes, hash: &[u8]) -> bool {
+    hash.is_empty() || key_hash(generation, key)[..] == *hash
 }
 
 fn cipher(key: &KeyBytes) -> XChaCha20Poly1305 {
@@ -134,6 +142,16 @@ impl ClusterKeys {
         ClusterKeys::from_map(self.read_lock().clone())
     }
 
+    /// A copy without the keys that differ from the hashes in `row`. A leader that stored a key and died before its commit has
+    /// one, because its successor used the same generation for other bytes. The committed key is then missing until it is fetched.
+    pub(crate) fn verified_against(&self, row: &RotationRow) -> Self {
+        let mut keys = self.read_lock().clone();
+        for (generation, hash) in rotation::required_keys(row) {
+            keys.retain(|number, key| *number != generation || matches_hash(generation, key, hash));
+        }
+        ClusterKeys::from_map(keys)
+    }
+
     /// Replaces these keys with those of `other`.
     pub(crate) fn replace_with(&self, other: &ClusterKeys) {
         let other = other.read_lock().clone();
@@ -163,10 +181,9 @@ impl ClusterKeys {
         }
     }
 
-    /// Whether this generation is here, and is the one that `hash` is of; an empty hash, of the first, is not compared.
+    /// Whether this node has the key with this generation and hash.
     pub(crate) fn has(&self, generation: u64, hash: &[u8]) -> bool {
-        let key = self.key(generation);
-        key.is_some_and(|key| hash.is_empty() || key_hash(generation, &key)[..] == *hash)
+        self.key(generation).is_some_and(|key| matches_hash(generation, &key, hash))
     }
 
     /// Encrypts with a generation for `purpose`; the same purpose must be named to open it.

@@ -25,7 +25,7 @@ use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Meta, RotationRow, UpdateMember, command};
 
-use super::cluster_key::{ClusterKeys, KeyBytes};
+use super::cluster_key::{ClusterKeys, KeyBytes, matches_hash};
 use super::node_keys::NodeKeys;
 use super::trust_roots::TrustRoots;
 use crate::clock;
@@ -89,7 +89,10 @@ pub(crate) fn signing_ca(keys: &ClusterKeys, meta: &Meta, row: &RotationRow) -> 
         Some(next) => (&next.certificate_der, &next.private_key_sealed),
         None => (&meta.ca_certificate_der, &meta.ca_private_key_sealed),
     };
-    let key = keys.open(sealed, &ca_key_purpose(&meta.cluster_id)).context("open the CA key")?;
+    let key = keys
+        .verified_against(row)
+        .open(sealed, &ca_key_purpose(&meta.cluster_id))
+        .context("open the CA key")?;
     Ok(ClusterCa::restore(certificate, &key)?)
 }
 
@@ -231,11 +234,7 @@ impl CertRenewer {
         for other in others {
             let asked = self.proposer.net.fetch_cluster_key(other.id, generation);
             match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
-                Ok(Ok(key))
-                    if hash.is_empty() || super::cluster_key::key_hash(generation, &key)[..] == **hash =>
-                {
-                    return Ok(key);
-                }
+                Ok(Ok(key)) if matches_hash(generation, &key, hash) => return Ok(key),
                 Ok(Ok(_)) => why = format!("{} has another one", other.name),
                 Ok(Err(status)) => why = format!("{}: {}", other.name, status.message()),
                 Err(_) => why = format!("{} does not answer", other.name),

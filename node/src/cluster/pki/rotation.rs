@@ -71,7 +71,7 @@ impl Cluster {
     /// The key is on this node's disk before anybody hears of it.
     async fn make_key(&self, claim: Epoch, generation: u64) -> anyhow::Result<()> {
         // That of a try whose commit nobody heard of may be in the log.
-        let made = self.keys().key(generation);
+        let made = self.inner.node_keys.keys().key(generation);
         let key: KeyBytes = match made {
             Some(key) => key,
             None => {
@@ -103,13 +103,13 @@ impl Cluster {
             settings_index: meta.settings_index,
             ca_index: row.ca_index,
             next_ca_sha256: next.map_or(Bytes::new(), |ca| ca.certificate_sha256.clone()),
-            settings_toml: reseal(self.keys(), generation, &meta.settings_toml)?,
+            settings_toml: reseal(&self.keys(), generation, &meta.settings_toml)?,
             ca_private_key_sealed: again(&meta.ca_private_key_sealed)?,
             next_ca_private_key_sealed: match next {
                 Some(ca) => again(&ca.private_key_sealed)?,
                 None => Bytes::new(),
             },
-            job_keys_sealed: job_keys::rotate(self.keys(), generation, &row.job_keys_sealed)?,
+            job_keys_sealed: job_keys::rotate(&self.keys(), generation, &row.job_keys_sealed)?,
             upstream_proxy: match &meta.upstream_proxy {
                 Some(proxy) => Some(self.reseal_proxy(proxy, generation)?),
                 None => None,
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     async fn make_ca(&self, claim: Epoch, meta: &Meta, row: &RotationRow, now: Millis) -> anyhow::Result<()> {
-        let old = signing_ca(self.keys(), meta, row)?;
+        let old = signing_ca(&self.keys(), meta, row)?;
         // A name of its own: who signed what is told apart by it.
         let name = format!("quire {} {}", meta.cluster_name, now.0);
         let new = ClusterCa::generate(&name)?;

@@ -169,7 +169,7 @@ impl Cluster {
                     "there is no version {version} of the settings: `quire settings history` lists {kept}"
                 )));
             };
-            let text = open_text(self.keys(), &wanted.toml)?;
+            let text = open_text(&self.keys(), &wanted.toml)?;
             let settings = self.parse_version(&base.meta, wanted)?;
             let warnings = settings::removal_warnings(&base.settings, &settings);
             let action = format!("rollback to version {version}");
@@ -224,7 +224,7 @@ impl Cluster {
         let tables = self.view();
         let mut earlier = history::earlier_versions(&tables, &rows::meta(&tables)?)?;
         for row in &mut earlier {
-            row.toml = reseal(self.keys(), generation, &row.toml)?;
+            row.toml = reseal(&self.keys(), generation, &row.toml)?;
         }
         Ok(earlier)
     }
@@ -311,7 +311,7 @@ impl Cluster {
             Err(SettingsError::Bad(_)) => (Zeroizing::default(), Arc::default(), true),
             known => {
                 let settings = known?.unwrap_or_default();
-                (open_text(self.keys(), &meta.settings_toml)?, settings, false)
+                (open_text(&self.keys(), &meta.settings_toml)?, settings, false)
             }
         };
         let is_upgraded_site = history::is_upgraded_site(&tables, &meta)?;
@@ -339,7 +339,7 @@ impl Cluster {
         if !settings::is_blank(&text) {
             // A sealed secret that does not open here never would. The Web Admin has no business with one that does.
             let mut open =
-                |path: &str, sealed: &str| open(self.keys(), path, sealed).ok().filter(|_| is_site);
+                |path: &str, sealed: &str| open(&self.keys(), path, sealed).ok().filter(|_| is_site);
             text = Zeroizing::new(settings::open_secrets(&text, &mut open)?);
         }
         let file = SettingsFile { text: &text, origin, merge, force, is_edit: change.base_version.is_some() };
@@ -372,7 +372,7 @@ impl Cluster {
         let key_generation = rotation::current_generation(&rotation::row(tables)?);
         let toml = match has_before && *next.text == *base.text {
             true => meta.settings_toml.clone(),
-            false => seal_text(self.keys(), key_generation, &next.text)?,
+            false => seal_text(&self.keys(), key_generation, &next.text)?,
         };
         let texts = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
         let PrivacySettings { name, location, address, mac } = new.privacy;

@@ -84,10 +84,7 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
         assert_eq!(node.keys().key(2).unwrap(), key, "each has it before it is in force");
         assert_eq!(community(node).as_deref(), Some("first"));
         let sealed = meta(node).settings_toml;
-        assert!(
-            super::super::settings_secrets(&one.keys().deep_copy(), &sealed).len() == 1
-                && !sealed.contains("first")
-        );
+        assert!(super::super::settings_secrets(&one.keys(), &sealed).len() == 1 && !sealed.contains("first"));
         let found = |bytes: &[u8]| bytes.windows(32).any(|window| window == key.as_slice());
         assert!(rows(node).iter().all(|(_, _, value)| !found(value)), "it is in the tables");
     }
@@ -109,6 +106,36 @@ async fn another_key_is_in_force_everywhere_and_never_in_log_or_tables() {
         wait("the later settings", || community(node).as_deref() == Some("second")).await;
     }
     for node in [one, two, three, fourth] {
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_uncommitted_key_is_never_used_and_the_committed_one_is_fetched() {
+    let dir = TempDir::new().unwrap();
+    let [one, two, three] = three(&dir).await;
+    one.put_settings(&secret("first"), "test", "", TIMEOUT).await.unwrap();
+    ask(&one, What::ClusterKey).await;
+    drive(&[&one, &two, &three], "the second key", |leader| in_force(leader) == 2).await;
+    wait("the second key's entry", || in_force(&one) == 2).await;
+    two.shutdown().await;
+    three.shutdown().await;
+    // The state of a leader that died before it committed its key 2, and has now caught up. It has no member to ask.
+    let uncommitted = crate::cluster::pki::cluster_key::random().unwrap();
+    one.inner.node_keys.add_cluster_key(2, uncommitted).unwrap();
+    let one = Cluster { settings: Arc::default(), ..one };
+
+    let error = one.settings().unwrap_err();
+    assert!(error.is_transient(), "{error}");
+    let error = one.seal_settings(&secret("second"), "test").unwrap_err();
+    assert!(error.is_transient(), "{error}");
+    assert!(one.alias_key().unwrap_err().is_transient());
+    let error = one.backup(None, io::sink()).unwrap_err();
+    assert!(error.to_string().contains("has not got the cluster key"), "{error}");
+
+    let two = Cluster::open(restart_options(dir.path(), "n2")).await.unwrap();
+    wait("the committed key", || community(&one).as_deref() == Some("first")).await;
+    for node in [one, two] {
         node.shutdown().await;
     }
 }

@@ -119,7 +119,7 @@ async fn a_member_that_lags_does_not_refuse_a_join_whose_reply_was_lost() {
     let admission = &two.inner.startup.admission;
     admission.send_replace(AdmissionState::Shut(String::new()));
     let proposer = Proposer { admission: None, ..two.inner.proposer.clone() };
-    let door = JoinService::new(proposer, two.keys().clone(), RaftTuning::default().certificate_life);
+    let door = JoinService::new(proposer, two.keys(), RaftTuning::default().certificate_life);
     let ask = async || door.join(tonic::Request::new(request.clone())).await.map(|it| it.into_inner().node);
     let admitted = ask().await.unwrap();
     let again = ask().await.unwrap_err();
