@@ -43,6 +43,11 @@ impl ConnLimit {
         ConnLimit { most, taken: Arc::default() }
     }
 
+    /// Aborts every connection that has a slot.
+    pub fn evict_all(&self) {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
     fn acquire(&self) -> ConnSlot {
         let (place, held) = oneshot::channel();
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,6 +142,11 @@ impl LimitedListener {
     /// With this many places.
     pub fn new(listener: TcpListener, most: usize) -> Self {
         LimitedListener { listener, places: ConnLimit::new(most) }
+    }
+
+    /// The slots of its connections.
+    pub fn limit(&self) -> ConnLimit {
+        self.places.clone()
     }
 }
 

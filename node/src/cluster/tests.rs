@@ -17,6 +17,7 @@ mod isolation;
 mod members;
 mod resume;
 mod rotation;
+mod shutdown;
 mod storage;
 mod unauthenticated;
 

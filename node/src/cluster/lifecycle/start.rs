@@ -54,16 +54,7 @@ pub(crate) async fn open_database(path: &Path, card: &NodeMetadata, new: bool) -
         if !new && !path.join("CURRENT").exists() {
             return Ok(Err(damaged("the database is missing or was wiped".into())));
         }
-        let mut opened = NodeDb::open(&path);
-        // A task of a node that was just stopped in this process may still hold a handle.
-        for _ in 0..200 {
-            if !opened.as_ref().is_err_and(|error| error.reason.contains("lock hold by current process")) {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-            opened = NodeDb::open(&path);
-        }
-        let store = match opened {
+        let store = match NodeDb::open(&path) {
             Ok(store) => store,
             Err(error) if is_environment_error(&error.reason) => {
                 let whole = format!("{}: its files are kept; mend this and start again", error.reason);

@@ -203,15 +203,16 @@ impl RpcClient {
             // Weak, because the channel lives in `self`: a cycle would keep the database open for ever.
             let (weak, known) = (Arc::downgrade(&self.0), known.to_owned());
             endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
-                let (weak, known) = (weak.clone(), known.clone());
-                async move {
-                    let net = weak
-                        .upgrade()
-                        .map(RpcClient)
-                        .ok_or_else(|| io::Error::other("this node is stopping"))?;
+                // The future must not hold the client: after a cancelled request, the channel keeps it without polling it.
+                let target = weak.upgrade().map(RpcClient).map(|net| {
                     // Asked anew for every connection: a member may have moved.
-                    let address = net.member(node).map_or(known, |member| member.address);
-                    dial(&address, &net.0.connector, &server_name(node)).await
+                    let address = net.member(node).map_or_else(|| known.clone(), |member| member.address);
+                    (address, net.0.connector.clone())
+                });
+                async move {
+                    let (address, connector) =
+                        target.ok_or_else(|| io::Error::other("this node is stopping"))?;
+                    dial(&address, &connector, &server_name(node)).await
                 }
             }))
         });

@@ -484,6 +484,8 @@ pub(crate) async fn serve(
     stop: oneshot::Receiver<()>,
 ) {
     let ((known, members_in), (strange, strangers_in)) = (mpsc::channel(64), mpsc::channel(64));
+    let member_limit = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
+    let _connections = EvictOnDrop([entrance.limit(), member_limit.clone()]);
     let stopped = stop.map(drop).shared();
     let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(2)))
@@ -506,10 +508,20 @@ pub(crate) async fn serve(
     let served = tokio::select! {
         served = try_join(raft, door) => served,
         // No task of its own: however this ends, the port is free then.
-        () = accept(entrance, acceptor, (known, strange)) => return,
+        () = accept(entrance, acceptor, member_limit, (known, strange)) => return,
     };
     if let Err(reason) = served {
         tracing::error!(%reason, "serve other nodes");
+    }
+}
+
+/// Aborts the remaining connections when the server ends. Each has its own task, which holds the database open for as long as
+/// a peer stalls in the HTTP/2 handshake.
+struct EvictOnDrop([ConnLimit; 2]);
+
+impl Drop for EvictOnDrop {
+    fn drop(&mut self) {
+        self.0.iter().for_each(ConnLimit::evict_all);
     }
 }
 
@@ -519,9 +531,9 @@ type ConnectionSender = mpsc::Sender<std::io::Result<TlsStream<LimitedStream>>>;
 async fn accept(
     mut entrance: LimitedListener,
     acceptor: Acceptor,
+    places: ConnLimit,
     (members, strangers): (ConnectionSender, ConnectionSender),
 ) {
-    let places = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
     loop {
         let (guest, peer) = entrance.accept().await;
         let (acceptor, places) = (acceptor.clone(), places.clone());

@@ -1,11 +1,9 @@
-//! Tests of connections without a client certificate: their limit, closing them at shutdown, and the retry of
-//! an interrupted join.
+//! Tests of connections without a client certificate: their limit, and the retry of an interrupted join.
 
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door as _;
 use quire_proto::cluster::raft_client::RaftClient;
 use quire_proto::cluster::{ClockRequest, JoinRequest, LookRequest};
-use tokio::io::AsyncBufReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Channel;
 
@@ -51,24 +49,6 @@ async fn strangers_keep_few_connections_and_nobody_out() {
     for node in [one, two] {
         node.shutdown().await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stops_lets_go_of_its_port_whoever_stays_connected() {
-    let dir = TempDir::new().unwrap();
-    let one = init(&dir, "n1").await;
-    let (address, connector) = (one.me().address.clone(), Connector::new(None, one.inner.node_keys.trust()));
-    let mut silent =
-        crate::cluster::rpc::client::dial(&address, &connector, &crate::cluster::rpc::client::server_name(1))
-            .await
-            .unwrap();
-    // The server speaks first, and then waits for it.
-    assert!(!silent.inner_mut().fill_buf().await.unwrap().is_empty());
-    let free = async {
-        wait("the port", || std::net::TcpListener::bind(&address).is_ok()).await;
-        drop(silent);
-    };
-    tokio::join!(one.shutdown(), free);
 }
 
 #[tokio::test(flavor = "multi_thread")]
