@@ -65,6 +65,7 @@ impl NodeOptions {
             listen: self.listen,
             advertise: self.advertise.clone(),
             witness: self.witness,
+            is_unattended: self.join.is_some(),
         }
     }
 }

@@ -49,6 +49,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, anyhow};
+use futures::future::OptionFuture;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use quire_platform::process::{Heap, StopSignals};
 use quire_proto::store::Link;
@@ -90,14 +91,14 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let console_address = checked_console_address(&options).await?;
     let is_open = console_address.ip().is_loopback() && !options.login;
     net::dns::persist_in(&data_dir);
-    let (cluster, console_socket) = if options.needs_setup() {
-        let Some((cluster, socket)) = set_up(&options, console_address).await? else {
-            return Ok(AfterStop::Exit);
-        };
-        (cluster, Some(socket))
-    } else {
-        (open(options).await?, None)
+    // A set-up or a join can wait for long. A service manager or container must be able to stop it.
+    let can_wait = options.needs_setup() || options.join.is_some();
+    let mut signals = can_wait.then(listen_for_stop).transpose()?;
+    let (cluster, console_socket) = tokio::select! {
+        started = start(options, console_address) => started?,
+        Some(_) = OptionFuture::from(signals.as_mut().map(StopSignals::recv)) => return Ok(AfterStop::Exit),
     };
+    let signals = signals.map_or_else(listen_for_stop, Ok)?;
     console::remove_setup_link(&data_dir);
     // As its directory remembers it: later starts need no flags.
     let witness = cluster.me().witness;
@@ -167,7 +168,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         tasks.spawn("reachability", after_catch_up(cluster.clone(), stop.clone(), reachability));
     }
     let first = tokio::select! {
-        told = tasks.wait_for_stop() => told?,
+        ended = tasks.wait_for_stop(signals) => ended,
         () = recover.cancelled() => None,
     };
     if first.is_none() && !recover.is_cancelled() {
@@ -271,20 +272,24 @@ async fn checked_console_address(options: &NodeOptions) -> anyhow::Result<Socket
     Ok(address)
 }
 
-/// Serves the set-up page until the node is a member of a cluster. `None` if a signal comes first.
-async fn set_up(
-    options: &NodeOptions,
+fn listen_for_stop() -> anyhow::Result<StopSignals> {
+    StopSignals::listen().context("listen for signals")
+}
+
+/// Starts the cluster's node. One that needs a set-up first serves the set-up page, and also returns that page's socket.
+async fn start(
+    options: NodeOptions,
     console: SocketAddr,
-) -> anyhow::Result<Option<(Cluster, tokio::net::TcpListener)>> {
-    let mut signals = StopSignals::listen().context("listen for signals")?;
+) -> anyhow::Result<(Cluster, Option<tokio::net::TcpListener>)> {
+    if !options.needs_setup() {
+        return Ok((open(options).await?, None));
+    }
     let server = console::SetupServer::bind(options.start_options(), console).await?;
     cli::print_setup_link(server.link(), console);
     let file = options.data_dir.join(console::SETUP_LINK_FILE);
     tracing::info!(file = %file.display(), "waiting to be set up in a browser; the file has the link");
-    tokio::select! {
-        started = server.run() => started.map(Some),
-        _ = signals.recv() => Ok(None),
-    }
+    let (cluster, socket) = server.run().await?;
+    Ok((cluster, Some(socket)))
 }
 
 async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
@@ -315,12 +320,11 @@ impl Tasks {
     }
 
     /// Waits for a signal or the first task that ends.
-    async fn wait_for_stop(&mut self) -> anyhow::Result<Option<TaskExit>> {
-        let mut signals = StopSignals::listen().context("listen for signals")?;
-        Ok(tokio::select! {
+    async fn wait_for_stop(&mut self, mut signals: StopSignals) -> Option<TaskExit> {
+        tokio::select! {
             _ = signals.recv() => None,
             ended = self.0.join_next() => ended,
-        })
+        }
     }
 
     /// Stops all others, and says what `first` means.

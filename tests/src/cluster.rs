@@ -264,14 +264,18 @@ impl TestCluster {
 
     /// The same with `more` options.
     pub fn join_with(&mut self, name: &str, more: &[&str]) -> Result<()> {
+        self.start_join(name, &self.token()?, more)?;
+        self.await_quorum(name)
+    }
+
+    /// Starts a node that joins through the first one, and does not wait for it.
+    pub fn start_join(&mut self, name: &str, token: &str, more: &[&str]) -> Result<()> {
         let door = self.nodes.first().context("join: no first node")?.listen.to_string();
-        let token = self.token()?;
         let file = self.dir.path().join(format!("{name}.token"));
         std::fs::write(&file, token).context("write a token")?;
         self.add(name)?;
         let token = format!("@{}", file.display());
-        self.spawn(name, &[&["--join", &door, "--token", &token], more].concat())?;
-        self.await_quorum(name)
+        self.spawn(name, &[&["--join", &door, "--token", &token], more].concat())
     }
 
     /// Starts a new node into its set-up page, and returns the link that it prints.
@@ -297,7 +301,8 @@ impl TestCluster {
         self.await_quorum(name)
     }
 
-    fn await_quorum(&mut self, name: &str) -> Result<()> {
+    /// Waits until a node has a quorum. Fails at once if it exits.
+    pub fn await_quorum(&mut self, name: &str) -> Result<()> {
         wait(&format!("{name} to have quorum"), TRANSITION_TIMEOUT, || {
             self.ensure_running(name)?;
             ensure!(self.status_of(name)?.quorum, "{name} has none");

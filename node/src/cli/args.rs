@@ -491,7 +491,7 @@ pub(crate) struct NodeArgs {
     /// Create a cluster of this name, at the first start of the first node
     #[arg(long, value_name = "NAME", conflicts_with = "join")]
     init: Option<String>,
-    /// Join the cluster of this member, at the first start of any other node
+    /// Join the cluster of this member, at the first start of any other node; waits up to ten minutes for it
     #[arg(long, value_name = "ADDR:PORT", requires = "token")]
     join: Option<String>,
     /// The token that `quire token create` printed on a member, or @FILE

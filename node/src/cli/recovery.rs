@@ -126,6 +126,7 @@ pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::
         listen: restore.listen,
         advertise: restore.advertise,
         witness: false,
+        is_unattended: false,
     };
     let forms = restore.passphrase.as_ref().map(SecretText::passphrase_forms).unwrap_or_default();
     let passphrases: Vec<&str> = forms.iter().map(|form| form.as_str()).collect();

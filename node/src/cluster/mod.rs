@@ -105,6 +105,8 @@ pub struct StartOptions {
     pub advertise: Option<String>,
     /// Votes and keeps the log, collects nothing.
     pub witness: bool,
+    /// No person waits for the result, so a join is retried for ten minutes.
+    pub is_unattended: bool,
 }
 
 /// This node's identity and addresses.

@@ -30,6 +30,7 @@ mod identity;
 mod install_link;
 mod ipv6;
 mod jobs;
+mod join;
 mod large;
 mod leave;
 mod link_traffic;

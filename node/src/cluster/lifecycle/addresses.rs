@@ -54,9 +54,7 @@ pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
     });
     match route.map(|address| address.ip()) {
         Ok(ip @ IpAddr::V4(_)) if !ip.is_unspecified() => Ok(SocketAddr::new(ip, port).to_string()),
-        _ => Err(OpenError::Address(
-            "this host has no address that other nodes would reach: say it with --advertise HOST:PORT".into(),
-        )),
+        _ => Err(OpenError::NoRoute),
     }
 }
 

@@ -16,9 +16,9 @@ use quire_proto::cluster::{ClockReply, ClockRequest, JoinReply, JoinRequest, Raf
 use quire_proto::id::NodeId;
 use quire_proto::store::{Join, Member, Meta, Outcome, RotationRow, TokenRow, command, outcome};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 
+use super::join_retry::JoinRetry;
 use crate::clock;
 use crate::cluster::OpenError;
 use crate::cluster::pki::cluster_key::ClusterKeys;
@@ -34,11 +34,6 @@ const MAX_CONCURRENT_JOINS: usize = 2;
 const JOIN_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member waits for its own tables before it tells the new node to ask again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a new node keeps asking once it has reached a member.
-const JOIN_RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// The same before that. It is short, because the address may be mistyped.
-const CONNECT_RETRY_PERIOD: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 const CATCHING_UP: &str = "this node is still catching up: ask another member, or wait";
 
@@ -220,14 +215,17 @@ pub(crate) async fn request_join(
     seed: &str,
     token: &JoinToken,
     request: JoinRequest,
+    mut retry: JoinRetry,
 ) -> Result<JoinReply, OpenError> {
     check_address(seed).map_err(OpenError::Address)?;
     crate::net::dns::revalidate(crate::net::host_of(seed)).await;
     let connector = Connector::pinned(token.ca_pin);
-    let (began, mut was_reached) = (Instant::now(), false);
     loop {
         let dialed = dial(seed, &connector, "node.quire").await;
-        was_reached |= dialed.as_ref().err().is_none_or(is_handshake_interrupted);
+        if dialed.as_ref().err().is_none_or(is_handshake_interrupted) {
+            retry.mark_reached();
+        }
+        let is_connected = dialed.is_ok();
         let status = match dialed {
             Ok(stream) => {
                 let asked =
@@ -247,11 +245,13 @@ pub(crate) async fn request_join(
         if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) {
             return Err(OpenError::Refused(why));
         }
-        if began.elapsed() >= if was_reached { JOIN_RETRY_PERIOD } else { CONNECT_RETRY_PERIOD } {
-            return Err(OpenError::NoMember(seed.to_owned(), why));
+        let error = match is_connected {
+            true => OpenError::MemberNotReady(seed.to_owned(), why),
+            false => OpenError::NoMember(seed.to_owned(), why),
+        };
+        if !retry.pause(&error.to_string()).await {
+            return Err(error);
         }
-        tracing::info!(seed, why, "the join is tried again");
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

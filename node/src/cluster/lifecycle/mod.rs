@@ -8,6 +8,7 @@
 
 pub(super) mod addresses;
 pub(super) mod join;
+pub(super) mod join_retry;
 pub(super) mod launch;
 pub(super) mod node_identity;
 pub(super) mod open_error;

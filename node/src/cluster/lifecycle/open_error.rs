@@ -77,6 +77,12 @@ pub enum OpenError {
     /// Nobody answers at this address; what was tried last.
     #[error("no member answers at {0}: {1}: check --join, and that firewalls let TCP through to that port")]
     NoMember(String, String),
+    /// The member at this address answers, but did not complete the join; the last reason.
+    #[error("the member at {0} cannot admit a node now: {1}: check `quire status` there")]
+    MemberNotReady(String, String),
+    /// The routing table gives no address to advertise.
+    #[error("this host has no address that other nodes would reach: say it with --advertise HOST:PORT")]
+    NoRoute,
     /// Something of this machine failed: which step, and in its own words.
     #[error("{0}: {1}")]
     Start(&'static str, String),
@@ -88,6 +94,14 @@ impl OpenError {
         match newer_format::is_cause_of(&reason) {
             true => OpenError::NewerFormat(file, reason.replace("Corruption: ", "")),
             false => OpenError::Damaged { file, reason },
+        }
+    }
+
+    /// Whether the cause may be that this host's network is not up yet.
+    pub(crate) fn is_network_down(&self) -> bool {
+        match self {
+            OpenError::Listen(_, error) => error.kind() == io::ErrorKind::AddrNotAvailable,
+            other => matches!(other, OpenError::NoRoute),
         }
     }
 

@@ -20,6 +20,7 @@ use rocksdb::WriteBatch;
 
 use super::addresses::{NodeAddresses, detect_address, name_and_zone};
 use super::join::{self, ca_key_purpose, certificate_names, check_name};
+use super::join_retry::JoinRetry;
 use super::launch::{RunningNode, commit_alone, launch};
 use super::node_identity::{NewNodeIdentity, NodeIdentity, random_id};
 use crate::cluster::admission::AdmissionState;
@@ -151,7 +152,13 @@ pub(crate) async fn join(
     let labels = name_and_zone(&start)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
-    let place = NodeAddresses::bind(start.listen, start.advertise).await?;
+    let mut retry = JoinRetry::new(start.is_unattended);
+    let place = loop {
+        match NodeAddresses::bind(start.listen, start.advertise.clone()).await {
+            Err(error) if error.is_network_down() && retry.pause(&error.to_string()).await => {}
+            bound => break bound?,
+        }
+    };
     let newborn = NewNodeIdentity::new(labels, start.witness)?;
     let asked = JoinRequest {
         token_id: token.id.clone(),
@@ -167,7 +174,7 @@ pub(crate) async fn join(
         wire_version: quire_proto::WIRE_VERSION,
         cluster_version: tuning.cluster_version,
     };
-    let reply = join::request_join(seed, &token, asked).await?;
+    let reply = join::request_join(seed, &token, asked, retry).await?;
     let authorities = join::verify_reply(&token, &reply)?;
     let keys = ClusterKeys::from_bytes(&reply.cluster_key)
         .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;

@@ -11,6 +11,8 @@ use quire_proto::store::{Claim, PutSettings, RemoveMember, Rotate, RotationRow, 
 
 use super::members::{caught_up, join, member, raft_client_for, reply_to, three};
 use super::*;
+use crate::cluster::lifecycle::join::request_join;
+use crate::cluster::lifecycle::join_retry::JoinRetry;
 use crate::cluster::pki::join_token::JoinToken;
 use crate::tls::{ClusterCa, TlsIdentity, TlsKeyPair, parse_cert, pin};
 
@@ -248,7 +250,7 @@ async fn introduce_as(
 
 /// A node is known by its key from the entry on that made it a member, before it has said or done anything.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_just_joined_is_nobody_else() {
+async fn a_new_member_is_identified_by_the_key_of_its_join() {
     use tonic::Code;
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
@@ -272,13 +274,10 @@ async fn who_has_just_joined_is_nobody_else() {
         ..quire_proto::cluster::JoinRequest::default()
     };
     let (address, parsed) = (one.me().address.clone(), JoinToken::parse(&token).unwrap());
-    let reply =
-        crate::cluster::lifecycle::join::request_join(&address, &parsed, request(&key)).await.unwrap();
-    let again =
-        crate::cluster::lifecycle::join::request_join(&address, &parsed, request(&key)).await.unwrap();
+    let reply = request_join(&address, &parsed, request(&key), JoinRetry::new(false)).await.unwrap();
+    let again = request_join(&address, &parsed, request(&key), JoinRetry::new(false)).await.unwrap();
     assert_eq!(again.node, reply.node, "the same join, whose answer was lost");
-    let stolen_token =
-        crate::cluster::lifecycle::join::request_join(&address, &parsed, request(&other)).await;
+    let stolen_token = request_join(&address, &parsed, request(&other), JoinRetry::new(false)).await;
     assert!(matches!(stolen_token, Err(OpenError::Refused(_))), "{stolen_token:?}");
     let thief = stolen_ca(&one);
     let refused = request_cluster_key(&one, forged_identity(&thief, &one, reply.node), reply.node, 1)
