@@ -12,6 +12,8 @@ use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net as unix;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
@@ -20,6 +22,9 @@ use std::time::{Duration, Instant};
 
 /// Interval between two checks of an awaited condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Ports for servers under test. They lie below the ephemeral range, from which any other socket could take a port before its
+/// server has started, or while it restarts.
+const TEST_PORTS: std::ops::Range<u16> = 24_000..32_000;
 /// Last lines of a log that a failure shows.
 const LOG_TAIL_LINES: usize = 40;
 
@@ -347,16 +352,24 @@ pub fn wait<T>(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<T
     }
 }
 
-/// A TCP port of `host` that nothing listened on a moment ago.
+/// A free TCP port of `host`, which no other test gets while this process runs.
 pub fn free_tcp_port(host: IpAddr) -> Result<u16> {
-    let listener = TcpListener::bind((host, 0)).with_context(|| format!("find a free port of {host}"))?;
-    Ok(listener.local_addr()?.port())
+    reserve_port(|port| TcpListener::bind((host, port)).is_ok()).with_context(|| format!("find a free TCP port of {host}"))
 }
 
-/// A UDP port of `host` that nothing listened on a moment ago.
+/// A free UDP port of `host`, which no other test gets while this process runs.
 pub fn free_udp_port(host: IpAddr) -> Result<u16> {
-    let socket = UdpSocket::bind((host, 0)).with_context(|| format!("find a free port of {host}"))?;
-    Ok(socket.local_addr()?.port())
+    reserve_port(|port| UdpSocket::bind((host, port)).is_ok()).with_context(|| format!("find a free UDP port of {host}"))
+}
+
+/// Reserves one of [`TEST_PORTS`]. The lock is an abstract Unix socket, which the kernel releases when this process ends.
+fn reserve_port(is_free: impl Fn(u16) -> bool) -> Option<u16> {
+    let first = rand::random_range(TEST_PORTS);
+    (first..TEST_PORTS.end).chain(TEST_PORTS.start..first).find(|port| {
+        let name = unix::SocketAddr::from_abstract_name(format!("quire-test-port-{port}"));
+        let lock = name.and_then(|name| unix::UnixDatagram::bind_addr(&name));
+        lock.ok().filter(|_| is_free(*port)).map(std::mem::forget).is_some()
+    })
 }
 
 /// The status and body of a GET over plain HTTP/1.1, as a probe would ask.
@@ -400,6 +413,13 @@ mod tests {
         assert!(is_error(r#"{"timestamp":"…","level":"ERROR","fields":{}}"#));
         assert!(is_error("thread 'main' panicked at src/main.rs:1:1:"));
         assert!(!is_error("2026-11-22T11:00:00.0Z  INFO quire: the word ERROR in a message"));
+    }
+
+    #[test]
+    fn a_reserved_port_is_not_given_out_again() {
+        let port = free_tcp_port([127, 0, 0, 1].into()).unwrap();
+        assert!(TEST_PORTS.contains(&port));
+        assert_eq!(reserve_port(|other| other == port), None);
     }
 
     #[test]
