@@ -20,12 +20,17 @@ pub mod switch;
 pub mod upgrade;
 pub mod wires;
 
-use crate::process::print_stderr;
+use crate::cluster::TRANSITION_TIMEOUT;
+use crate::process::{print_stderr, wait};
 use anyhow::{Context, Result, ensure};
-use history::{History, Recorder};
+use history::{History, HistoryEventKind, Recorder};
+use schedule::{Accident, PlannedAccident, Victim};
 use site::{AccidentSite, ActiveAccident};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+
+/// Claims that a run must see, and under which the Web Admin must accept a link.
+const MIN_CLAIMS: usize = 4;
 
 /// Seed, duration and cluster size of a run.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +57,7 @@ impl AccidentReport {
     #[must_use]
     pub fn too_little_activity(&self) -> Option<String> {
         let least = [
-            ("claims", 4),
+            ("claims", MIN_CLAIMS as u64),
             ("grants", 12),
             ("looks at nodes", 300),
             ("links accepted", 3),
@@ -131,9 +136,37 @@ fn run_rounds(
         ));
         round += 1;
         if start.elapsed() >= options.lasts {
-            return Ok(());
+            return force_failovers(site, recorder);
         }
     }
+}
+
+/// Kills leaders until the run has seen [`MIN_CLAIMS`]. A scheduled accident lasts a fixed time, which on a busy machine can end
+/// before the election. These last until a successor has the link.
+fn force_failovers(site: &mut AccidentSite, recorder: &Recorder) -> Result<()> {
+    let missing = MIN_CLAIMS.saturating_sub(count_linked_claims(site, recorder)?);
+    for _ in 0..missing {
+        let before = count_linked_claims(site, recorder)?;
+        let kill = PlannedAccident { at: Duration::ZERO, lasts: Duration::ZERO, victim: Victim::Leader, what: Accident::Killed };
+        let accident = site.begin(&kill, recorder)?.context("no node runs")?;
+        wait("a successor with the link", TRANSITION_TIMEOUT, || {
+            ensure!(count_linked_claims(site, recorder)? > before, "still {before} claims");
+            Ok(())
+        })?;
+        site.end(&accident, recorder)?;
+        site.converge()?;
+    }
+    Ok(())
+}
+
+/// The number of claims that a node showed and under which the Web Admin accepted a link.
+fn count_linked_claims(site: &AccidentSite, recorder: &Recorder) -> Result<usize> {
+    let (links, _) = history::parse_admin_log(&std::fs::read_to_string(site.cluster.log_of("admin"))?);
+    let claims = recorder.events().into_iter().filter_map(|event| match event.what {
+        HistoryEventKind::Status { claim, .. } if links.iter().any(|link| link.epoch == claim) => Some(claim),
+        _ => None,
+    });
+    Ok(claims.collect::<BTreeSet<_>>().len())
 }
 
 fn one_round(
