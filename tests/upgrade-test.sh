@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The commits of releases 0.1.0 and 0.2.0.
-releases=(3c79560 51115114)
+# The commits of releases 0.1.0, 0.2.0 and 0.3.0.
+releases=(3c79560 51115114 2a4f7002)
 work=$PWD/target/upgrade-test
 
 build_release() {

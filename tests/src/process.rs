@@ -354,12 +354,14 @@ pub fn wait<T>(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<T
 
 /// A free TCP port of `host`, which no other test gets while this process runs.
 pub fn free_tcp_port(host: IpAddr) -> Result<u16> {
-    reserve_port(|port| TcpListener::bind((host, port)).is_ok()).with_context(|| format!("find a free TCP port of {host}"))
+    reserve_port(|port| TcpListener::bind((host, port)).is_ok())
+        .with_context(|| format!("find a free TCP port of {host}"))
 }
 
 /// A free UDP port of `host`, which no other test gets while this process runs.
 pub fn free_udp_port(host: IpAddr) -> Result<u16> {
-    reserve_port(|port| UdpSocket::bind((host, port)).is_ok()).with_context(|| format!("find a free UDP port of {host}"))
+    reserve_port(|port| UdpSocket::bind((host, port)).is_ok())
+        .with_context(|| format!("find a free UDP port of {host}"))
 }
 
 /// Reserves one of [`TEST_PORTS`]. The lock is an abstract Unix socket, which the kernel releases when this process ends.

@@ -147,7 +147,12 @@ fn force_failovers(site: &mut AccidentSite, recorder: &Recorder) -> Result<()> {
     let missing = MIN_CLAIMS.saturating_sub(count_linked_claims(site, recorder)?);
     for _ in 0..missing {
         let before = count_linked_claims(site, recorder)?;
-        let kill = PlannedAccident { at: Duration::ZERO, lasts: Duration::ZERO, victim: Victim::Leader, what: Accident::Killed };
+        let kill = PlannedAccident {
+            at: Duration::ZERO,
+            lasts: Duration::ZERO,
+            victim: Victim::Leader,
+            what: Accident::Killed,
+        };
         let accident = site.begin(&kill, recorder)?.context("no node runs")?;
         wait("a successor with the link", TRANSITION_TIMEOUT, || {
             ensure!(count_linked_claims(site, recorder)? > before, "still {before} claims");

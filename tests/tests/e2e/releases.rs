@@ -23,13 +23,25 @@ struct Release {
     /// Shortly after the last entry of the data directories, and of the PostgreSQL dump.
     time: &'static str,
     postgres_time: &'static str,
+    /// The period of its listing of usage.
+    period: [&'static str; 2],
 }
 
-const V8: Release =
-    Release { folder: "v8", time: "2026-12-26T08:00:00Z", postgres_time: "2026-12-26T08:00:00Z" };
+const V8: Release = Release {
+    folder: "v8",
+    time: "2026-12-26T08:00:00Z",
+    postgres_time: "2026-12-26T08:00:00Z",
+    period: ["2026-12-25", "2026-12-27"],
+};
 const V9: Release =
-    Release { folder: "v9", time: "2026-12-26T21:02:00Z", postgres_time: "2027-02-10T14:05:00Z" };
-const RELEASES: [Release; 2] = [V8, V9];
+    Release { folder: "v9", time: "2026-12-26T21:02:00Z", postgres_time: "2027-02-10T14:05:00Z", ..V8 };
+const V10: Release = Release {
+    folder: "v10",
+    time: "2026-12-28T03:40:30Z",
+    postgres_time: "2026-12-28T03:40:30Z",
+    period: ["2026-12-27", "2026-12-29"],
+};
+const RELEASES: [Release; 3] = [V8, V9, V10];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -66,7 +78,7 @@ const ADMIN_LISTINGS: &[Listing] = &[
     Listing { command: &["readings"], id: &["id"], live: &[] },
     Listing { command: &["alerts"], id: &["id"], live: &[] },
     Listing { command: &["jobs"], id: &["id"], live: &[] },
-    Listing { command: &["usage", "--from", "2026-12-25", "--to", "2026-12-27"], id: &["id"], live: &[] },
+    Listing { command: &["usage"], id: &["id"], live: &[] },
 ];
 
 #[test]
@@ -133,6 +145,29 @@ fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
         let _server = site.start_admin("on-postgres")?;
         site.compare_admin("on-postgres", "postgres/listings")
     })
+}
+
+#[test]
+fn the_web_admins_encrypted_backup_restores_whole_into_both_databases() -> Result<()> {
+    restore_into_both_databases("postgres/backup-sealed", |site, data| {
+        let _server = site.start_admin(data)?;
+        site.compare_admin(data, "postgres/listings")
+    })
+}
+
+/// Restores a Web Admin's backup of release 0.3.0, and passes each new data directory to `check`.
+fn restore_into_both_databases(backup: &str, check: impl Fn(&FixtureSite, &str) -> Result<()>) -> Result<()> {
+    let Some(mut site) = FixtureSite::unpack(V10)? else { return Ok(()) };
+    let (file, passphrase) = (site.fixture(backup), format!("--passphrase=@{}", site.fixture("passphrase")));
+    let mut command = vec!["restore", &file];
+    command.extend(backup.ends_with("sealed").then_some(passphrase.as_str()));
+    let restore = |site: &FixtureSite, data: &'static str| {
+        site.run("quire-admin", data, &command)?.ok()?;
+        check(site, data).context(data)
+    };
+    restore(&site, "on-sqlite")?;
+    let Some(_database) = site.use_postgres()? else { return Ok(()) };
+    restore(&site, "on-postgres")
 }
 
 #[test]
@@ -232,18 +267,27 @@ impl FixtureSite {
 
     /// Loads the dump, and makes the data directory `data` of a Web Admin that uses it. `None` without PostgreSQL.
     fn load_postgres(&mut self, data: &str) -> Result<Option<Postgres>> {
+        let to = self.lab.scratch(data);
+        fs::create_dir(&to)?;
+        for file in ["ca.pem", "dump.sql"] {
+            fs::copy(self.fixture(&format!("postgres/{file}")), to.join(file))?;
+        }
+        self.load_dump(data)
+    }
+
+    /// Loads the `dump.sql` in the data directory `data`. `None` without PostgreSQL.
+    fn load_dump(&mut self, data: &str) -> Result<Option<Postgres>> {
+        let Some(server) = self.use_postgres()? else { return Ok(None) };
+        let dump = self.lab.scratch(data).join("dump.sql").display().to_string();
+        let arguments = ["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &server.url("postgres")];
+        run(&server.psql(), &arguments, COMMAND_TIMEOUT)?.ok()?;
+        Ok(Some(server))
+    }
+
+    /// Gives an empty database to the programs that start from now on. `None` without PostgreSQL.
+    fn use_postgres(&mut self) -> Result<Option<Postgres>> {
         let Some(server) = Postgres::start()? else { return Ok(None) };
-        let (url, dump) = (server.url("postgres"), self.fixture("postgres/dump.sql"));
-        run(
-            &server.psql(),
-            &["--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--file", &dump, &url],
-            COMMAND_TIMEOUT,
-        )?
-        .ok()?;
-        let data = self.lab.scratch(data);
-        fs::create_dir(&data)?;
-        fs::copy(self.fixture("postgres/ca.pem"), data.join("ca.pem"))?;
-        self.environment.insert("QUIRE_DATABASE", url);
+        self.environment.insert("QUIRE_DATABASE", server.url("postgres"));
         self.set_time(self.release.postgres_time)?;
         Ok(Some(server))
     }
@@ -321,7 +365,11 @@ impl FixtureSite {
     fn compare_admin(&self, data: &str, listings: &str) -> Result<()> {
         for listing in ADMIN_LISTINGS {
             let file = self.fixture(&format!("{listings}/quire-admin_{}.json", listing.command[0]));
-            compare_rows(listing, &file, &self.rows("quire-admin", data, listing.command)?)?;
+            let mut command = listing.command.to_vec();
+            if command == ["usage"] {
+                command.extend(["--from", self.release.period[0], "--to", self.release.period[1]]);
+            }
+            compare_rows(listing, &file, &self.rows("quire-admin", data, &command)?)?;
         }
         Ok(())
     }

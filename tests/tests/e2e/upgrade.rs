@@ -50,7 +50,11 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     let mut site = UpgradedSite { cluster, settings, serial, rate: 500, readings: BTreeSet::new() };
     site.check("all programs are old")?;
     let old_version = site.cluster_version()?;
-    let old_release = if old_version < VERSION_9 { "0.1.0" } else { "0.2.0" };
+    let old_release = match old_version {
+        ..VERSION_9 => "0.1.0",
+        VERSION_9 => "0.2.0",
+        _ => "0.3.0",
+    };
     print_stderr(&format!("upgrading from release {old_release}"));
 
     site.cluster.kill_admin()?;

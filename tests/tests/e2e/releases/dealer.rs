@@ -1,4 +1,4 @@
-//! What a dealer's staff entered at a Web Admin of release 0.2.0: customers, users, bills, typed meters, orders and layouts.
+//! What a dealer's staff entered at a Web Admin from release 0.2.0 on: customers, users, bills, typed meters, orders and layouts.
 //!
 //! An `expected.json` has the rows that the release gave for each question: a command, a path of the API, or a login.
 
@@ -13,7 +13,7 @@ use quire_tests::cluster::COMMAND_TIMEOUT;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{ADMIN_CONSOLE, FixtureSite, V9, contains};
+use super::{ADMIN_CONSOLE, FixtureSite, V9, V10, contains, restore_into_both_databases};
 
 const LOGIN: &str = "email=clerk%40example.com&password=the+fixture%27s+password";
 /// Keys that describe the present or are an estimate, not what was stored.
@@ -45,13 +45,29 @@ struct Facts {
 
 #[test]
 fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
-    let Some(site) = FixtureSite::unpack(V9)? else { return Ok(()) };
-    site.extract("portal/data.tar.xz", "portal")?;
-    compare(&site, "portal/admin", "portal/expected.json")
+    for release in [V9, V10] {
+        let Some(site) = FixtureSite::unpack(release)? else { return Ok(()) };
+        site.extract("portal/data.tar.xz", "portal")?;
+        compare(&site, "portal/admin", "portal/expected.json").context(release.folder)?;
+    }
+    Ok(())
 }
 
 #[test]
-fn a_dealers_data_in_postgres_opens_whole() -> Result<()> {
+fn a_dealers_backup_restores_whole_into_both_databases() -> Result<()> {
+    restore_into_both_databases("portal/backup", |site, data| compare(site, data, "portal/expected.json"))
+}
+
+#[test]
+fn a_dealers_data_in_postgres_of_v10_opens_whole() -> Result<()> {
+    let Some(mut site) = FixtureSite::unpack(V10)? else { return Ok(()) };
+    site.extract("portal/postgres.tar.xz", "on-postgres")?;
+    let Some(_database) = site.load_dump("on-postgres")? else { return Ok(()) };
+    compare(&site, "on-postgres", "portal/expected.json")
+}
+
+#[test]
+fn a_dealers_data_in_postgres_of_v9_opens_whole() -> Result<()> {
     let Some(mut site) = FixtureSite::unpack(V9)? else { return Ok(()) };
     let Some(_database) = site.load_postgres("on-postgres")? else { return Ok(()) };
     compare(&site, "on-postgres", "postgres/expected.json")
