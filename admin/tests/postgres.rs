@@ -1,10 +1,4 @@
-//! Tests on PostgreSQL: those of `suite/`, and the failures that only a database with concurrent writers
-//! can have.
-
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod site;
-mod suite;
+//! Tests of the failures that only PostgreSQL, with its concurrent writers, can have.
 
 use std::collections::HashSet;
 use std::future::{Future as _, poll_fn};
@@ -16,8 +10,10 @@ use quire_admin::jobs::{JobKind, add_job, jobs};
 use quire_admin::sites::revoke_site;
 use quire_admin::store::ListScope;
 use quire_proto::upstream::{Batch, from_site, to_site};
-use site::{AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use sqlx::Executor as _;
+
+use crate::site::{self, AdminFixture, MockSiteCluster, database, enrolled, entries, received};
+use crate::suite;
 
 /// Starts a second server on the database of the first.
 async fn second_server(first: &tempfile::TempDir) -> (tempfile::TempDir, AdminFixture) {
@@ -28,7 +24,7 @@ async fn second_server(first: &tempfile::TempDir) -> (tempfile::TempDir, AdminFi
 }
 
 /// Each leader is replaced at the other server while its batch is being stored.
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn two_servers_store_each_reading_once() {
     let (dir, first, cluster) = enrolled().await;
     let (_second_dir, second) = second_server(&dir).await;
@@ -59,7 +55,7 @@ async fn two_servers_store_each_reading_once() {
     second.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn two_servers_send_each_alert_once() {
     const DESTINATIONS: usize = 4;
     const ALERTS: usize = 15;
@@ -90,7 +86,7 @@ async fn two_servers_send_each_alert_once() {
 }
 
 /// Whoever reads page after page, while sites report at the same time, gets everything.
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn pages_of_readings_leave_none_out() {
     const SITES: u8 = 4;
     const EACH: u64 = 400;
@@ -145,7 +141,7 @@ async fn wait_until_n_blocked(dir: &tempfile::TempDir, statement: &str, many: i6
     tokio::time::timeout(Duration::from_secs(30), seen).await.expect("it waits within 30 s");
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn a_page_that_takes_long_stops_no_site() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -163,7 +159,7 @@ async fn a_page_that_takes_long_stops_no_site() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn a_site_that_is_locked_keeps_no_other_out() {
     let (dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
@@ -188,7 +184,7 @@ async fn a_site_that_is_locked_keeps_no_other_out() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
     let (dir, admin, cluster) = enrolled().await;
     let mut busy = Vec::new();
@@ -217,8 +213,8 @@ async fn batches_of_more_sites_than_there_are_writers_keep_no_hello_out() {
     admin.stop().await;
 }
 
-#[tokio::test]
-async fn a_registration_that_outlasts_the_patience_of_its_site_is_done() {
+#[apply(test_on_postgres)]
+async fn a_registration_completes_after_its_site_timed_out() {
     let (dir, admin, bystander) = enrolled().await;
     let (code, mut cluster) = (admin.add_site("large").await, MockSiteCluster::new(8, 1));
     let mut other = database::connect(dir.path()).await;
@@ -242,8 +238,8 @@ async fn a_registration_that_outlasts_the_patience_of_its_site_is_done() {
 }
 
 /// A caller that goes while its transaction begins leaves it open, on a connection that others get.
-#[tokio::test]
-async fn what_is_written_after_somebody_went_is_there() {
+#[apply(test_on_postgres)]
+async fn a_cancelled_transaction_loses_no_later_write() {
     let (dir, admin, _) = enrolled().await;
     let other = site::open(dir.path()).await;
     let mut added = 0;
@@ -268,8 +264,8 @@ async fn what_is_written_after_somebody_went_is_there() {
 }
 
 /// No text of PostgreSQL has one, and anybody can type it, also whoever has no token.
-#[tokio::test]
-async fn a_nul_that_somebody_types_is_no_failure_of_the_database() {
+#[apply(test_on_postgres)]
+async fn a_typed_nul_causes_no_database_error() {
     let (_dir, admin, _) = enrolled().await;
     let revoked = admin.store.revoke_api_token("\0", site::now()).await;
     assert!(matches!(revoked, Err(quire_admin::model::ActionError::NotFound(_))), "{revoked:?}");
@@ -284,7 +280,7 @@ async fn a_nul_that_somebody_types_is_no_failure_of_the_database() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn a_server_with_another_authority_is_refused() {
     let (dir, admin, _) = enrolled().await;
     let other = tempfile::tempdir().unwrap();
@@ -296,7 +292,7 @@ async fn a_server_with_another_authority_is_refused() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn a_stream_of_a_killed_server_is_not_listed() {
     let (dir, admin, cluster) = enrolled().await;
     let (_link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -308,7 +304,7 @@ async fn a_stream_of_a_killed_server_is_not_listed() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_postgres)]
 async fn a_site_goes_on_after_every_connection_to_the_database_broke() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -327,8 +323,8 @@ async fn a_site_goes_on_after_every_connection_to_the_database_broke() {
     admin.stop().await;
 }
 
-#[tokio::test]
-async fn who_forgets_to_name_the_database_gets_no_empty_one() {
+#[apply(test_on_postgres)]
+async fn a_start_without_the_database_option_is_refused() {
     let (dir, admin, _) = enrolled().await;
     admin.stop().await;
     let stop = tokio_util::sync::CancellationToken::new();

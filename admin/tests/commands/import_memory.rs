@@ -38,7 +38,7 @@ fn inflated(before: &str, text: &str) -> Vec<u8> {
     to.finish().unwrap().into_inner()
 }
 
-#[tokio::test]
+#[apply(test_on_sqlite)]
 async fn no_file_and_no_form_takes_an_import_beyond_its_memory() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start_on(dir.path(), None).await;

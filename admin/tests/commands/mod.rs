@@ -27,7 +27,7 @@ async fn run(dir: &Path, line: &str, code: i32) -> Output {
 }
 
 /// The package starts the service on SQLite before the admin can name a PostgreSQL database.
-#[tokio::test]
+#[apply(test_on_sqlite)]
 async fn commands_refuse_the_sqlite_file_while_the_server_uses_postgresql() {
     let dir = tempfile::tempdir().unwrap();
     AdminFixture::start_on(dir.path(), None).await.stop().await;
@@ -38,7 +38,7 @@ async fn commands_refuse_the_sqlite_file_while_the_server_uses_postgresql() {
     run(dir.path(), "site add Berlin", 0).await;
 }
 
-#[tokio::test]
+#[apply(test_on_sqlite)]
 async fn usage_is_written_in_a_layout_and_a_webhook_goes_through_the_proxy() {
     let world = DeliveryWorld::new().await;
     world.admin.stop().await;

@@ -31,7 +31,7 @@ fn between<'p>(page: &'p str, start: &str, end: &str) -> &'p str {
         .0
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn links_tokens_and_sessions_end_and_the_last_admin_stays() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -99,7 +99,7 @@ async fn links_tokens_and_sessions_end_and_the_last_admin_stays() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn guessing_is_limited_and_a_totp_code_works_once() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -149,7 +149,7 @@ async fn guessing_is_limited_and_a_totp_code_works_once() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_keeps_its_readings_through_a_new_string_a_rename_and_a_move() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let anonymous = ConsoleClient::new(&admin);
@@ -217,7 +217,7 @@ async fn log_in_over_tls(server: &Server, certificate: &CertificateDer<'static>)
     Ok(response)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn https_follows_its_files_and_keeps_the_old_pair_until_the_new_one_fits() {
     let dir = tempfile::tempdir().unwrap();
     let [old, new] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap());

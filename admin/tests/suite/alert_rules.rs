@@ -24,7 +24,7 @@ async fn next_settings(link: &mut MockSiteLink) -> (String, String, Option<u64>)
     (sent.id, text, settings.base_version)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_rule_is_previewed_sent_listed_and_removed() {
     let (dir, admin, cluster) = enrolled().await;
     let mut old = MockSiteCluster::new(8, 1);

@@ -78,7 +78,7 @@ async fn queued(dir: &Path) -> Vec<String> {
     sqlx::query_scalar(query).fetch_all(&mut connection).await.unwrap()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_list_is_searched_sorted_paged_and_worked_off() {
     let (dir, admin, cluster) = enrolled().await;
     let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
@@ -165,7 +165,7 @@ async fn the_list_is_searched_sorted_paged_and_worked_off() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn only_news_is_queued_and_each_change_once() {
     let (dir, admin, cluster) = enrolled().await;
     let (dir, client) = (dir.path(), operator(&admin).await);
@@ -202,7 +202,7 @@ async fn only_news_is_queued_and_each_change_once() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_alert_from_a_backlog_is_sent_if_it_is_still_open() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
@@ -218,7 +218,7 @@ async fn an_alert_from_a_backlog_is_sent_if_it_is_still_open() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_is_overdue_after_its_own_delay() {
     let (_dir, admin, _) = enrolled().await;
     let root = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
@@ -237,7 +237,7 @@ async fn a_site_is_overdue_after_its_own_delay() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn changes_within_one_millisecond_are_all_queued() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;
@@ -249,7 +249,7 @@ async fn changes_within_one_millisecond_are_all_queued() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_overdue_site_has_one_alert_until_it_is_back() {
     let (dir, admin, cluster) = enrolled().await;
     add_paused_destination(dir.path()).await;

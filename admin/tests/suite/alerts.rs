@@ -34,7 +34,7 @@ async fn states(admin: &AdminFixture) -> Vec<(String, &'static str)> {
     alerts.into_iter().map(|alert| (alert.id, alert.state)).collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_alert_is_there_once_as_it_was_said_last() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -81,7 +81,7 @@ pub(super) async fn welcomed(
 }
 
 /// The site was put back to a day before `lost` was raised and `back` ended: it tells nothing of either.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("another").await;
@@ -117,7 +117,7 @@ async fn alerts_are_open_as_the_site_knows_them_after_it_lost_days() {
 }
 
 /// Their site cannot tell their end, and the listing has as many open ones as are counted.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn alerts_end_with_the_right_of_their_site_to_report() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -138,7 +138,7 @@ async fn alerts_end_with_the_right_of_their_site_to_report() {
 }
 
 /// A device may say of itself what it likes, and whoever refuses that gets it again for ever.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn texts_that_are_too_long_are_cut_and_hold_nothing_up() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -149,7 +149,7 @@ async fn texts_that_are_too_long_are_cut_and_hold_nothing_up() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_alert_that_no_site_sends_is_refused_and_stores_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     for bad in [

@@ -38,7 +38,7 @@ impl Installation {
         Installation { scratch: scratch.to_owned(), dir: scratch.join(dir), url: None }
     }
 
-    /// On the database of this test program.
+    /// On the database of this test.
     async fn new(scratch: &Path, dir: impl AsRef<Path>) -> Self {
         let place = Self::on_sqlite(scratch, dir);
         Installation { url: database::url_for(&place.dir).await.map(|_| database::url(&place.dir)), ..place }
@@ -118,7 +118,7 @@ impl Installation {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
     let (scratch, (dir, admin, cluster)) = (scratch(), enrolled().await);
     let (old, new) =
@@ -168,7 +168,7 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn every_row_of_a_dealer_survives_the_way_there_and_back() {
     let scratch = scratch();
     let first = Installation::of_release(scratch.path(), "v9/portal/data.tar.xz");
@@ -192,7 +192,7 @@ async fn every_row_of_a_dealer_survives_the_way_there_and_back() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_backup_before_a_migration_restores_into_this_release() {
     let scratch = scratch();
     let old = Installation::of_release(scratch.path(), "v8/data.tar.gz");
@@ -208,7 +208,7 @@ async fn the_backup_before_a_migration_restores_into_this_release() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_wrong_file_or_place_is_refused_and_nothing_is_lost() {
     let scratch = scratch();
     let (old, new) =
@@ -245,7 +245,7 @@ async fn a_wrong_file_or_place_is_refused_and_nothing_is_lost() {
     new.expect(SERVE, 1, "did not finish").await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_daily_backup_has_the_settings_and_displaces_only_its_own_oldest() {
     let scratch = scratch();
     let (old, backups) = (Installation::new(scratch.path(), "old").await, scratch.path().join("backups"));
@@ -270,7 +270,7 @@ async fn the_daily_backup_has_the_settings_and_displaces_only_its_own_oldest() {
     new.expect("site list", 0, "Berlin").await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_failed_daily_backup_is_shown() {
     let dir = scratch();
     let mut options = site::options(dir.path(), database::url_for(dir.path()).await);

@@ -73,7 +73,7 @@ async fn stored(dir: &Path, site: &str) -> Vec<(String, Vec<u8>, Vec<u8>)> {
     rows
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn delta_batches_store_the_same_bytes_as_whole_readings_sent_one_at_a_time() {
     let (dir, admin, cluster) = enrolled().await;
     let mut other = MockSiteCluster::new(8, 1);
@@ -113,7 +113,7 @@ async fn delta_batches_store_the_same_bytes_as_whole_readings_sent_one_at_a_time
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_taken_id_among_many_readings_costs_only_that_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let start_ms = now().0 - ROUNDS * ROUND_MS;
@@ -131,7 +131,7 @@ async fn a_taken_id_among_many_readings_costs_only_that_reading() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn whole_readings_are_packed_and_listed_as_before() {
     let (dir, admin, cluster) = enrolled().await;
     let start_ms = now().0 - ROUNDS * ROUND_MS;

@@ -66,7 +66,7 @@ impl BillingFixture {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn periods_follow_each_other_through_changes_of_schedule_and_customer() {
     let mut world = BillingFixture::new().await;
     world.store.add_customer("Buyer", at("2023-12-06")).await.unwrap();
@@ -110,7 +110,7 @@ async fn periods_follow_each_other_through_changes_of_schedule_and_customer() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_typed_meter_is_corrected_until_it_is_final_and_no_page_is_billed_twice() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "d", 48_000).await;
@@ -140,7 +140,7 @@ async fn a_typed_meter_is_corrected_until_it_is_final_and_no_page_is_billed_twic
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_manual_device_is_billed_on_by_the_device_that_reports_its_serial_number() {
     let mut world = BillingFixture::new().await;
     let manual = |serial: &str| NewManualDevice {
@@ -168,7 +168,7 @@ async fn a_manual_device_is_billed_on_by_the_device_that_reports_its_serial_numb
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_removed_manual_device_takes_no_later_meter_and_is_not_adopted() {
     let mut world = BillingFixture::new().await;
     let manual =
@@ -188,7 +188,7 @@ async fn a_removed_manual_device_takes_no_later_meter_and_is_not_adopted() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_billed_device_stays_managed_when_its_unmanaged_duplicate_is_merged_into_it() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "cable", 1_000).await;
@@ -202,7 +202,7 @@ async fn a_billed_device_stays_managed_when_its_unmanaged_duplicate_is_merged_in
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn typed_meters_follow_a_merge() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "cable", 1_000).await;
@@ -213,7 +213,7 @@ async fn typed_meters_follow_a_merge() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_checks_list_what_is_unusual_until_it_is_settled() {
     let mut world = BillingFixture::new().await;
     for (device, totals) in [
@@ -258,7 +258,7 @@ async fn the_checks_list_what_is_unusual_until_it_is_settled() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn usage_adds_up_and_is_paged_in_the_page_and_the_api() {
     let mut world = BillingFixture::new().await;
     for (device, end) in

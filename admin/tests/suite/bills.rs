@@ -141,7 +141,7 @@ fn line(id: &str, used: i64, is_final: bool) -> (String, i64, bool) {
     (id.to_owned(), used, is_final)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
@@ -170,7 +170,7 @@ async fn a_final_month_never_changes_and_what_comes_late_is_billed_with_the_next
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_a_node_spooled_is_no_reset_where_the_clock_of_its_site_is_ahead() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-10T10:00", &[("d", "2023-12-10T10:05", 10_000)]).await;
@@ -184,7 +184,7 @@ async fn what_a_node_spooled_is_no_reset_where_the_clock_of_its_site_is_ahead() 
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn nor_where_its_time_is_a_guess_and_its_device_is_counted_again() {
     let mut world = BillingFixture::new().await;
     let read = [("radio", "2023-12-09", 10_000), ("d", "2023-12-10", 10_000), ("d", "2023-12-19", 12_950)];
@@ -196,7 +196,7 @@ async fn nor_where_its_time_is_a_guess_and_its_device_is_counted_again() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_comes_late_of_a_device_that_has_left_since_is_billed_once() {
     let mut world = BillingFixture::new().await;
     let before = [("d", "2023-12-02", 1_000), ("d", "2023-12-10", 1_500), ("gone", "2023-12-03", 7)];
@@ -217,7 +217,7 @@ async fn what_comes_late_of_a_device_that_has_left_since_is_billed_once() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn months_become_final_one_after_the_other_where_nobody_served_for_long() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-02", 1_000), ("d", "2023-12-20", 1_500)]).await;
@@ -234,7 +234,7 @@ async fn months_become_final_one_after_the_other_where_nobody_served_for_long() 
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
     let mut world = BillingFixture::new().await;
     let readings = [
@@ -257,7 +257,7 @@ async fn what_was_billed_twice_is_set_off_against_what_is_printed_next() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_a_final_month_billed_for_a_print_controller_is_set_off_after_the_merge() {
     // Either id may be the older one, and the engine's next reading may come before the news or after them.
     for (kept, is_read_first) in
@@ -295,7 +295,7 @@ async fn what_a_final_month_billed_for_a_print_controller_is_set_off_after_the_m
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
     let mut world = BillingFixture::new().await;
     // The third one comes late. From the fourth on, the vendor's total in impressions is read.
@@ -325,7 +325,7 @@ async fn mono_is_summed_in_the_unit_in_which_it_was_counted() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_was_in_no_bill_is_not_set_off() {
     let mut world = BillingFixture::new().await;
     // The bills of the site begin with December.
@@ -341,7 +341,7 @@ async fn what_was_in_no_bill_is_not_set_off() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
     let mut world = BillingFixture::new().await;
     let readings = [
@@ -362,7 +362,7 @@ async fn devices_that_are_parted_after_their_bill_are_each_billed_on() {
 }
 
 /// It may have collected for weeks before anybody enrolled it.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_that_is_enrolled_later_says_what_it_used_before() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-06", 1_000), ("d", "2023-12-20", 1_500)]).await;
@@ -386,7 +386,7 @@ async fn a_site_that_is_enrolled_later_says_what_it_used_before() {
     world.store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn sites_are_heard_before_a_month_is_final_that_ended_while_nobody_served() {
     let mut world = BillingFixture::new().await;
     world.read("2023-12-20T13:00", &[("d", "2023-12-06", 1_000), ("d", "2023-12-20", 1_500)]).await;

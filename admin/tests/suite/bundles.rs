@@ -64,7 +64,7 @@ async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
     (job.state, job.detail.unwrap_or_default())
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_bundle_arrives_once_whatever_breaks() {
     let (dir, admin, cluster, mut link) = linked().await;
     let id = request_bundle(&admin, &mut link).await;
@@ -102,7 +102,7 @@ async fn a_bundle_arrives_once_whatever_breaks() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_is_no_bundle_fails_its_job_and_leaves_no_file() {
     let (dir, admin, _cluster, mut link) = linked().await;
     let wrong_hash = request_bundle(&admin, &mut link).await;

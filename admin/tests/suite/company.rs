@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::site::AdminFixture;
 use crate::site::http::ConsoleClient;
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_companys_settings_apply_at_once_and_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut admin = AdminFixture::start(dir.path()).await;

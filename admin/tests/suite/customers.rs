@@ -23,7 +23,7 @@ async fn listed(client: &ConsoleClient, listing: &str, fields: &[&str]) -> Value
     lines.as_array().unwrap().iter().map(pick).collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_cluster_that_is_enrolled_for_another_customer_takes_nothing_along() {
     let (_dir, admin, mut cluster) = enrolled().await;
     admin.store.add_customer("Buyer", now()).await.unwrap();
@@ -55,7 +55,7 @@ async fn a_cluster_that_is_enrolled_for_another_customer_takes_nothing_along() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn moving_a_site_leaves_the_site_that_had_its_name_before() {
     let (_dir, admin, mut cluster) = enrolled().await;
     admin.store.add_customer("Buyer", now()).await.unwrap();
@@ -74,7 +74,7 @@ async fn moving_a_site_leaves_the_site_that_had_its_name_before() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_session_and_its_event_stream_follow_the_users_rights() {
     let (_dir, admin, _) = enrolled().await;
     admin.store.add_customer("Other", now()).await.unwrap();
@@ -94,7 +94,7 @@ async fn a_session_and_its_event_stream_follow_the_users_rights() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_proxy_that_rewrites_the_host_allows_logging_in_but_not_acting() {
     let (_dir, admin, _) = enrolled().await;
     admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
@@ -111,7 +111,7 @@ async fn a_proxy_that_rewrites_the_host_allows_logging_in_but_not_acting() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn without_a_public_address_the_connection_string_names_the_browsers_host() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path(), database::url_for(dir.path()).await);

@@ -86,7 +86,7 @@ async fn audited(admin: &AdminFixture) -> Vec<String> {
         .collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_import_previews_then_changes_and_names_each_row_that_it_does_not_use() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, operator) = dealer(dir.path()).await;
@@ -127,7 +127,7 @@ async fn an_import_previews_then_changes_and_names_each_row_that_it_does_not_use
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_device_export_can_be_edited_and_imported() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, operator) = dealer(dir.path()).await;
@@ -147,7 +147,7 @@ async fn the_device_export_can_be_edited_and_imported() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn forms_and_api_change_devices_in_scope_or_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, operator) = dealer(dir.path()).await;
@@ -190,7 +190,7 @@ async fn forms_and_api_change_devices_in_scope_or_nothing() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_record_follows_merges_splits_and_a_new_enrolment() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;

@@ -150,7 +150,7 @@ fn assert_shows(page: &str, texts: &[&str]) {
 const UNMANAGE_OKI: &str = "INSERT INTO equipment (site, device, managed, equipment_id, search)
     SELECT site, id, 0, 'EQ-77', 'eq-77' FROM devices WHERE id = 'oki'";
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
     let mut fleet = TwoSites::new().await;
     database::execute(fleet.dir.path(), UNMANAGE_OKI).await;
@@ -212,7 +212,7 @@ async fn the_list_is_searched_filtered_and_sorted_by_what_it_shows() {
     fleet.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_search_text_of_an_earlier_release_is_rewritten() {
     let fleet = TwoSites::new().await;
     let earlier = "UPDATE devices SET search = id; INSERT INTO search_backfill SELECT key, '' FROM sites";
@@ -228,7 +228,7 @@ async fn the_search_text_of_an_earlier_release_is_rewritten() {
     fleet.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn home_and_the_sites_show_what_needs_attention() {
     let mut fleet = TwoSites::new().await;
     let node = |version: &str| ReportedNode { version: version.to_owned(), ..ReportedNode::default() };
@@ -274,7 +274,7 @@ async fn home_and_the_sites_show_what_needs_attention() {
     fleet.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_device_says_why_it_does_not_report() {
     let mut fleet = TwoSites::new().await;
     fleet.berlin.send(vec![news("4250", "unknown", Vec::new())]).await;
@@ -300,7 +300,7 @@ async fn a_device_says_why_it_does_not_report() {
     fleet.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_history_has_pages_levels_and_events() {
     let mut fleet = TwoSites::new().await;
     // 100 pages a day, but 3 days ago it was not read. Its counters were reset, and its toner replaced, 10 days ago.

@@ -54,7 +54,7 @@ fn line(id: &str, total: u64, readings: usize) -> (String, Option<u64>, usize) {
     (id.to_owned(), Some(total), readings)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_last_word_stays_when_news_come_again_in_other_batches() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -78,7 +78,7 @@ async fn the_last_word_stays_when_news_come_again_in_other_batches() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_device_is_offline_from_the_sites_word_on_until_its_next_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -105,7 +105,7 @@ async fn a_device_is_offline_from_the_sites_word_on_until_its_next_reading() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn readings_follow_merges_and_splits_and_are_there_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -135,7 +135,7 @@ async fn readings_follow_merges_and_splits_and_are_there_once() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -162,7 +162,7 @@ async fn a_merge_takes_along_what_came_before_the_site_was_enrolled_anew() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_device_that_leaves_between_two_pages_takes_no_other_with_it() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -179,7 +179,7 @@ async fn a_device_that_leaves_between_two_pages_takes_no_other_with_it() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_device_that_is_hidden_since_leaves_with_its_alerts_and_may_come_back() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -214,7 +214,7 @@ fn named(seq: u64, address: &str, facts: Facts) -> Vec<u8> {
     entry.encode_to_vec()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -257,7 +257,7 @@ async fn devices_are_found_by_what_people_see_and_sorted_by_their_addresses() {
 }
 
 /// They are as long as what a device says of itself, which is more than an index takes.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn long_faces_that_begin_alike_are_not_one() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -273,7 +273,7 @@ async fn long_faces_that_begin_alike_are_not_one() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn typed_values_stand_and_devices_leave_and_come_back() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -305,7 +305,7 @@ async fn typed_values_stand_and_devices_leave_and_come_back() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_is_typed_of_a_device_stands_before_its_first_reading() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -316,7 +316,7 @@ async fn what_is_typed_of_a_device_stands_before_its_first_reading() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_whose_calendar_was_ahead_does_not_stand_still() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -336,7 +336,7 @@ async fn a_site_whose_calendar_was_ahead_does_not_stand_still() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn news_that_no_site_sends_are_refused_and_store_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

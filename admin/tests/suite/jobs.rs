@@ -7,7 +7,7 @@ use quire_proto::upstream::{JobResult, from_site, job, to_site};
 
 use crate::site::{enrolled, entries, received};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn jobs_reach_the_site_and_are_closed_by_it() {
     let (dir, admin, cluster) = enrolled().await;
     let other = crate::site::open(dir.path()).await;
@@ -48,7 +48,7 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
 }
 
 /// More than are sent in one go, on a stream that breaks: the next one gets them all.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
     let (_dir, admin, cluster) = enrolled().await;
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
@@ -68,7 +68,7 @@ async fn jobs_beyond_the_first_hundred_are_not_forgotten() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_a_revoked_site_never_fetched_is_not_kept() {
     let (dir, admin, _cluster) = enrolled().await;
     let secret = "correct-horse-battery-staple";

@@ -16,7 +16,7 @@ use crate::site::{
     AdminFixture, MockSiteCluster, MockSiteLink, anonymous, csr, enrolled, entries, entry, received,
 };
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_code_makes_a_site_of_a_cluster() {
     let (_dir, admin, cluster) = enrolled().await;
     assert_eq!(cluster.site, "acme-berlin");
@@ -26,7 +26,7 @@ async fn a_code_makes_a_site_of_a_cluster() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn wrong_codes_are_refused_and_slowed_down() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -43,7 +43,7 @@ async fn wrong_codes_are_refused_and_slowed_down() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_code_works_once_but_a_lost_reply_may_be_asked_again() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -61,7 +61,7 @@ async fn a_code_works_once_but_a_lost_reply_may_be_asked_again() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_cluster_belongs_to_one_site() {
     let (_dir, admin, _) = enrolled().await;
     let code = admin.add_site("acme-hamburg").await;
@@ -71,7 +71,7 @@ async fn a_cluster_belongs_to_one_site() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn certificate_requests_are_checked_before_the_code_is_spent() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -91,7 +91,7 @@ async fn certificate_requests_are_checked_before_the_code_is_spent() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_server_with_another_pin_is_not_spoken_to() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -101,7 +101,7 @@ async fn a_server_with_another_pin_is_not_spoken_to() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_stream_needs_a_certificate() {
     let (_dir, admin, _) = enrolled().await;
     let channel = anonymous(admin.listen, &admin.pin).await.unwrap();
@@ -109,7 +109,7 @@ async fn a_stream_needs_a_certificate() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_stream_must_be_who_its_certificate_says() {
     let (_dir, admin, cluster) = enrolled().await;
     let mut link = cluster.link(admin.listen, 1).await;
@@ -126,7 +126,7 @@ async fn a_stream_must_be_who_its_certificate_says() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn lower_epochs_are_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     let (link, _) = cluster.welcomed(admin.listen, 1, 9).await;
@@ -144,7 +144,7 @@ async fn lower_epochs_are_refused() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_newer_epoch_ends_the_older_stream() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut older, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -159,7 +159,7 @@ async fn a_newer_epoch_ends_the_older_stream() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn every_message_carries_the_epoch_of_its_stream() {
     let (_dir, admin, cluster) = enrolled().await;
     for wrong in [4, 6] {
@@ -170,7 +170,7 @@ async fn every_message_carries_the_epoch_of_its_stream() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_is_sent_again_is_stored_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -183,7 +183,7 @@ async fn what_is_sent_again_is_stored_once() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_that_was_put_back_delivers_all_that_it_reads_from_then_on() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -203,7 +203,7 @@ async fn a_site_that_was_put_back_delivers_all_that_it_reads_from_then_on() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_late_reading_is_history_and_leaves_the_device_as_it_is() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -226,7 +226,7 @@ async fn a_late_reading_is_history_and_leaves_the_device_as_it_is() {
 }
 
 /// Whoever refused it would get it again for ever.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_nul_in_what_a_device_says_of_itself_holds_nothing_up() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -241,7 +241,7 @@ async fn a_nul_in_what_a_device_says_of_itself_holds_nothing_up() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn gaps_are_refused_and_store_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -258,7 +258,7 @@ async fn gaps_are_refused_and_store_nothing() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_taken_id_is_kept_aside_and_the_link_goes_on() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -273,7 +273,7 @@ async fn a_taken_id_is_kept_aside_and_the_link_goes_on() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_mark_and_the_epoch_outlive_the_server() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -294,7 +294,7 @@ async fn the_mark_and_the_epoch_outlive_the_server() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -312,7 +312,7 @@ async fn a_revoked_site_is_cut_off_by_another_process_and_at_once() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_link_signs_for_nodes_that_joined_later() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -327,7 +327,7 @@ async fn the_link_signs_for_nodes_that_joined_later() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn hostile_messages_end_their_stream_and_nothing_else() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut honest, _) = {
@@ -379,7 +379,7 @@ fn entries_of(cluster: u8) -> Vec<Vec<u8>> {
     vec![prost::Message::encode_to_vec(&first)]
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let (_dir, admin, cluster) = enrolled().await;
@@ -394,7 +394,7 @@ async fn octets_that_are_no_tls_or_no_http_leave_the_server_standing() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_data_directory_has_one_server() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -406,7 +406,7 @@ async fn a_data_directory_has_one_server() {
     AdminFixture::start(dir.path()).await.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_recovered_cluster_numbers_on_and_the_one_of_before_is_refused() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut before, _) = cluster.welcomed(admin.listen, 2, 5).await;
@@ -432,7 +432,7 @@ async fn a_recovered_cluster_numbers_on_and_the_one_of_before_is_refused() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn numbers_that_later_readings_stand_for_are_passed_over() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -458,7 +458,7 @@ async fn numbers_that_later_readings_stand_for_are_passed_over() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -497,7 +497,7 @@ async fn a_revoked_site_enrols_again_with_a_new_code_and_goes_on() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_then() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -530,7 +530,7 @@ async fn a_cluster_that_took_the_code_of_another_site_is_listed_where_it_went_th
 }
 
 /// Of a Web Admin that is a backup, or that was told of numbers that nobody can reach.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -545,7 +545,7 @@ async fn a_new_code_is_the_way_back_from_a_mark_that_the_site_does_not_believe()
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_reading_id_is_its_clusters_own() {
     let (_dir, admin, cluster) = enrolled().await;
     let code = admin.add_site("other").await;
@@ -565,7 +565,7 @@ async fn a_reading_id_is_its_clusters_own() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_removed_node_is_refused_for_ever_and_the_others_go_on() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -594,7 +594,7 @@ async fn a_removed_node_is_refused_for_ever_and_the_others_go_on() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_new_code_is_the_way_back_from_an_epoch_that_nobody_can_beat() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let highest = i64::MAX as u64;

@@ -74,7 +74,7 @@ async fn values(client: &ConsoleClient, path: &str, key: &str) -> Vec<String> {
     values
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn lists_are_filtered_by_managed_and_by_customer() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, client, _streams) = dealer(dir.path()).await;
@@ -106,7 +106,7 @@ async fn lists_are_filtered_by_managed_and_by_customer() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_devices_of_a_cluster_are_listed_only_for_its_present_customer() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, client, _streams) = dealer(dir.path()).await;
@@ -119,7 +119,7 @@ async fn the_devices_of_a_cluster_are_listed_only_for_its_present_customer() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, client, _streams) = dealer(dir.path()).await;
@@ -177,7 +177,7 @@ async fn every_list_takes_both_filters_and_refuses_wrong_ones() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn readings_are_chosen_by_time_and_device_and_the_last_page_has_a_cursor() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, client, streams) = dealer(dir.path()).await;

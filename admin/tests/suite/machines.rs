@@ -88,7 +88,7 @@ fn change(kind: MachineChangeKind, day: &str, total: u64) -> MachineChange {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_new_collector_keeps_contracts_manual_devices_and_the_pages_in_between() {
     let mut world = BillingFixture::with_machine().await;
     world.read_total("2023-12-06", "own", 500).await;
@@ -109,7 +109,7 @@ async fn a_new_collector_keeps_contracts_manual_devices_and_the_pages_in_between
     assert_eq!(world.lines("Default", "2024-01").await[2].equipment_id.as_deref(), Some("EQ-1"));
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_a_second_site_was_billed_is_credited_when_the_first_one_uploads_late() {
     let mut world = BillingFixture::with_machine().await;
     let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
@@ -121,7 +121,7 @@ async fn what_a_second_site_was_billed_is_credited_when_the_first_one_uploads_la
     assert_eq!(world.month("2024-01").await, "Default acme D 50");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_upgrade_bills_nothing_for_moves_in_final_periods() {
     let mut world = BillingFixture::with_machine().await;
     let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
@@ -133,7 +133,7 @@ async fn an_upgrade_bills_nothing_for_moves_in_final_periods() {
     assert_eq!(world.month("2024-01").await, "Default annex D 50");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_move_and_a_swap_divide_the_pages_at_their_meters() {
     let mut world = BillingFixture::with_machine().await;
     world.edit("d", true).await;
@@ -168,7 +168,7 @@ async fn a_move_and_a_swap_divide_the_pages_at_their_meters() {
     assert!(refused.to_string().contains("closed before 1 Jan 2024"), "{refused}");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn dates_divide_a_period_and_the_end_of_a_contract_archives_its_customer() {
     let mut world = BillingFixture::with_machine().await;
     world.read_all(&[("2023-12-15", 1_300), ("2023-12-25", 1_700), ("2024-01-02", 1_705)]).await;
@@ -208,7 +208,7 @@ async fn dates_divide_a_period_and_the_end_of_a_contract_archives_its_customer()
     assert_eq!((bolt.archived, bolt.sites), (true, 0));
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_restarted_meter_corrects_what_was_read_and_counts_what_was_not() {
     for (before, total, pages) in
         [(&[("2023-12-12", 9_100)][..], 9_100, 400), (&[], 5, 400), (&[("2023-12-12", 5)], 5, 400)]
@@ -230,7 +230,7 @@ async fn a_restarted_meter_corrects_what_was_read_and_counts_what_was_not() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_merge_keeps_the_serial_number_and_credits_no_unmanaged_pages() {
     let mut world = BillingFixture::with_machine().await;
     for (day, total) in [("2023-12-07", 1_020), ("2023-12-11", 1_100), ("2024-01-03", 1_400)] {
@@ -246,7 +246,7 @@ async fn a_merge_keeps_the_serial_number_and_credits_no_unmanaged_pages() {
     assert_eq!(world.month("2024-01").await, "Default acme D 300");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn unread_pages_wait_for_a_user_who_sees_both_customers() {
     let mut world = BillingFixture::with_machine().await;
     let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
@@ -293,7 +293,7 @@ async fn unread_pages_wait_for_a_user_who_sees_both_customers() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_change_to_the_makers_total_loses_no_page() {
     let mut world = BillingFixture::new().await;
     for (day, life_count, own) in
@@ -330,7 +330,7 @@ async fn december(world: &BillingFixture) -> quire_admin::billing::usage::UsageL
     usage_report(&world.store, &query, at("2025-01-01")).await.unwrap().page(None, 1).await.unwrap().remove(0)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_large_page_is_billed_twice_however_the_machine_counts_it() {
     for (key, weight) in [(LARGE_ONCE, 1), (LARGE_TWICE, 2)] {
         let mut world = BillingFixture::new().await;

@@ -1,4 +1,4 @@
-//! Tests that run on both databases: `sqlite.rs` and `postgres.rs` each include them.
+//! Tests that run on both databases, through `#[apply(test_on_both)]`.
 
 mod accounts;
 mod alert_rules;

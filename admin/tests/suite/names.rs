@@ -5,7 +5,7 @@ use quire_admin::sites::{add_site, revoke_site};
 
 use crate::site::{AdminFixture, enrolled, entries, received};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_name_is_the_same_in_any_case() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -21,7 +21,7 @@ async fn a_name_is_the_same_in_any_case() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_revoked_site_says_so_and_leads_to_the_one_that_goes_on() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

@@ -136,7 +136,7 @@ async fn wait_until_forgotten(admin: &AdminFixture) {
     tokio::time::timeout(Duration::from_secs(120), forgotten).await.unwrap();
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     let dir = tempfile::tempdir().unwrap();
     let store = crate::site::open(dir.path()).await;
@@ -211,7 +211,7 @@ async fn masked_fields_are_forgotten_and_bills_and_merges_are_not_affected() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn only_the_masked_field_of_the_masking_site_is_forgotten() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;

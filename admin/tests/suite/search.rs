@@ -5,7 +5,7 @@ use quire_admin::store::accounts::AdminRole;
 use crate::site::http::ConsoleClient;
 use crate::site::{database, enrolled, entries, now, received};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn names_are_found_with_and_without_their_accents() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

@@ -17,7 +17,7 @@ fn save(review: &str) -> String {
     format!("step=save&draft={}", rest.split('"').next().unwrap())
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_of_the_first_release_gets_only_complete_settings_that_it_can_read() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

@@ -71,7 +71,7 @@ async fn assert_no_secret(dir: &std::path::Path) {
     assert_eq!(found.status.code(), Some(1), "{found:?}");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     let (dir, admin, cluster) = enrolled().await;
     let unknown = [settings(true, None), settings(false, Some(3)), rename(), JobKind::Drain("n1".into())];
@@ -97,7 +97,7 @@ async fn a_site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn waiting_settings_are_encrypted_to_the_site() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
@@ -110,7 +110,7 @@ async fn waiting_settings_are_encrypted_to_the_site() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
     let (dir, admin, cluster) = enrolled().await;
     admin.stop().await;
@@ -124,7 +124,7 @@ async fn settings_that_the_first_release_left_waiting_are_encrypted_at_start() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
     let (dir, admin, cluster) = enrolled().await;
     let command = crate::site::open(dir.path()).await;
@@ -160,7 +160,7 @@ async fn a_job_is_cancelled_while_it_waits_or_ends_with_its_result() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_report_is_kept_until_a_leader_of_the_first_release_connects() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, welcome) = connect(&admin, &cluster, 5).await;

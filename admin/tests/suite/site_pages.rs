@@ -28,7 +28,7 @@ fn assert_has(page: &str, texts: &[&str]) {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_waiting_job_says_when_it_starts_and_can_be_cancelled() {
     let (dir, admin, _cluster) = enrolled().await;
     let client =
@@ -60,7 +60,7 @@ async fn a_waiting_job_says_when_it_starts_and_can_be_cancelled() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -88,7 +88,7 @@ async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;

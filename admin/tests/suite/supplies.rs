@@ -104,7 +104,7 @@ fn toners(devices: &[&str]) -> String {
     json!({"supplies": named}).to_string()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
     let (dir, admin, client, mut feed) = start().await;
     feed.read("slow", 14, (0..15).map(|day| 54 - day));
@@ -157,7 +157,7 @@ async fn the_list_is_ordered_by_urgency_and_can_be_narrowed() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_order_lasts_until_the_cartridge_is_replaced() {
     let (_dir, admin, client, mut feed) = start().await;
     feed.read("a", 20, [9, 8]);
@@ -203,7 +203,7 @@ async fn an_order_lasts_until_the_cartridge_is_replaced() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn orders_and_histories_follow_a_merge_and_a_new_enrolment() {
     let (_dir, admin, client, mut feed) = start().await;
     feed.read("old", 9, [59, 56, 53, 50, 47]);
@@ -227,7 +227,7 @@ async fn orders_and_histories_follow_a_merge_and_a_new_enrolment() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn readings_in_any_order_give_what_a_first_computation_gives() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
@@ -255,7 +255,7 @@ async fn readings_in_any_order_give_what_a_first_computation_gives() {
     store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_large_fleet_is_paged_and_counted_up_to_a_limit() {
     let (dir, admin, client, mut feed) = start().await;
     feed.read("a", 3, [5, 100, 100, 4]);

@@ -78,7 +78,7 @@ fn line(id: &str, used: i64, resets: u32) -> (String, i64, u32) {
     (id.to_owned(), used, resets)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_month_is_billed_from_midnight_to_midnight() {
     let readings = [
         ("met before", "2023-11-30T22:00:00Z", 1_000),
@@ -117,7 +117,7 @@ async fn a_month_is_billed_from_midnight_to_midnight() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn counters_that_start_over_are_billed_on() {
     let last = u64::from(u32::MAX);
     let readings = [
@@ -142,7 +142,7 @@ async fn counters_that_start_over_are_billed_on() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_printer_that_starts_at_the_end_of_a_month_spoils_no_bill() {
     let readings = [
         ("known", "2023-11-30T22:00:00Z", 70_000),
@@ -179,7 +179,7 @@ async fn used_in(admin: &AdminFixture, (start, from, to): (u64, u64, u64)) -> BT
     lines.into_iter().map(|line| (line.id, line.used.total.unwrap())).collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_months_add_up_whatever_a_clock_said() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -210,7 +210,7 @@ async fn the_months_add_up_whatever_a_clock_said() {
 }
 
 /// As on a virtual machine that goes on where a snapshot was made.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
     let dir = tempfile::tempdir().unwrap();
     let store = crate::site::open(dir.path()).await;
@@ -239,7 +239,7 @@ async fn a_month_stays_as_it_was_when_the_web_admins_own_clock_goes_back() {
     store.close().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_order_in_which_late_readings_come_changes_nothing() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -276,7 +276,7 @@ async fn the_order_in_which_late_readings_come_changes_nothing() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn devices_that_are_joined_and_parted_are_counted_again() {
     let readings = [
         ("d1", "2023-12-02T12:00:00Z", 5_000),
@@ -300,7 +300,7 @@ async fn devices_that_are_joined_and_parted_are_counted_again() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn who_left_the_reports_in_the_period_is_billed_for_it() {
     let readings = [("d1", "2023-12-02T12:00:00Z", 100), ("d1", "2023-12-03T12:00:00Z", 130)];
     let (_dir, admin, mut link) = with_readings(&readings).await;
@@ -320,7 +320,7 @@ async fn who_left_the_reports_in_the_period_is_billed_for_it() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_that_was_enrolled_anew_is_billed_on() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -341,7 +341,7 @@ async fn a_site_that_was_enrolled_anew_is_billed_on() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_that_goes_on_under_another_name_is_billed_once_and_under_that() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -379,7 +379,7 @@ fn months() -> Vec<Millis> {
     months.into_iter().map(|month| format!("{month}-01T00:00:00Z").parse().unwrap()).collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_month_is_billed_without_a_look_at_its_readings() {
     let readings = [
         ("at midnight", "2023-11-30T22:00:00Z", 1_000),
@@ -401,7 +401,7 @@ async fn a_month_is_billed_without_a_look_at_its_readings() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_reading_that_comes_again_is_not_the_latest() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -476,7 +476,7 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     all
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn bills_stay_as_they_were_when_old_readings_are_thinned_out() {
     let (whole, thinned) = (reports_over_time(false).await, reports_over_time(true).await);
     for (n, (whole, thinned)) in whole.iter().flatten().zip(thinned.iter().flatten()).enumerate() {
@@ -484,7 +484,7 @@ async fn bills_stay_as_they_were_when_old_readings_are_thinned_out() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn days_that_cannot_be_thinned_out_keep_no_later_one_whole() {
     // Every quarter of an hour; for four days by two faces in turn.
     let start = "2023-11-20T00:05:00Z".parse::<Millis>().unwrap().0;
@@ -528,7 +528,7 @@ fn any_entry(dice: &mut XorShift, seq: u64, day_ms: u64) -> Vec<u8> {
     reading(seq, &device, &Millis(at_ms).rfc3339(), 1_000 + dice.below(100) * seq)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
     let mut moments = months();
     moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(crate::site::now().0 + 20 * DAY)]);
@@ -558,7 +558,7 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

@@ -57,7 +57,7 @@ fn title(browser: &str, page: &str) -> String {
     title.expect("the browser shows the page").0.to_owned()
 }
 
-#[tokio::test]
+#[apply(test_on_sqlite)]
 async fn long_texts_push_no_number_out_of_sight() {
     let places = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
     let Some(browser) = places.into_iter().find(|place| Path::new(place).is_file()) else {

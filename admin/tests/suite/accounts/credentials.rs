@@ -53,7 +53,7 @@ async fn run_command(dir: &Path, verb: &str, file: &Path) {
     assert!(output.status.success(), "{output:?}");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() {
     const SECRET: &[u8] = b"a secret of 20 bytes";
     let (dir, admin, ann) = start_with_ann().await;
@@ -87,7 +87,7 @@ async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() 
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn recovery_codes_work_once_and_own_credentials_need_the_password() {
     let (dir, admin, ann) = start_with_ann().await;
     let (anonymous, password) = (ConsoleClient::new(&admin), format!("current={PASSWORD}"));
@@ -128,7 +128,7 @@ async fn recovery_codes_work_once_and_own_credentials_need_the_password() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_disabled_user_has_no_access_and_is_listed_if_a_restore_enables_the_user() {
     let (dir, admin, ann) = start_with_ann().await;
     let anonymous = ConsoleClient::new(&admin);
@@ -155,7 +155,7 @@ async fn a_disabled_user_has_no_access_and_is_listed_if_a_restore_enables_the_us
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn links_are_mailed_where_there_is_a_relay() {
     let ((_dir, admin, ann), relay) = (start_with_ann().await, MockRelay::start().await);
     let (anonymous, choose) =

@@ -21,7 +21,7 @@ async fn assert_cancelled(admin: &AdminFixture, string: &Value) {
     assert!(refused.message().contains("was cancelled"), "{refused}");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_move_ends_the_connection_string_waiting_jobs_and_open_pages() {
     let (_dir, admin, cluster) = enrolled().await;
     let root = root_of(&admin).await;
@@ -54,7 +54,7 @@ async fn a_move_ends_the_connection_string_waiting_jobs_and_open_pages() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn what_an_admin_handed_out_ends_with_each_loss_of_rights() {
     let (_dir, admin, _) = enrolled().await;
     let (root, anonymous) = (root_of(&admin).await, ConsoleClient::new(&admin));
@@ -97,7 +97,7 @@ async fn what_an_admin_handed_out_ends_with_each_loss_of_rights() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn grants_outlast_other_changes_but_not_their_token() {
     let (dir, admin, mut cluster) = enrolled().await;
     let (root, anonymous) = (root_of(&admin).await, ConsoleClient::new(&admin));
@@ -123,7 +123,7 @@ async fn grants_outlast_other_changes_but_not_their_token() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn one_viewer_cannot_hold_all_event_streams() {
     let (_dir, admin, _) = enrolled().await;
     let root = root_of(&admin).await;

@@ -138,7 +138,7 @@ async fn name_and_role(client: &ConsoleClient) -> Value {
     json!([me["name"], me["role"]])
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_role_follows_the_claim_and_the_user_the_subject() {
     let world =
         SsoWorld::new(json!({ "role_claim": "roles", "admin_value": "Quire.Admin", "add_users": true }))
@@ -168,7 +168,7 @@ async fn the_role_follows_the_claim_and_the_user_the_subject() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     let world = SsoWorld::new(json!({})).await;
     let (anonymous, bob) =
@@ -212,7 +212,7 @@ async fn without_a_role_claim_only_invited_and_connected_users_log_in() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn wrong_tokens_callbacks_and_settings_are_refused() {
     let mut world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
     let (good, other) = (

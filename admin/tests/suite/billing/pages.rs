@@ -18,7 +18,7 @@ async fn start() -> (BillingFixture, AdminFixture, ConsoleClient) {
     (world, admin, client)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
     let (_world, admin, client) = start().await;
     let company = r#"{"company": "Copy", "public_address": "127.0.0.1:8443", "time_zone": "Asia/Tokyo"}"#;
@@ -56,7 +56,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn selected_findings_are_accepted_together() {
     let (_world, admin, client) = start().await;
     assert!(client.send("GET /usage/checks", "").await.text.contains(r#"value="missing/one/acme""#));
@@ -71,7 +71,7 @@ async fn selected_findings_are_accepted_together() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn pages_of_a_month_share_one_date_format_and_lead_to_any_other_month() {
     let (_world, admin, client) = start().await;
     for path in ["/usage", "/usage/month-end", "/usage/statement"] {

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{DeliveryWorld, EPOCH, LOCATION, SERIAL};
 use crate::site::{database, now};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_alert_goes_once_to_the_destinations_of_its_customer() {
     let mut world = DeliveryWorld::new().await;
     world.set_relay().await;
@@ -45,7 +45,7 @@ async fn an_alert_goes_once_to_the_destinations_of_its_customer() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
     let mut world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
@@ -73,7 +73,7 @@ async fn a_failed_message_is_repeated_under_its_id_and_given_up_in_the_end() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_digest_waits_for_its_hour_and_honours_a_later_mask() {
     let mut world = DeliveryWorld::new().await;
     world.set_relay().await;
@@ -108,7 +108,7 @@ async fn a_digest_waits_for_its_hour_and_honours_a_later_mask() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn nothing_is_sent_about_a_site_that_moved_to_another_customer() {
     let mut world = DeliveryWorld::new().await;
     let daily = format!(r#""customers": ["Acme"], "digest_hour": {}"#, (now().0 / 3_600_000 + 12) % 24);
@@ -121,7 +121,7 @@ async fn nothing_is_sent_about_a_site_that_moved_to_another_customer() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_queue_and_the_log_are_bounded() {
     let world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;

@@ -36,7 +36,7 @@ fn assert_workbook_in_layout(bytes: &[u8]) {
     assert_eq!((format!("{year}-{number:02}"), day), (month(), 1));
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
@@ -96,7 +96,7 @@ async fn a_download_has_the_columns_of_its_layout_and_no_formulas() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_period_is_delivered_once_when_it_becomes_final() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;
@@ -133,7 +133,7 @@ async fn a_period_is_delivered_once_when_it_becomes_final() {
 }
 
 /// Each world stands for one restore of the same backup.
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_bill_keeps_its_id_only_with_the_same_figures() {
     let mut ids = Vec::new();
     for total in [1250, 1250, 1300] {

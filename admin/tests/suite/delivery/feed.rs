@@ -40,7 +40,7 @@ fn contents(folder: &Path) -> Vec<String> {
     folder.read_dir().unwrap().map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() {
     let world = fleet().await;
     let feed = async |query: &str| world.root.send(&format!("GET /api/v1/meter-feed?{query}"), "").await;
@@ -79,7 +79,7 @@ async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() 
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_removed_machine_keeps_its_last_meter_in_the_feed_until_the_age_limit() {
     let world = fleet().await;
     finalize_month(&world.admin.store, now()).await.unwrap();
@@ -95,7 +95,7 @@ async fn a_removed_machine_keeps_its_last_meter_in_the_feed_until_the_age_limit(
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_layout_adds_up_as_proposed_and_refuses_what_an_import_would_misread() {
     let world = fleet().await;
     assert!(world.root.send("GET /exports/new-layout", "").await.text.contains(" selected>unclassified<"));
@@ -115,7 +115,7 @@ async fn a_layout_adds_up_as_proposed_and_refuses_what_an_import_would_misread()
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn missed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
     let world = fleet().await;
     let feeds = world.dir.path().join("feeds");
@@ -157,7 +157,7 @@ async fn missed_times_give_one_feed_by_mail_by_webhook_and_in_a_folder() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_folder_stays_within_the_feed_directory() {
     let world = DeliveryWorld::new().await;
     let [feeds, outside] = ["feeds", "outside"].map(|name| world.dir.path().join(name));

@@ -37,7 +37,7 @@ async fn newest_when(world: &DeliveryWorld, is_reached: impl Fn(&Value) -> bool)
     eventually("the state of the request", look).await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
     let (world, [first, second]) = two_unread().await;
     assert_eq!(
@@ -92,7 +92,7 @@ async fn a_contact_types_in_missing_meters_without_a_login_and_is_reminded() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() {
     let (world, [first, _]) = two_unread().await;
     world.admin.add_user("clerk@example.com", AdminRole::Operator, &["Acme"]).await;
@@ -120,7 +120,7 @@ async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() 
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_schedule_asks_once_in_a_period_and_a_refused_mail_is_shown() {
     let (world, _) = two_unread().await;
     // The period ends within two days, whatever day it is.

@@ -13,7 +13,7 @@ fn toners(devices: &[&str]) -> Value {
     devices.iter().map(|device| json!({"site": "Berlin", "device": device, "index": 1})).collect()
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_packing_list_counts_parts_by_the_numbers_of_their_model() {
     let mut world = DeliveryWorld::new().await;
     for seq in [2, 3] {
@@ -69,7 +69,7 @@ async fn a_packing_list_counts_parts_by_the_numbers_of_their_model() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_alert_of_an_ordered_toner_says_so() {
     let mut world = DeliveryWorld::new().await;
     refresh_supplies(&world.admin.store, now()).await.unwrap();

@@ -7,7 +7,7 @@ use super::DeliveryWorld;
 use crate::site::now;
 use crate::site::receivers::{ACCESS_TOKEN, CLIENT_SECRET, MockTokenEndpoint, WebhookReceiver};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn mail_logs_in_by_oauth_and_the_secret_stays_with_its_provider() {
     let (world, provider) = (DeliveryWorld::new().await, MockTokenEndpoint::start().await);
     let root = &world.root;
@@ -42,7 +42,7 @@ async fn mail_logs_in_by_oauth_and_the_secret_stays_with_its_provider() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn slack_and_teams_get_their_own_bodies_and_device_text_stays_text() {
     let (mut world, teams) = (DeliveryWorld::new().await, WebhookReceiver::start().await);
     let mut slack =
@@ -87,7 +87,7 @@ async fn slack_and_teams_get_their_own_bodies_and_device_text_stays_text() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_webhook_is_paused_by_429_and_stopped_by_410() {
     let mut world = DeliveryWorld::new().await;
     world.add(&world.hook.destination("Hook", r#""all_customers": true"#)).await;

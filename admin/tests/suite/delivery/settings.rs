@@ -7,7 +7,7 @@ use super::DeliveryWorld;
 use crate::site::database;
 use crate::site::receivers::{RELAY_PASSWORD, WEBHOOK_SECRET, WEBHOOK_TOKEN};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_test_says_what_is_wrong_and_no_secret_is_shown_or_stored_in_clear() {
     let world = DeliveryWorld::new().await;
     let root = &world.root;
@@ -67,7 +67,7 @@ async fn a_test_says_what_is_wrong_and_no_secret_is_shown_or_stored_in_clear() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_customers_admin_cannot_reach_the_servers_network() {
     let world = DeliveryWorld::new().await;
     world.set_relay().await;

@@ -11,7 +11,7 @@ use super::DeliveryWorld;
 use crate::site::http::ConsoleClient;
 use crate::site::{database, now};
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_statement_reaches_only_those_who_still_want_it_and_may_see_it() {
     let mut world = DeliveryWorld::new().await;
     world.read(1250).await;

@@ -33,7 +33,7 @@ fn assert_refused(result: &Value, wanted: &[(u64, &str)]) {
     assert!(fits && refused.len() == wanted.len(), "{refused:#?}");
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_tables() {
     let mut workbook = Workbook::new();
     let sheet = workbook.add_worksheet().set_name("Fleet").unwrap();
@@ -63,7 +63,7 @@ async fn both_imports_name_what_they_leave_out_and_read_merged_cells_and_second_
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disagrees() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, _) = dealer(dir.path()).await;
@@ -88,7 +88,7 @@ async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disag
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_change() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start(dir.path()).await;
@@ -166,7 +166,7 @@ async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_cha
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_sites_name_is_unique_within_its_customer_and_its_details_stay_with_it() {
     let dir = tempfile::tempdir().unwrap();
     let (admin, operator) = dealer(dir.path()).await;

@@ -49,7 +49,7 @@ fn rows(page: &str) -> usize {
     page.split_once("<tbody>").map_or(0, |(_, body)| body.matches("</tr>").count())
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn each_figure_is_the_length_of_its_list() {
     let mut fleet = TwoSites::new().await;
     // Both are new, silent and low on toner, but one is not managed.
@@ -110,7 +110,7 @@ async fn each_figure_is_the_length_of_its_list() {
     fleet.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_alert_shows_the_present_level_and_plain_words() {
     let mut fleet = TwoSites::new().await;
     let entries = vec![

@@ -52,7 +52,7 @@ async fn is_page_stored(link: &mut MockSiteLink, entries: Vec<Vec<u8>>, last: bo
     link.next().await == Some(to_site::What::HistoryStored(true))
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn an_interrupted_replay_continues_and_billing_waits_for_the_outbox() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
@@ -74,7 +74,7 @@ async fn an_interrupted_replay_continues_and_billing_waits_for_the_outbox() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
     let (dir, admin, cluster) = enrolled().await;
     received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, vec![recent(1)]).await);
@@ -97,7 +97,7 @@ async fn a_restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
     let (_dir, admin, cluster) = enrolled().await;
     received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, entries(1, 3)).await);
@@ -116,7 +116,7 @@ async fn a_site_of_an_earlier_release_continues_without_the_lost_readings() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_refused_or_stuck_site_is_red_and_its_attempts_are_no_contact() {
     let (dir, admin, cluster) = enrolled().await;
     database::execute(dir.path(), "UPDATE sites SET last_message_ms = 1000").await;

@@ -30,7 +30,7 @@ async fn texts(client: &ConsoleClient, page: &str) -> String {
     notes.as_array().unwrap().iter().map(|note| note["text"].as_str().unwrap()).collect::<Vec<_>>().join(", ")
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_note_is_added_shown_and_removed_and_a_refusal_keeps_its_text() {
     let world = BillingFixture::with_machine().await;
     let (admin, ann) = serve(&world).await;
@@ -63,7 +63,7 @@ async fn a_note_is_added_shown_and_removed_and_a_refusal_keeps_its_text() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn notes_follow_a_move_for_staff_who_see_both_customers() {
     let mut world = BillingFixture::with_machine().await;
     let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
@@ -84,7 +84,7 @@ async fn notes_follow_a_move_for_staff_who_see_both_customers() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn notes_outlast_a_new_enrolment_a_new_collector_and_the_adoption_of_a_manual_device() {
     let mut world = BillingFixture::with_machine().await;
     assert!(world.end_month("2024-01-05").await);
@@ -111,7 +111,7 @@ async fn notes_outlast_a_new_enrolment_a_new_collector_and_the_adoption_of_a_man
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn every_tab_names_the_customer_and_the_errors_and_its_button_leads_back() {
     let mut world = BillingFixture::with_machine().await;
     let reading = Reading {

@@ -34,7 +34,7 @@ impl BillingFixture {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_the_readings() {
     let readings =
         [("2023-11-25", 9_800), ("2023-12-06", 10_000), ("2023-12-10", 10_100), ("2023-12-20", 10_500)];
@@ -80,7 +80,7 @@ async fn the_first_bill_starts_at_the_imported_meter_wherever_that_lies_among_th
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_period_that_the_old_tool_billed_has_no_pages() {
     let mut world = BillingFixture::new().await;
     world.read_total("2023-12-06", "sn41", 1_000).await;
@@ -97,7 +97,7 @@ async fn a_period_that_the_old_tool_billed_has_no_pages() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_later_meter_replaces_the_opening_one_only_until_pages_are_billed() {
     for later in [None, Some(("2023-12-31", 1_200))] {
         let mut world = BillingFixture::new().await;
@@ -121,7 +121,7 @@ async fn a_later_meter_replaces_the_opening_one_only_until_pages_are_billed() {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_same_file_bills_nothing_again_after_the_collector_was_replaced() {
     let (mut world, meter) = (BillingFixture::new().await, ("2023-11-30", 1_000));
     world.import("2023-12-06", "acme", meter).await;
@@ -138,7 +138,7 @@ async fn the_same_file_bills_nothing_again_after_the_collector_was_replaced() {
     );
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_report_shows_a_machine_at_another_site_and_one_whose_counter_was_reset() {
     for (site, total, pages, findings) in
         [("annex", 1_000, 400, "[OtherSite]"), ("acme", 90_000, 100, "[MeterDiffers, NotImported]")]

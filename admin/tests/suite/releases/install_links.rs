@@ -44,7 +44,7 @@ async fn run_command(page: &str, dir: &Path) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
     let (dir, admin, root) = dealer().await;
     let (visitor, relay) = (ConsoleClient::new(&admin), MockRelay::start().await);
@@ -87,7 +87,7 @@ async fn a_mailed_link_installs_one_site_and_never_replaces_it() {
     admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn page_download_and_code_end_together() {
     let (dir, admin, root) = dealer().await;
     let visitor = ConsoleClient::new(&admin);

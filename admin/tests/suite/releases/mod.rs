@@ -54,7 +54,7 @@ async fn dealer() -> (TempDir, AdminFixture, ConsoleClient) {
     (dir, admin, root)
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_release_is_checked_stored_and_served_in_bounded_chunks() {
     let (dir, admin, cluster) = enrolled().await;
     let program: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();

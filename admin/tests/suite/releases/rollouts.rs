@@ -161,7 +161,7 @@ impl RolloutWorld {
     }
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn waves_follow_the_canary_and_a_roll_back_stops_them() {
     let world = RolloutWorld::new().await;
     let (admin, root) = (&world.admin, &world.root);
@@ -208,7 +208,7 @@ async fn waves_follow_the_canary_and_a_roll_back_stops_them() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn lost_printers_a_lost_site_and_a_failed_canary_each_stop_it() {
     let world = RolloutWorld::new().await;
     let [mut a, mut b, mut c, mut d] =
@@ -242,7 +242,7 @@ async fn lost_printers_a_lost_site_and_a_failed_canary_each_stop_it() {
     world.admin.stop().await;
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn sites_that_cannot_update_are_shown_block_nothing_and_follow_later() {
     let world = RolloutWorld::new().await;
     let _old = world.old_site("a").await;

@@ -17,7 +17,7 @@ const AUTHORED_SQL: &str = "UPDATE console SET company = 'Copy Corner';
     INSERT INTO typed_meters (site, device, day, at_ms, total, restarted, typed_by, typed_at_ms)
         SELECT site, id, '2023-01-01', 1672574400000, 1, 0, 'staff@example.com', 1 FROM devices";
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn a_customers_viewer_keeps_the_api_and_sees_no_staff_and_none_of_their_pages() {
     let world = ScopeWorld::new().await;
     world.admin.add_user(STAFF, AdminRole::Operator, &["Ours"]).await;

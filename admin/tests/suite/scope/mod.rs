@@ -72,7 +72,7 @@ fn every_route_has_a_probe_with_its_access() {
     );
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn no_route_shows_or_changes_another_customers_data() {
     let world = ScopeWorld::new().await;
     let ours = world.anonymous.log_in("ours@example.com").await;
@@ -182,7 +182,7 @@ async fn events_are_scoped(world: &ScopeWorld) {
     assert!(events.chunk().await.unwrap().unwrap().starts_with(b"event: change"));
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn every_route_needs_its_role_and_no_other_site_can_post() {
     let world = ScopeWorld::new().await;
     let (admin, anonymous) = (&world.admin, &world.anonymous);

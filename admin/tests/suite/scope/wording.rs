@@ -54,7 +54,7 @@ fn the_rules_find_unfit_words_in_visible_text_only() {
     assert_eq!(findings(fit, &["d7"]), [""; 0]);
 }
 
-#[tokio::test]
+#[apply(test_on_both)]
 async fn the_dealers_pages_have_no_jargon_commands_ids_or_iso_dates() {
     let world = ScopeWorld::new().await;
     world.admin.add_user("owner@example.com", AdminRole::Admin, &[]).await;

@@ -1,0 +1,39 @@
+//! The Web Admin's tests, as one program. `suite` runs on both databases, `postgres` on that one, and the others on SQLite.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
+
+#[macro_use(apply)]
+extern crate macro_rules_attribute;
+
+/// Makes a test for each of the named databases, such as `NAME::on_sqlite`, from an async function.
+macro_rules! test_on {
+    ([$($database:ident),+] $(#[$attribute:meta])* async fn $name:ident() $body:block) => {
+        $(#[$attribute])*
+        async fn $name() $body
+
+        mod $name {
+            $(#[test]
+            fn $database() {
+                crate::site::database::$database(Box::pin(super::$name()));
+            })+
+        }
+    };
+}
+
+macro_rules! test_on_both {
+    ($($function:tt)*) => { test_on!([on_sqlite, on_postgres] $($function)*); };
+}
+
+macro_rules! test_on_sqlite {
+    ($($function:tt)*) => { test_on!([on_sqlite] $($function)*); };
+}
+
+macro_rules! test_on_postgres {
+    ($($function:tt)*) => { test_on!([on_postgres] $($function)*); };
+}
+
+mod commands;
+mod postgres;
+mod site;
+mod suite;
+mod width;
