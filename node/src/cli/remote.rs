@@ -319,10 +319,14 @@ impl NodeClient {
     fn on_socket(data_dir: &Path, name: &str) -> anyhow::Result<NodeClient> {
         let socket = data_dir.join(name);
         check_socket(data_dir, socket.try_exists())?;
-        let client = ipc::connect(Client::builder(), &socket).map_err(|error| match error.kind() {
-            io::ErrorKind::PermissionDenied => permission_error(data_dir),
-            _ => not_running_error(data_dir),
-        })?;
+        // The socket has no TLS, so the system's CAs are not loaded.
+        let client =
+            ipc::connect(Client::builder().tls_certs_only([]), &socket).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::PermissionDenied => permission_error(data_dir),
+                    _ => not_running_error(data_dir),
+                }
+            })?;
         let client = client.read_timeout(OPERATION_TIMEOUT).build().context("prepare to reach the node")?;
         Ok(NodeClient { client, data_dir: data_dir.to_owned(), query_timeout: QUERY_TIMEOUT })
     }

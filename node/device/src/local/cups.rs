@@ -61,8 +61,11 @@ fn queue_reading(mut cable: Reading, mut queue: Reading) -> Reading {
 }
 
 fn client(places: &LocalSources) -> Option<(Client, String)> {
-    let builder =
-        Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).timeout(CUPS_TIMEOUT);
+    let builder = Client::builder()
+        .tls_certs_only([])
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .timeout(CUPS_TIMEOUT);
     if places.cups.exists() {
         return Some((
             quire_platform::ipc::connect(builder, &places.cups).ok()?.build().ok()?,
