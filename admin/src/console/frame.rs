@@ -79,6 +79,13 @@ pub(crate) struct PageFrame {
     pub(crate) brand: Option<Arc<DealerBrand>>,
 }
 
+/// The navigation of a page. As part of `console.html`, it would be compiled once for each page.
+#[derive(askama::Template)]
+#[template(path = "sidebar.html")]
+pub(crate) struct Sidebar<'f> {
+    frame: &'f PageFrame,
+}
+
 impl PageFrame {
     /// Warnings about the server itself. Pages hide them from users who are limited to some customers.
     pub(crate) fn server_warnings(store: &AdminStore) -> Vec<String> {
@@ -93,6 +100,10 @@ impl PageFrame {
             "The daily backup failed, and is tried again every hour. The server's log says why.".to_owned()
         });
         disk.into_iter().chain(backup).chain(super::acme::warning(&store.dir)).collect()
+    }
+
+    pub(crate) fn sidebar(&self) -> Sidebar<'_> {
+        Sidebar { frame: self }
     }
 
     pub(crate) fn daily_links(&self) -> &'static [NavigationLink] {
