@@ -18,12 +18,12 @@ help: ## list the targets
 
 demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ctrl-C ends it
 	@deploy/setup.sh demo
-	@$(CARGO) build --locked $(PRODUCTS) --bin quire-demo
+	@$(CARGO) build --locked --no-default-features --bin quire --bin quire-admin --bin quire-demo
 	@exec target/debug/quire-demo
 
-check: lint ## for every change: lint, and the tests without real clusters
+check: lint-sources ## for every change: lint, and the tests without real clusters
 	@deploy/setup.sh test
-	NEXTEST_PROFILE=check tests/run.sh
+	NEXTEST_PROFILE=check tests/run.sh --clippy
 
 test: lint-sources ## everything that CI runs
 	@deploy/setup.sh test
@@ -47,6 +47,7 @@ dist-test: dist ## install the packages in clean containers with systemd: cluste
 	$(CARGO) build --locked --bin quire --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist
+	QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --run-ignored only -E 'test(/^containers::/)'
 
 update-test: ## install from a link and update, with faults, in containers with systemd; PARTS="crash" for a part
 	@deploy/setup.sh dist-test

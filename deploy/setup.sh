@@ -32,7 +32,7 @@ case "${1:-build}" in
     dist-test) wanted=("${build[@]}" "${dist[@]}" lintian jq ansible-core) ;;
     bench) wanted=("${build[@]}") optional=("${bench[@]}") ;;
     lint) wanted=("${build[@]}" "${lint[@]}") ;;
-    test) wanted=("${build[@]}" "${dist[@]}" lintian "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
+    test) wanted=("${build[@]}" "${dist[@]}" "${lint[@]}" "${test[@]}" "${accidents[@]}") ;;
     accidents) wanted=("${build[@]}" "${accidents[@]}") ;;
     fuzz) wanted=("${build[@]}") ;;
     windows) wanted=("${build[@]}" "${windows[@]}") ;;
@@ -170,8 +170,10 @@ case "${1:-build}" in
     fuzz) cargo_tool fuzz ;;
     windows | windows-test) windows_std ;;
 esac
-[ "${1:-}" != test ] || prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update
+case "${1:-build}" in
+    test | dist-test) prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update ;;
+esac
 # It calls the system's xz and gzip, so it needs no optimised compressor of its own.
 case "${1:-build}" in
-    dist | dist-test | test) cargo_tool deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
+    dist | dist-test) cargo_tool deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
 esac

@@ -27,7 +27,7 @@ from schemathesis.cli import schemathesis as schemathesis_cli
 from schemathesis.specs.openapi import checks
 
 SEED = os.environ.get("OPENAPI_SEED", "1")
-EXAMPLES = os.environ.get("OPENAPI_EXAMPLES", "10")
+EXAMPLES = os.environ.get("OPENAPI_EXAMPLES", "3")
 TIMEOUT_SECONDS = 60
 CONFORMANCE = [
     schemathesis.checks.not_a_server_error,

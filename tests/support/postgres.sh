@@ -26,7 +26,7 @@ server() {
     "${as[@]}" "$dir/bin/initdb" -D "$dir/data" -U quire -A trust --no-locale -E UTF8 --no-sync >/dev/null
     # Each of the tests that run at once may have two Web Admins with their pools.
     "${as[@]}" "$dir/bin/postgres" -D "$dir/data" -k "$dir" -p 5432 -c listen_addresses= -c max_connections=400 -c fsync="$1" \
-        </dev/null >"$dir/log" 2>&1 &
+        -c full_page_writes="$1" </dev/null >"$dir/log" 2>&1 &
     postgres=$!
     for _ in {1..1200}; do
         if "$dir/bin/pg_isready" --quiet -h "$dir" -p 5432 -U quire -d postgres; then return; fi

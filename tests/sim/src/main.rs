@@ -1,77 +1,157 @@
-//! `quire-sim`, the program behind `make sim`. Simulates a range of seeds, and prints the command that
-//! replays each failed one.
+//! Deterministic simulation of whole clusters under virtual time.
+//!
+//! A run follows from one seed. It uses one thread and a clock that jumps to the next event. The same seed
+//! gives the same trace, which a test verifies. A run in which too little happened counts as not run.
+//!
+//! Real code:
+//!
+//! - openraft, with the node's own timing.
+//! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
+//!   outbox and its window, membership, fast elections and log retention.
+//! - From the node: admission (`cluster::admission`), the change feed, the handover of units and the reading
+//!   of outbox entries.
+//!
+//! Simulated, because the real parts need sockets or RocksDB:
+//!
+//! - The node's tasks around that core, in [`node`]. Each module there names the one that it mirrors.
+//! - The network ([`net`]), which loses and delays messages and cuts links in one direction or both.
+//! - The disks ([`disk`]), which lose what was not synced.
+//! - The Web Admin, whose database is replaced by its rules (`node::upstream`).
+//!
+//! [`faults`] injects the faults, and [`checks`] sees every process and verifies the invariants. RocksDB,
+//! TLS, gRPC and the node's own tasks are covered by `tests/tests/e2e/cluster.rs` and `recovery.rs` instead.
 
-use anyhow::{Context, Result, ensure};
-use clap::Parser;
-use quire_sim::{SimReport, run_all, total_counts};
-use std::io::Write;
-use std::process::ExitCode;
-use std::time::Instant;
+pub mod checks;
+mod cli;
+pub mod disk;
+pub mod faults;
+pub mod net;
+pub mod node;
+pub mod plan;
+pub mod runtime;
+pub mod scenario;
+#[cfg(test)]
+mod tests;
+pub mod watch;
+pub mod world;
 
-/// Simulates clusters: real consensus and decisions, and everything that can break, from seeds.
-#[derive(Debug, Parser)]
-#[command(name = "quire-sim", version)]
-struct Options {
-    /// How many seeds.
-    #[arg(long, default_value_t = 100)]
-    seeds: u64,
-    /// The first seed.
-    #[arg(long, default_value_t = 1)]
-    from: u64,
-    /// Minutes of faults in each, of the cluster's time.
-    #[arg(long, default_value_t = 60)]
-    minutes: u64,
-    /// Seeds at a time [default: as many as there are cores]
-    #[arg(long)]
-    jobs: Option<usize>,
-    /// Prints what happened, line by line.
-    #[arg(long)]
-    trace: bool,
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use checks::Checks;
+use plan::RunParams;
+use world::SimWorld;
+
+fn main() -> std::process::ExitCode {
+    cli::main()
 }
 
-fn print_stderr(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+/// The result of one run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SimReport {
+    /// Which.
+    pub seed: u64,
+    /// Of everything that happened.
+    pub trace: u64,
+    /// How often what happened.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// What did not hold, first.
+    pub violation: Option<String>,
+    /// The trace, where it was wanted.
+    pub lines: Vec<String>,
+    /// How long the world turned, seconds.
+    pub seconds: u64,
 }
 
-fn main() -> ExitCode {
-    match run_seeds(&Options::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_stderr(&format!("quire-sim: {error:#}"));
-            ExitCode::FAILURE
+impl SimReport {
+    /// Why the run failed, if it did: an invariant was violated, or too little happened.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.violation.clone().or_else(|| self.too_little_activity())
+    }
+
+    /// Why the run counts as not run, if it does: too little traffic or too few faults.
+    fn too_little_activity(&self) -> Option<String> {
+        let minutes = self.seconds / 60;
+        let least = [
+            ("faults", minutes),
+            ("entries applied", 100 * minutes),
+            ("readings upstream", 5 * minutes),
+            ("states compared", 50 * minutes),
+            ("ownership checked", minutes / 2),
+            ("runs that ended whole", 1),
+        ];
+        let counted = |what: &str| self.counts.get(what).copied().unwrap_or(0);
+        let low = least.iter().find(|(what, least)| counted(what) < *least);
+        low.map(|(what, least)| format!("only {} {what}, {least} are the least", counted(what)))
+    }
+}
+
+/// Runs the heartbeat scenario, with slow and then fast disks.
+#[must_use]
+pub fn measure_heartbeat(seed: u64) -> checks::heartbeat::HeartbeatReport {
+    let world = SimWorld::new(Checks::default(), RunParams::new(seed, 0));
+    runtime::block_on(seed, async move {
+        let seen = checks::heartbeat::run(world.clone()).await;
+        world.close();
+        seen
+    })
+}
+
+/// Runs seeds, each with so many minutes of faults, and so many at a time; `end` hears of each as it ends.
+pub fn run_all(
+    seeds: impl Iterator<Item = (u64, u64)> + Send,
+    jobs: usize,
+    told: bool,
+    end: impl Fn(&SimReport) + Sync,
+) -> Vec<SimReport> {
+    let (seeds, reports) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(|| {
+                loop {
+                    // In a `while let` the lock would last as long as the run.
+                    let next = runtime::lock(&seeds).next();
+                    let Some((seed, minutes)) = next else { return };
+                    let report = run(seed, minutes * 60, told);
+                    end(&report);
+                    runtime::lock(&reports).push(report);
+                }
+            });
         }
-    }
-}
-
-fn run_seeds(options: &Options) -> Result<()> {
-    let began = Instant::now();
-    let seeds = options.from..options.from.saturating_add(options.seeds);
-    let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let reports = run_all(seeds.map(|seed| (seed, options.minutes)), jobs, options.trace, print_report);
-    let mut out = std::io::stdout();
-    for (what, many) in total_counts(&reports) {
-        writeln!(out, "{many:>12} {what}").context("print")?;
-    }
-    let took = began.elapsed().as_secs_f64();
-    writeln!(out, "{} seeds of {} simulated minutes in {took:.0} s", options.seeds, options.minutes)
-        .context("print")?;
-    let again = |report: &SimReport| {
-        let (seed, wrong) = (report.seed, report.failure()?);
-        let minutes = options.minutes;
-        Some(format!(
-            "seed {seed}: {wrong}\n  again: quire-sim --from {seed} --seeds 1 --minutes {minutes} --trace"
-        ))
-    };
-    let bad: Vec<String> = reports.iter().filter_map(again).collect();
-    ensure!(bad.is_empty(), "{} of {} seeds failed:\n{}", bad.len(), options.seeds, bad.join("\n"));
-    Ok(())
-}
-
-/// Prints a seed's trace, if requested, and its result.
-fn print_report(report: &SimReport) {
-    report.lines.iter().for_each(|line| print_stderr(line));
-    print_stderr(&match report.failure() {
-        None => format!("seed {}: fine, trace {:016x}", report.seed, report.trace),
-        Some(wrong) => format!("seed {}: {wrong}", report.seed),
     });
+    reports.into_inner().unwrap_or_default()
+}
+
+/// The event counts of all these runs, added up.
+#[must_use]
+pub fn total_counts(reports: &[SimReport]) -> BTreeMap<&'static str, u64> {
+    let mut total = BTreeMap::new();
+    for (what, many) in reports.iter().flat_map(|report| &report.counts) {
+        *total.entry(*what).or_default() += many;
+    }
+    total
+}
+
+/// Runs a seed for so many seconds of faults; with `told`, its trace can be read.
+#[must_use]
+pub fn run(seed: u64, seconds: u64, told: bool) -> SimReport {
+    let checks = if told { Checks::with_log() } else { Checks::default() };
+    let world = SimWorld::new(checks.clone(), RunParams::new(seed, seconds));
+    let whole = world.clone();
+    let seconds = runtime::block_on(seed, async move {
+        scenario::run(whole.clone()).await;
+        let seconds = runtime::elapsed().as_secs();
+        whole.close();
+        seconds
+    });
+    drop(world);
+    SimReport {
+        seed,
+        trace: checks.trace_hash(),
+        counts: checks.counts(),
+        violation: checks.violation(),
+        lines: checks.lines(),
+        seconds,
+    }
 }

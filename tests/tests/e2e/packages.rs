@@ -1,6 +1,6 @@
 //! The packaging, with the programs of this build, and the commands that set up an installed node.
 //!
-//! `containers` makes and installs the packages. `make dist-test` runs those of a release under systemd.
+//! `containers` makes and installs the packages, as part of `make dist-test`.
 
 use std::path::Path;
 use std::time::Duration;

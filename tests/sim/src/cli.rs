@@ -1,0 +1,77 @@
+//! The command line of `make sim`. Simulates a range of seeds, and prints the command that
+//! replays each failed one.
+
+use crate::{SimReport, run_all, total_counts};
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
+use std::io::Write;
+use std::process::ExitCode;
+use std::time::Instant;
+
+/// Simulates clusters: real consensus and decisions, and everything that can break, from seeds.
+#[derive(Debug, Parser)]
+#[command(name = "quire-sim", version)]
+struct Options {
+    /// How many seeds.
+    #[arg(long, default_value_t = 100)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    from: u64,
+    /// Minutes of faults in each, of the cluster's time.
+    #[arg(long, default_value_t = 60)]
+    minutes: u64,
+    /// Seeds at a time [default: as many as there are cores]
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Prints what happened, line by line.
+    #[arg(long)]
+    trace: bool,
+}
+
+fn print_stderr(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+pub(crate) fn main() -> ExitCode {
+    match run_seeds(&Options::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_stderr(&format!("quire-sim: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run_seeds(options: &Options) -> Result<()> {
+    let began = Instant::now();
+    let seeds = options.from..options.from.saturating_add(options.seeds);
+    let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let reports = run_all(seeds.map(|seed| (seed, options.minutes)), jobs, options.trace, print_report);
+    let mut out = std::io::stdout();
+    for (what, many) in total_counts(&reports) {
+        writeln!(out, "{many:>12} {what}").context("print")?;
+    }
+    let took = began.elapsed().as_secs_f64();
+    writeln!(out, "{} seeds of {} simulated minutes in {took:.0} s", options.seeds, options.minutes)
+        .context("print")?;
+    let again = |report: &SimReport| {
+        let (seed, wrong) = (report.seed, report.failure()?);
+        let minutes = options.minutes;
+        Some(format!(
+            "seed {seed}: {wrong}\n  again: quire-sim --from {seed} --seeds 1 --minutes {minutes} --trace"
+        ))
+    };
+    let bad: Vec<String> = reports.iter().filter_map(again).collect();
+    ensure!(bad.is_empty(), "{} of {} seeds failed:\n{}", bad.len(), options.seeds, bad.join("\n"));
+    Ok(())
+}
+
+/// Prints a seed's trace, if requested, and its result.
+fn print_report(report: &SimReport) {
+    report.lines.iter().for_each(|line| print_stderr(line));
+    print_stderr(&match report.failure() {
+        None => format!("seed {}: fine, trace {:016x}", report.seed, report.trace),
+        Some(wrong) => format!("seed {}: {wrong}", report.seed),
+    });
+}
