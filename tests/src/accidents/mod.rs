@@ -141,10 +141,10 @@ fn run_rounds(
     }
 }
 
-/// Kills leaders until the run has seen [`MIN_CLAIMS`]. A scheduled accident lasts a fixed time, which on a busy machine can end
+/// Kills the leader once, and again until the run has [`MIN_CLAIMS`]. A scheduled accident lasts a fixed time, which on a busy machine can end
 /// before the election. These last until a successor has the link.
 fn force_failovers(site: &mut AccidentSite, recorder: &Recorder) -> Result<()> {
-    let missing = MIN_CLAIMS.saturating_sub(count_linked_claims(site, recorder)?);
+    let missing = MIN_CLAIMS.saturating_sub(count_linked_claims(site, recorder)?).max(1);
     for _ in 0..missing {
         let before = count_linked_claims(site, recorder)?;
         let kill = PlannedAccident {
