@@ -194,6 +194,8 @@ fn seal_purpose(path: &str) -> Vec<u8> {
 
 /// The settings' secrets sealed with another generation. Those that nobody can open stay as they are.
 pub(super) fn reseal(keys: &ClusterKeys, generation: u64, toml: &str) -> Result<String, SettingsError> {
+    // Without any key, every secret would count as one that nobody can open.
+    keys.key(generation).ok_or(KeyError::Missing(generation))?;
     let mut failed = None;
     let resealed = settings::open_secrets(toml, &mut |path, sealed| {
         let Ok(clear) = open(keys, path, sealed).map(Zeroizing::new) else { return Some(sealed.to_owned()) };
@@ -266,6 +268,7 @@ mod tests {
             "[[snmp]]\nversion = \"2c\"\ncommunity = \"{ours}\" # kept\n[[snmp]]\nversion = \"2c\"\ncommunity = \"{foreign}\"\n"
         );
         assert!(reseal(&keys, 2, &toml).is_err(), "without the key nothing is lost");
+        assert!(reseal(&ClusterKeys::default(), 2, &toml).is_err());
         keys.add(2, crate::cluster::pki::cluster_key::random().unwrap());
         let resealed = reseal(&keys, 2, &toml).unwrap();
         assert!(resealed.contains(&foreign) && !resealed.contains(&ours) && resealed.contains("# kept"));

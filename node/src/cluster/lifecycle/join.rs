@@ -194,7 +194,7 @@ impl Door for JoinService {
             cluster_id: meta.cluster_id.clone(),
             cluster_name: meta.cluster_name.clone(),
             certificate_der: self.certify((&meta, &row), node, &request.csr_der)?.into(),
-            cluster_key: Bytes::copy_from_slice(&self.keys.to_bytes()),
+            cluster_key: Bytes::copy_from_slice(&self.keys.verified_against(&row).to_bytes()),
             authorities_der: authorities
                 .certificates()
                 .iter()
