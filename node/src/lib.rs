@@ -44,6 +44,7 @@ mod web_probe;
 pub use quire_device as device;
 pub use quire_snmp as snmp;
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -58,7 +59,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use cluster::admission::refusal;
-use cluster::{Cluster, OpenError, RaftStatus, is_data_dir_locked};
+use cluster::{Cluster, JoinRetry, OpenError, RaftStatus, is_data_dir_locked};
 use collector::{Collector, LocalPrinters, ProfileSync, ReachMonitor, Reporter};
 use config::NodeOptions;
 use console::ConsoleState;
@@ -88,7 +89,7 @@ pub(crate) enum AfterStop {
 pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let data_dir = options.data_dir.clone();
     console::check_socket_path(&data_dir)?;
-    let console_address = checked_console_address(&options).await?;
+    let console_address = config::console_address(&data_dir, options.console)?;
     let is_open = console_address.ip().is_loopback() && !options.login;
     net::dns::persist_in(&data_dir);
     // A set-up or a join can wait for long. A service manager or container must be able to stop it.
@@ -96,7 +97,10 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let mut signals = can_wait.then(listen_for_stop).transpose()?;
     let (cluster, console_socket) = tokio::select! {
         started = start(options, console_address) => started?,
-        Some(_) = OptionFuture::from(signals.as_mut().map(StopSignals::recv)) => return Ok(AfterStop::Exit),
+        Some(_) = OptionFuture::from(signals.as_mut().map(StopSignals::recv)) => {
+            tracing::info!("stopped before this node was set up or had joined");
+            return Ok(AfterStop::Exit);
+        }
     };
     let signals = signals.map_or_else(listen_for_stop, Ok)?;
     console::remove_setup_link(&data_dir);
@@ -260,16 +264,23 @@ fn bundle_of(site: &Arc<ConsoleState>) -> upstream::BundleBuilder {
     Arc::new(move || console::bundle::stream(&site, BundleOptions { with_devices: false, upstream: true }))
 }
 
-/// The console's address. Before a first start the port is tested, so that a port in use does not waste the
-/// join token.
-async fn checked_console_address(options: &NodeOptions) -> anyhow::Result<SocketAddr> {
-    let address = config::console_address(&options.data_dir, options.console)?;
+/// Tests the console's port before a first start, so that a port in use does not waste the join token. A joining node waits
+/// for its host to get the address.
+async fn check_console_port(options: &NodeOptions, address: SocketAddr) -> anyhow::Result<()> {
     let is_first = options.init.is_some() || options.join.is_some();
     // What a node that runs has of its own ports is no news: `open` says that it runs.
-    if is_first && is_data_dir_locked(&options.data_dir) != Some(true) {
-        drop(console::listen(address).await?);
+    if !is_first || is_data_dir_locked(&options.data_dir) == Some(true) {
+        return Ok(());
     }
-    Ok(address)
+    let mut retry = JoinRetry::new(true);
+    while let Err(error) = console::listen(address).await {
+        let is_absent = error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::AddrNotAvailable);
+        let why = format!("this host does not have the address {} of --console", address.ip());
+        if !(options.join.is_some() && is_absent && retry.pause(&why).await) {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 fn listen_for_stop() -> anyhow::Result<StopSignals> {
@@ -282,6 +293,7 @@ async fn start(
     console: SocketAddr,
 ) -> anyhow::Result<(Cluster, Option<tokio::net::TcpListener>)> {
     if !options.needs_setup() {
+        check_console_port(&options, console).await?;
         return Ok((open(options).await?, None));
     }
     let server = console::SetupServer::bind(options.start_options(), console).await?;

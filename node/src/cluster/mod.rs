@@ -63,6 +63,7 @@ use tokio::sync::{mpsc, watch};
 
 pub(crate) use alert_targets::AlertTargets;
 pub(crate) use lifecycle::addresses::{DEFAULT_PORT, default_name, detect_address};
+pub(crate) use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;
 pub use pki::cluster_key::{ClusterKeys, KeyError};
 pub use pki::join_token::BadJoinToken;

@@ -34,7 +34,7 @@ impl JoinRetry {
     }
 
     /// Logs why an attempt failed, and pauses before the next. Returns false if the time is over.
-    pub(super) async fn pause(&mut self, why: &str) -> bool {
+    pub(crate) async fn pause(&mut self, why: &str) -> bool {
         let elapsed = self.began.elapsed();
         let Some(left) = self.timeout.checked_sub(elapsed) else { return false };
         if self.logged.as_ref().is_none_or(|(at, last)| last != why || at.elapsed() >= LOG_INTERVAL) {
