@@ -44,7 +44,7 @@ dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; 
 dist-test: dist ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
 	@deploy/setup.sh dist-test
 	deploy/dist/check.sh --release target/dist
-	$(CARGO) build --locked --bin quire --bin quire-fleet
+	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist
 	QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --run-ignored only -E 'test(/^containers::/)'
