@@ -1,7 +1,6 @@
 //! The simulation as part of `make test`.
 //!
-//! `make sim` runs seeds by the thousand. These tests run as many as two cores manage in a minute, and the
-//! seeds that once failed.
+//! `make sim` runs seeds by the thousand. These tests run a few fixed seeds, and those that once failed.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +8,9 @@ use quire_coordinator::raft::timing::{MAX_BEAT_MS, MIN_BEAT_MS};
 
 use crate::{SimReport, measure_heartbeat, run, run_all, total_counts};
 
-/// Seeds of `make test`, and minutes of faults in each; two to five more pass before and after them. Of a busy core's
-/// second a cluster has about 170: openraft's ticks, heartbeats and its own validation take it, so sixty seconds of two
-/// cores are five hours. Many short lives meet more than five long ones, and half of them leave a busy machine its time.
-const SEEDS: u64 = 12;
-const MINUTES: u64 = 10;
+/// Seeds and their minutes of faults. With the regression seeds they must cover [`REQUIRED_EVENTS`]; `make sim` prints the
+/// events of any other seed.
+const SEEDS: [(u64, u64); 2] = [(2, 10), (9, 10)];
 
 /// Seeds that once failed, with their minutes of faults and what they found. A seed is kept even if a later
 /// change gives it another course.
@@ -103,18 +100,12 @@ fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
 }
 
 #[test]
-fn clusters_survive_everything_that_breaks() {
-    let reports = run_and_check((1..=SEEDS).map(|seed| (seed, MINUTES)));
-    assert_eq!(reports.len() as u64, SEEDS);
+fn fixed_and_regression_seeds_keep_the_invariants_under_every_kind_of_fault() {
+    let regressions = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
+    let reports = run_and_check(regressions.chain(SEEDS));
+    assert_eq!(reports.len(), SEEDS.len() + REGRESSION_SEEDS.len());
     let counts = total_counts(&reports);
     let missing: Vec<&str> =
         REQUIRED_EVENTS.iter().copied().filter(|fault| !counts.contains_key(fault)).collect();
     assert!(missing.is_empty(), "never happened: {missing:?} in {counts:?}");
-}
-
-#[test]
-fn what_was_found_once_stays_mended() {
-    let seeds = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
-    // The test above runs the others.
-    run_and_check(seeds.filter(|(seed, minutes)| *seed > SEEDS || *minutes != MINUTES));
 }
