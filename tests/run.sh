@@ -24,7 +24,7 @@ record_clippy() {
     "${@:2}" --locked --color never 2>&1 | tee "$scratch/clippy"
     if grep -qE '^warning: .* generated [0-9]+ warning' "$scratch/clippy"; then
         result=failed
-        grep -vE '^ +(Checking|Compiling) ' "$scratch/clippy" >>"$scratch/clippy-errors"
+        grep -vE '^ +(Checking|Compiling|Executable) ' "$scratch/clippy" >>"$scratch/clippy-errors"
     fi
     echo "$result: $1" >>"$scratch/clippy-results"
 }
