@@ -69,10 +69,14 @@ fn log_diverges(
 fn snapshot_diverges(store: &NodeDb, last: Option<LogId>, active: usize) -> io::Result<bool> {
     let ours = store.view()?;
     let applied = wire::decode_log_id("the applied mark", ours.meta(key::APPLIED)?)?;
-    // One that is behind is not installed, and may still know what was forgotten here.
-    let ahead = |applied: &LogId| last.is_some_and(|last| last.index > applied.index);
-    let Some(applied) = applied.filter(ahead) else { return Ok(false) };
-    divergence::have_diverged(&ours, applied.index, &LiveTables { store, active }).map_err(io::Error::other)
+    let (Some(applied), Some(last)) = (applied, last) else { return Ok(false) };
+    let theirs = LiveTables { store, active };
+    // One that is not ahead is not installed. But Raft acknowledges it, and the leader then sends the entries that follow it.
+    let diverged = match last.index > applied.index {
+        true => divergence::have_diverged(&ours, applied.index, &theirs),
+        false => divergence::have_diverged(&theirs, last.index, &ours),
+    };
+    diverged.map_err(io::Error::other)
 }
 
 impl RaftService {
@@ -217,5 +221,34 @@ mod tests {
         claimed(0, 3);
         claimed(1, 6);
         assert!(!replaces(9), "it goes on from here");
+    }
+
+    #[test]
+    fn a_snapshot_of_another_history_diverges_wherever_it_ends() {
+        use prost::Message as _;
+        use quire_coordinator::store::tables::Table;
+
+        use crate::cluster::storage::db::{META, STATE, state_key};
+
+        let dir = tempfile::TempDir::new().unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
+        let at = |index| LogId { leader_id: crate::cluster::raft::LeaderId { term: 3, node_id: 1 }, index };
+        let claim = |family: usize, index: u64, at_ms: u64| {
+            let key = state_key(Table::Past, &index.to_be_bytes());
+            store.db().put_cf(store.family(STATE[family]).unwrap(), key, at_ms.to_be_bytes()).unwrap();
+        };
+        let diverges = |last| snapshot_diverges(&store, Some(at(last)), 1).unwrap();
+        store
+            .db()
+            .put_cf(store.family(META).unwrap(), key::APPLIED, wire::log_id(&at(20)).encode_to_vec())
+            .unwrap();
+        claim(0, 10, 1_000);
+        claim(1, 10, 1_000);
+        claim(0, 18, 2_000);
+        assert!(!diverges(15), "it ends before the second claim");
+        claim(1, 18, 2_000);
+        assert_eq!([19, 20, 21].map(diverges), [false; 3]);
+        claim(1, 18, 3_000);
+        assert_eq!([19, 20, 21].map(diverges), [true; 3]);
     }
 }

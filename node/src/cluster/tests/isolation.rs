@@ -145,7 +145,7 @@ async fn lead(one: &Cluster, entries: usize) -> u64 {
 
 /// The log is too short by then for entries to tell.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_away_for_long_takes_a_snapshot_of_its_own_history_and_ends_at_one_of_another() {
+async fn a_returning_node_accepts_a_snapshot_of_its_history_and_stops_at_a_divergent_one() {
     let dir = TempDir::new().unwrap();
     let (first, old) = (dir.path().join("n1"), dir.path().join("old"));
     let tuning = RaftTuning { snapshot_entries: 20, keep_entries: 0, ..RaftTuning::default() };
