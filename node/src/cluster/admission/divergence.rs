@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_another_history_is_known_by_its_claims_unless_it_is_behind() {
+    fn a_snapshot_of_another_history_is_known_by_its_claims() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let claimed = |family: usize, index: u64| {
