@@ -214,7 +214,7 @@ END
 }
 
 part_unhealthy() {
-    step "A release that cannot reach the Web Admin is rolled back, and its readings arrive"
+    step "A release that reads no printer is rolled back"
     local before
     before=$(version_on "$single")
     next_release
@@ -223,10 +223,10 @@ part_unhealthy() {
     on "$single" systemctl stop quire-updater
     roll_out shop
     await "the node's request" on "$single" test /var/lib/quire/update/request.json -nt /var/lib/quire-updater/policy.json
-    on "$admin" systemctl stop quire-admin
+    docker pause "$site-printers" >/dev/null
     on "$single" systemctl start quire-updater
     await "the roll-back" updater_says "$single" "$version was rolled back"
-    on "$admin" systemctl start quire-admin
+    docker unpause "$site-printers" >/dev/null
     await_rollout stopped 'not healthy'
     expect_version "$single" "$before"
     on "$single" quire-updater enable --trial 15m >/dev/null

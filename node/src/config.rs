@@ -9,7 +9,7 @@ use quire_coordinator::settings::syntax_hint;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::cluster::{StartOptions, holds_node};
+use crate::cluster::{StartOptions, VoteOption, holds_node};
 
 /// Everything that `quire node` was told.
 #[derive(Default)]
@@ -36,6 +36,8 @@ pub(crate) struct NodeOptions {
     pub setup: bool,
     /// Vote and keep the log, collect nothing.
     pub witness: bool,
+    /// Whether it should vote; `None` keeps what it was.
+    pub vote: Option<VoteOption>,
     /// First make this node the only member of its cluster.
     pub recover: bool,
 }
@@ -65,6 +67,7 @@ impl NodeOptions {
             listen: self.listen,
             advertise: self.advertise.clone(),
             witness: self.witness,
+            vote: self.vote,
             is_unattended: self.join.is_some(),
         }
     }
@@ -88,6 +91,8 @@ pub(crate) struct ConfigFile {
     pub(crate) setup: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) login: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) vote: Option<VoteOption>,
 }
 
 /// Where the console listens unless told otherwise: this machine only.

@@ -10,8 +10,7 @@
 //! node shows both a second later without a request, and the nodes know which of them share a zone's rate
 //! limit.
 //!
-//! The leader transfers leadership, as soon as another node can take it, if it is draining, is short of disk
-//! space, cannot hold the upstream link, or has a clock far off those of most other nodes.
+//! `cluster::health` decides when the leadership moves.
 
 mod stale_reach;
 mod update;
@@ -20,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use quire_coordinator::health::overdue::WorkWatch;
 use quire_coordinator::planner::{self, NodeView, PlanChange, PlanView};
 use quire_coordinator::raft::claim::ClaimLease as ClaimCore;
 use quire_coordinator::raft::liveness::Liveness;
@@ -29,7 +29,7 @@ use quire_coordinator::raft::membership::{
 use quire_coordinator::raft::timing::NodeLatency;
 use quire_coordinator::raft::upgrade;
 use quire_coordinator::store::rows;
-use quire_coordinator::update::{node_on_trial, row as update_row};
+use quire_coordinator::update::{may_roll_back, row as update_row};
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -38,7 +38,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{Cluster, ProposeError, RaftRole, is_fit_to_lead};
+use crate::cluster::{Cluster, ProposeError, RaftRole};
 
 /// How often the leader looks at its duties; a dead node is noticed at most this much later.
 const TICK: Duration = Duration::from_millis(200);
@@ -67,6 +67,7 @@ pub(crate) struct Leader {
     /// Since when this node leads, and in which term.
     leading: Option<(u64, Instant)>,
     liveness: Liveness,
+    work: WorkWatch,
 }
 
 /// What a plan depends on; while it stays the same there is nothing to plan.
@@ -74,8 +75,8 @@ pub(crate) struct Leader {
 struct PlanInputs {
     settings_index: u64,
     plan_epoch: u64,
-    /// Id, zone, draining or in trouble, witness, alive.
-    members: Vec<(u64, String, bool, bool, bool)>,
+    /// Without `behind`, which changes often and matters only for lazy moves.
+    members: Vec<NodeView>,
     /// See [`Cluster::reach_version`].
     ways: u64,
     /// Of routers and found segments.
@@ -95,7 +96,16 @@ impl Leader {
         link: watch::Receiver<Link>,
     ) -> Self {
         let (claim, seen) = (ClaimCore::new(), Liveness::default());
-        Leader { cluster, claim, held, link, planned: None, leading: None, liveness: seen }
+        Leader {
+            cluster,
+            claim,
+            held,
+            link,
+            planned: None,
+            leading: None,
+            liveness: seen,
+            work: WorkWatch::default(),
+        }
     }
 
     /// Works until told to stop.
@@ -115,6 +125,7 @@ impl Leader {
             self.claim.handle_leadership(leads, clock::monotonic_millis());
             if self.leading.map(|(term, _)| term) != leads {
                 self.leading = leads.map(|term| (term, clock::monotonic()));
+                self.work = WorkWatch::default();
             }
             // A claim that has run out is given up before anything here waits for a commit.
             self.publish_claim();
@@ -139,12 +150,21 @@ impl Leader {
         let Some(proposal) = self.claim.poll(clock::monotonic_millis()) else { return Ok(()) };
         let members = rows::members(&self.cluster.view())?;
         let (wrong_clocks, clock_off_ms) = self.cluster.timing().wrong_clocks(self.cluster.me().id);
-        let command = Claim {
+        let mut command = Claim {
             node: self.cluster.me().id.0,
             renews: proposal.renews,
             heard: self.heard_members(&members, &wrong_clocks),
             link: Some(Link { clock_off_ms, ..self.link.borrow().clone() }),
+            overdue: None,
         };
+        let meta = rows::meta(&self.cluster.view())?;
+        self.work.amend_claim(
+            &mut command,
+            &self.cluster.health(),
+            &members,
+            &meta,
+            clock::monotonic_millis(),
+        );
         match self.cluster.propose_as_leader(Kind::Claim(command), COMMIT_TIMEOUT).await {
             Ok(outcome) => {
                 if let Some(Answer::Epoch(epoch)) = outcome.result {
@@ -172,8 +192,7 @@ impl Leader {
         self.advance_update(&members).await?;
         self.upgrade(&members).await?;
         self.cluster.advance_rotation(epoch, &self.alive(&members)).await?;
-        self.step_down_if_unfit(&members).await;
-        Ok(())
+        self.watch_work()
     }
 
     /// Every member knows a later cluster version: the cluster goes there.
@@ -181,7 +200,7 @@ impl Leader {
         let Some(version) = upgrade::next_version(&rows::meta(&self.cluster.view())?, members) else {
             return Ok(());
         };
-        if node_on_trial(&update_row(&self.cluster.view())?).is_some() {
+        if may_roll_back(&update_row(&self.cluster.view())?) {
             return Ok(());
         }
         match self.cluster.propose_as_leader(Kind::Upgrade(Upgrade { version }), COMMIT_TIMEOUT).await {
@@ -193,23 +212,13 @@ impl Leader {
         Ok(())
     }
 
-    /// Transfers leadership, if another node can take it, when this one is draining, is short of disk space,
-    /// cannot hold the upstream link, or has a wrong clock.
-    async fn step_down_if_unfit(&self, members: &[Member]) {
-        let me = self.cluster.me().id;
-        let unfit = members.iter().any(|member| member.id == me.0 && !is_fit_to_lead(member));
-        if unfit && self.cluster.successor(|_| true).is_some() {
-            self.cluster.hand_over(COMMIT_TIMEOUT).await;
-            return;
+    fn watch_work(&mut self) -> anyhow::Result<()> {
+        let settings = self.cluster.settings().ok().flatten().unwrap_or_default();
+        self.work.scan(&self.cluster.view(), &settings, clock::monotonic_millis())?;
+        if self.work.has_demand_changed(&self.cluster.health()) {
+            self.claim.renew_early();
         }
-        let Ok(meta) = rows::meta(&self.cluster.view()) else { return };
-        let Some((why, better)) = membership::preferred_leaders(me.0, members, &meta) else { return };
-        if let Some(other) = self.cluster.successor(|member| better.contains(&member.id)) {
-            tracing::info!(to = %other, why, "another leads");
-            if let Err(error) = self.cluster.transfer_leader(other).await {
-                tracing::info!(%error, "the leadership stays; the next look tries again");
-            }
-        }
+        Ok(())
     }
 
     /// Records which members are alive, and since when.
@@ -244,7 +253,15 @@ impl Leader {
             let NodeLatency { fsync_us, rtt_us } =
                 self.cluster.timing().measurements_of(id, self.cluster.me().id);
             let clock_off_ms = wrong_clocks.get(&id).copied().unwrap_or(0);
-            Heard { node: id.0, lag: of(&lags, id), acked: of(&acked, id), fsync_us, rtt_us, clock_off_ms }
+            Heard {
+                node: id.0,
+                lag: of(&lags, id),
+                acked: of(&acked, id),
+                fsync_us,
+                rtt_us,
+                clock_off_ms,
+                ..Heard::default()
+            }
         });
         heard.collect()
     }
@@ -265,7 +282,7 @@ impl Leader {
         let row = |member: &Member| {
             MemberView::of(member, self.liveness_of(member), caught_up.contains(&NodeId(member.id)))
         };
-        let view = MembershipView {
+        let mut view = MembershipView {
             leader: self.cluster.me().id,
             members: members.iter().map(row).collect(),
             voters: standing.voters,
@@ -273,8 +290,13 @@ impl Leader {
             changing: standing.changing,
             joint_target: standing.joint_target,
             now: clock::now(),
+            ..MembershipView::default()
         };
+        self.cluster.health().amend_membership(&mut view, clock::monotonic_millis());
         let Some(change) = membership::next_change(&view) else { return };
+        if !self.cluster.timing().prepare_for_voters(change.added_voters(&view)) {
+            return;
+        }
         tracing::info!(?change, "membership");
         let changing = async {
             match change {
@@ -302,17 +324,10 @@ impl Leader {
         let inputs = PlanInputs {
             settings_index: meta.settings_index,
             plan_epoch: meta.plan_epoch,
-            members: members
-                .iter()
-                .map(|m| {
-                    (
-                        m.id,
-                        m.zone.clone(),
-                        m.draining || !m.trouble.is_empty(),
-                        m.witness,
-                        self.liveness_of(m).0,
-                    )
-                })
+            members: self
+                .node_views(members)
+                .into_iter()
+                .map(|node| NodeView { behind: false, ..node })
                 .collect(),
             ways,
             explored_index: meta.explored_index,
@@ -371,7 +386,12 @@ impl Leader {
         let caught_up = self.caught_up();
         let view = |member: &Member| {
             let (alive, since) = self.liveness_of(member);
-            NodeView { behind: !caught_up.contains(&NodeId(member.id)), ..NodeView::of(member, alive, since) }
+            let stalled = self.cluster.health().is_held_down(NodeId(member.id), clock::monotonic_millis());
+            NodeView {
+                stalled,
+                behind: !caught_up.contains(&NodeId(member.id)),
+                ..NodeView::of(member, alive, since)
+            }
         };
         members.iter().map(view).collect()
     }

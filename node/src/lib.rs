@@ -146,6 +146,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
 
     let mut tasks = Tasks::default();
     tasks.spawn("leader", leader.run(stop.clone()));
+    tasks.spawn("health", cluster.clone().watch_health(claim.clone(), stop.clone()));
     tasks.spawn(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), tools.chunks.clone(), stop.clone()));
     tasks.spawn("upstream", upstream::run(tools, claim.clone(), tell_link, stop.clone()));

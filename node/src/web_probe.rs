@@ -139,7 +139,10 @@ impl WebProbe {
         let turn = self.attempt_queue.lock().await;
         self.pacer.wait().await;
         drop(turn);
-        matches!(tokio::time::timeout(CONNECT_TIMEOUT, quire_platform::tcp::connect(peer)).await, Ok(Ok(_)))
+        matches!(
+            tokio::time::timeout(CONNECT_TIMEOUT, quire_platform::tcp::connect(peer, None)).await,
+            Ok(Ok(_))
+        )
     }
 }
 

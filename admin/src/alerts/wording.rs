@@ -53,6 +53,7 @@ fn capitalised(text: &str) -> String {
 pub(crate) fn rule_label(name: &str) -> String {
     match name {
         "node down" | "node down (built-in)" => name.replace("node down", "Collector offline"),
+        "node stalled" => "Collector stalled".to_owned(),
         _ => capitalised(name),
     }
 }

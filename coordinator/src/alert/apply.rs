@@ -15,6 +15,7 @@ use super::subject::device_subject_name;
 use super::{CLEARED, EPISODE_GAP_MS, OPEN, key, pending, row};
 use crate::state::events::{self, IdAllocator, is_hidden};
 use crate::store::outcome::refuse;
+use crate::store::retention::trusted_time_ms;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::upstream::outbox;
@@ -274,6 +275,7 @@ fn prune(tables: &mut Overlay<'_>, meta: &mut Meta, at_ms: u64) -> Result<(), Ta
     let from = if meta.alerts_cursor.is_empty() { CLEARED.to_vec() } else { meta.alerts_cursor.to_vec() };
     let page = tables.range(Table::Alerts, &from, PRUNE_BATCH)?;
     let whole = page.len() == PRUNE_BATCH;
+    let at_ms = if is_short { at_ms } else { trusted_time_ms(meta, at_ms) };
     meta.alerts_cursor =
         page.last().filter(|_| whole).map(|(key, _)| key_after(key).into()).unwrap_or_default();
     for (key, stored) in page {

@@ -7,14 +7,23 @@
 use quire_proto::input::same_name;
 
 use super::condition::AlertCondition;
-use crate::raft::upgrade::VERSION_9;
+use crate::raft::upgrade::{VERSION_9, VERSION_11};
 use crate::schedule::hours::WorkingHours;
 use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
 
 /// The names of the built-in rules.
-pub const BUILTIN_RULE_NAMES: [&str; 6] =
-    [LOW_TONER, TONER_EMPTY, WASTE_FULL, SERVICE_NEEDED, PRINTER_SILENT, NODE_DOWN];
+pub const BUILTIN_RULE_NAMES: [&str; 9] = [
+    LOW_TONER,
+    TONER_EMPTY,
+    WASTE_FULL,
+    SERVICE_NEEDED,
+    PRINTER_SILENT,
+    NODE_DOWN,
+    NODE_STALLED,
+    READINGS_OVERDUE,
+    UPLOAD_OVERDUE,
+];
 
 const LOW_TONER: &str = "low toner";
 const TONER_EMPTY: &str = "toner empty";
@@ -22,10 +31,14 @@ const WASTE_FULL: &str = "waste box full";
 const SERVICE_NEEDED: &str = "service needed";
 const PRINTER_SILENT: &str = "printer silent";
 const NODE_DOWN: &str = "node down";
+const NODE_STALLED: &str = "node stalled";
+const READINGS_OVERDUE: &str = "readings overdue";
+/// Stays at the site. The Web Admin would get it only once it is over, and has `site overdue`.
+const UPLOAD_OVERDUE: &str = "upload overdue";
 
 const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
 /// Longer than the restart of a node's service.
-const NODE_DOWN_AFTER_MS: u64 = 60_000;
+const OUTAGE_AFTER_MS: u64 = 60_000;
 
 /// What a built-in rule has beyond the keys of `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +58,11 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
     }
     let own = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
     for mut rule in builtin_rules(settings.metering.every_ms, &settings.metering.hours) {
+        if [NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str())
+            && cluster_version < VERSION_11
+        {
+            continue;
+        }
         if own(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
             rule.name += " (built-in)";
         }
@@ -78,14 +96,26 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
         (SERVICE_NEEDED, format!("{} || {}", has("service-requested"), has("overdue-maintenance")), None),
         (PRINTER_SILENT, format!("device.silent_for > {silent_s}s"), None),
         (NODE_DOWN, "!node.alive".to_owned(), None),
+        (NODE_STALLED, r#"node.stall != """#.to_owned(), None),
+        (READINGS_OVERDUE, r#"cluster.overdue != """#.to_owned(), None),
+        (
+            UPLOAD_OVERDUE,
+            r#"cluster.pending > 0 && (cluster.upstream == "connecting" || cluster.upstream == "refused")"#
+                .to_owned(),
+            None,
+        ),
     ];
     let rule = |(name, when, covered_by): (&str, String, Option<String>)| {
         let covered_by = covered_by.as_deref().map(AlertCondition::parse).transpose().ok()?;
         Some(AlertRule {
             name: name.to_owned(),
             condition: AlertCondition::parse(&when).ok()?,
-            for_ms: if name == NODE_DOWN { NODE_DOWN_AFTER_MS } else { 0 },
-            notify: vec![NotifyTarget::Upstream],
+            for_ms: if [NODE_DOWN, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&name) {
+                OUTAGE_AFTER_MS
+            } else {
+                0
+            },
+            notify: if name == UPLOAD_OVERDUE { Vec::new() } else { vec![NotifyTarget::Upstream] },
             builtin: Some(BuiltinRule { covered_by }),
         })
     };
@@ -104,8 +134,9 @@ mod tests {
 
     #[test]
     fn they_are_in_force_by_default_once_every_node_knows_them() {
-        let mut all = names("", VERSION_9);
-        assert_eq!(all.len(), 9, "every condition parses");
+        assert_eq!(names("", VERSION_11 - 1).last().unwrap(), NODE_DOWN);
+        let mut all = names("", VERSION_11);
+        assert_eq!(all.len(), 12, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
         assert!(names("", VERSION_9 - 1).is_empty());

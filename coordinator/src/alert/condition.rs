@@ -8,10 +8,10 @@ use quire_proto::id::fnv1a;
 use quire_proto::input::{normalize_name, same_name};
 
 use super::describe::describe_field;
-use super::field::{DeviceField, Field, FieldType, FieldValue, RuleScope};
+use super::field::{ClusterField, DeviceField, Field, FieldType, FieldValue, NodeField, RuleScope};
 use super::lexer::{ConditionToken, tokenize};
 use super::spelling::{TextPattern, never_matches};
-use crate::raft::upgrade::VERSION_9;
+use crate::raft::upgrade::{VERSION_9, VERSION_11};
 
 pub use super::lexer::ConditionError;
 
@@ -182,8 +182,13 @@ impl AlertCondition {
     /// The first of its fields that a cluster of this version may not use: a member of an earlier release
     /// could not parse the settings.
     pub fn field_unknown_at(&self, cluster_version: u32) -> Option<Field> {
-        let added = [DeviceField::LargeMono, DeviceField::LargeColor].map(Field::Device);
-        self.fields.iter().copied().find(|field| cluster_version < VERSION_9 && added.contains(field))
+        self.fields.iter().copied().find(|field| match field {
+            Field::Device(DeviceField::LargeMono | DeviceField::LargeColor) => cluster_version < VERSION_9,
+            Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall) => {
+                cluster_version < VERSION_11
+            }
+            _ => false,
+        })
     }
 
     /// Whether it holds; `None` where that is not known.

@@ -30,6 +30,9 @@ pub(super) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
             format!("entries that wait for the Web Admin: {entries}")
         }
         (Field::Cluster(ClusterField::Upstream), value) => format!("link to the Web Admin {value}"),
+        (Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall), FieldValue::Text(what)) => {
+            if what.is_empty() { "nothing is stuck" } else { what }.to_owned()
+        }
         // Toner, low, offline: such words need no other beside them.
         (Field::Device(_) | Field::Supply(_), FieldValue::Word(word, _)) if *word != "unknown" => {
             (*word).to_owned()

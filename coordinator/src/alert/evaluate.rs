@@ -231,7 +231,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let name = subject.name();
         let alert = open.iter().find(|alert| alert.rule == rule.name && alert.subject == name);
         // A removed rule of this name raised it for the site alone. The next evaluation raises it for the Web Admin.
-        if let Some(alert) = alert.filter(|alert| rule.builtin.is_some() && !alert.upstream) {
+        if let Some(alert) =
+            alert.filter(|alert| rule.builtin.is_some() && !rule.notify.is_empty() && !alert.upstream)
+        {
             return forced_clear(alert, "the rule is gone");
         }
         let open = alert.is_some();

@@ -212,6 +212,8 @@ fields! {
         Draining = "node.draining", Truth;
         /// Its program's version.
         Version = "node.version", Text;
+        /// Why it does no work although it answers; empty if it works.
+        Stall = "node.stall", Text;
     }
     /// Of the cluster.
     Cluster, ClusterField {
@@ -221,6 +223,8 @@ fields! {
         Pending = "cluster.pending", Number;
         /// The link to the Web Admin.
         Upstream = "cluster.upstream", Word;
+        /// What keeps readings from the leader; empty if nothing does.
+        Overdue = "cluster.overdue", Text;
     }
 }
 

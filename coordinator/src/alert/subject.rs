@@ -7,6 +7,7 @@ use quire_proto::reading::{Reading, Status, Supply, SupplyState};
 use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 
 use super::field::{ClusterField, DeviceField, Field, FieldValue, NodeField, SupplyField, UnitField};
+use crate::health::describe_stall;
 use crate::store::rows;
 
 /// A device with its latest reading.
@@ -204,6 +205,7 @@ fn node_value<'a>((member, is_new): (&'a Member, bool), meta: &'a Meta, field: N
         NodeField::Alive if meta.heard.is_empty() || (is_new && heard.is_none()) => FieldValue::Unknown,
         NodeField::Alive => FieldValue::Truth(heard.is_some()),
         NodeField::Lag => FieldValue::number(heard.map(|heard| heard.lag)),
+        NodeField::Stall => FieldValue::text(Some(heard.map_or("", |heard| describe_stall(heard.stall())))),
         NodeField::Draining => FieldValue::Truth(member.draining),
         NodeField::Version => FieldValue::text(Some(member.release())),
     }
@@ -213,6 +215,7 @@ fn cluster_value(meta: &Meta, field: ClusterField) -> FieldValue<'_> {
     match field {
         ClusterField::Devices => FieldValue::Number(rows::active_device_count(meta)),
         ClusterField::Pending => FieldValue::Number(rows::outbox_pending(meta)),
+        ClusterField::Overdue => FieldValue::text(Some(meta.overdue.as_ref().map_or("", |it| &it.what))),
         ClusterField::Upstream => match (&meta.upstream, &meta.link) {
             (None, _) => FieldValue::Word("disabled", true),
             (Some(_), Some(link)) if !link.state.is_empty() => FieldValue::Word(&link.state, true),

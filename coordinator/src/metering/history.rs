@@ -22,6 +22,7 @@ use quire_proto::store::{DeviceRow, Meta, ReadingRow, Standing};
 use crate::raft::upgrade::VERSION_10;
 use crate::store::projection;
 use crate::store::projection::ReadingRowView;
+use crate::store::retention::trusted_time_ms;
 use crate::store::rows::{self, reading_key};
 use crate::store::tables::{
     Overlay, RawRow, Table, TableError, TableRead, TableReadExt as _, key_after, prefix_end,
@@ -285,6 +286,7 @@ pub(crate) fn compact(
     came_in: usize,
     bounds: &HistoryLimits,
 ) -> Result<(), TableError> {
+    let now_ms = trusted_time_ms(meta, now_ms);
     let horizon = now_ms.saturating_sub(bounds.detail_ms);
     let from = match meta.compacted_through.is_empty() {
         true => Vec::new(),

@@ -9,7 +9,7 @@
 //! 1. A node that is dead, removed, draining, a witness or unable to collect gets nothing.
 //! 2. Zones and the operator's `forbid` lists hold.
 //! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one.
-//! 4. A pinned node comes first.
+//! 4. A stalled node comes last, and otherwise a pinned node first.
 //! 5. Then come the nodes with the fewest hops, and those with unknown hops last.
 //! 6. The cost is balanced.
 //! 7. As few units as possible move.
@@ -33,6 +33,7 @@ pub mod cost;
 mod cross_sweep;
 mod explain;
 pub mod ip_set;
+pub mod rate_share;
 pub(crate) mod reach;
 pub mod topology;
 mod trial;
@@ -121,6 +122,8 @@ pub struct NodeView {
     /// It lacks much of the log, as while a snapshot arrives. It would not know of its grants, so it takes no unit from those who
     /// work.
     pub behind: bool,
+    /// It answers heartbeats, but its work is or was lately stuck (`health`).
+    pub stalled: bool,
 }
 
 impl NodeView {
@@ -226,7 +229,7 @@ pub fn plan(view: &PlanView) -> Vec<PlanChange> {
     balance::place_orphans(&mut items, &tiers, &mut loads);
     if quiet {
         let settled: Vec<bool> =
-            nodes.0.iter().map(|node| node.is_stable(view.now) && !node.behind).collect();
+            nodes.0.iter().map(|node| node.is_stable(view.now) && !node.behind && !node.stalled).collect();
         balance::move_nearer(&mut items, &tiers, &settled, &mut loads);
         balance::rebalance(&mut items, &tiers, &settled, &mut loads);
     }
@@ -282,7 +285,7 @@ fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &
         return None;
     }
     let (way, own) = (ways.and_then(|ways| ways.get(&node.id)), view.links_of(node.id, spec));
-    let pinned = place.is_some_and(|place| place.pin == Some(node.id));
+    let pinned = !node.stalled && place.is_some_and(|place| place.pin == Some(node.id));
     // What is said of a segment is said of what lies on none of the node's own links.
     if let Some((ways, way)) = ways.zip(way).filter(|_| topology::hops_from_links(own, spec.prefix).is_none())
     {
@@ -292,6 +295,9 @@ fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &
         if is_firewalled(view, (ways, way), spec) {
             return None;
         }
+    }
+    if node.stalled {
+        return Some(RANK_LAST_RESORT);
     }
     if pinned {
         return Some(RANK_PINNED);
@@ -437,7 +443,8 @@ impl<'v> PlanItem<'v> {
         let cost = row.map_or_else(|| estimate_cost(spec.prefix), |row| row.cost).max(1);
         let owner = row.and_then(|row| nodes.index_of(row.owner)).filter(|place| {
             let node = nodes.0[usize::from(*place)];
-            rank_by(view, barring.get(&spec.segment).copied(), node, spec).is_some()
+            // A stalled owner gets the unit back if no other node can take it.
+            !node.stalled && rank_by(view, barring.get(&spec.segment).copied(), node, spec).is_some()
         });
         let movable = row.is_some_and(|row| {
             row.segment == spec.segment && row.granted_at.has_lasted(REBALANCE_AFTER_MS, view.now)
@@ -451,8 +458,9 @@ impl<'v> PlanItem<'v> {
             return None;
         }
         let before = self.row.map(|row| row.owner).filter(|owner| *owner != node);
-        let hand_over =
-            before.is_some_and(|owner| view.nodes.iter().any(|node| node.id == owner && node.alive));
+        let hand_over = before.is_some_and(|owner| {
+            view.nodes.iter().any(|node| node.id == owner && node.alive && !node.stalled)
+        });
         Some(PlanChange::Grant {
             unit: self.unit.clone(),
             node,

@@ -21,6 +21,7 @@ fn node(id: u64, zone: &str) -> NodeView {
         witness: false,
         can_collect: true,
         behind: false,
+        stalled: false,
     }
 }
 
@@ -175,6 +176,18 @@ fn who_still_gets_its_snapshot_takes_no_units_from_others() {
     assert_eq!(plan(&view), []);
     (view.nodes[0].behind, view.nodes[1].behind) = (true, false);
     assert_eq!(plan(&view).len(), 10);
+}
+
+#[test]
+fn a_stalled_node_keeps_only_the_units_that_no_other_can_take() {
+    let mut view = view(4, 2);
+    view.nodes[1].zone = "branch".into();
+    view.wanted.extend(wanted("branch", 1));
+    settle(&mut view);
+    view.nodes[1].stalled = true;
+    settle(&mut view);
+    assert!(view.current.iter().all(|(unit, row)| (row.owner == N2) == (unit.zone() == "branch")));
+    assert_eq!(plan(&view), []);
 }
 
 #[test]

@@ -51,6 +51,7 @@ impl NodeView {
             witness: member.witness,
             can_collect: member.trouble.is_empty(),
             behind: false,
+            stalled: false,
         }
     }
 }

@@ -53,6 +53,8 @@ struct Leadership {
     held: Option<(Epoch, Millis)>,
     in_flight: Option<ProposeClaim>,
     next_at: Millis,
+    /// Renewals that do not wait for their time.
+    early_renewals: u8,
 }
 
 impl ClaimLease {
@@ -67,8 +69,16 @@ impl ClaimLease {
             (None, _) => self.leadership = None,
             (Some(term), Some(current)) if current.term == term => {}
             (Some(term), _) => {
-                self.leadership = Some(Leadership { term, held: None, in_flight: None, next_at: now });
+                self.leadership =
+                    Some(Leadership { term, held: None, in_flight: None, next_at: now, early_renewals: 0 });
             }
+        }
+    }
+
+    /// Renews at the next polls: once for new rate weights, and then to show that all nodes have them.
+    pub fn renew_early(&mut self) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.early_renewals = 3;
         }
     }
 
@@ -80,9 +90,10 @@ impl ClaimLease {
         {
             return None;
         }
-        if now < leadership.next_at {
+        if now < leadership.next_at && leadership.early_renewals == 0 {
             return None;
         }
+        leadership.early_renewals = leadership.early_renewals.saturating_sub(1);
         let renews = leadership.held.map_or(0, |(epoch, _)| epoch.0);
         let proposal = ProposeClaim { renews, sent_at: now, term: leadership.term };
         leadership.in_flight = Some(proposal);

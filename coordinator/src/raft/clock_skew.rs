@@ -3,10 +3,10 @@
 //! The leader's clock timestamps what happens in a cluster, and `state::record` shifts the readings of a node
 //! whose clock is off by that offset. So the leader compares the times that members report with its own.
 //! Wrong clocks are shown to the operator, and a leader whose own clock is wrong hands over to a member whose
-//! clock is right (`membership::preferred_leaders`).
+//! clock is right (`health`). Until then it stamps commands with the right time ([`PeerClocks::cluster_time`]).
 //!
 //! The median counts as right, so with three or more clocks a single wrong one has no effect. With two, it is
-//! impossible to tell which is wrong, and the leader's counts. The Web Admin's clock is only compared.
+//! impossible to tell which is wrong, and the leader's counts. The Web Admin's clock never counts alone.
 //!
 //! Invariant: no node sets or corrects a clock. A single wrong source, such as the Web Admin's clock, would
 //! age the history, certificates and tokens of whole sites.
@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_proto::id::{Millis, NodeId};
+
+use crate::store::rows::CLOCK_TOLERANCE_MS;
 
 /// Clocks that differ by no more than this many milliseconds count as agreeing: a reply that took seconds
 /// allows no finer comparison.
@@ -29,6 +31,8 @@ pub struct PeerClocks {
     /// With the steady time of the answer.
     members: BTreeMap<NodeId, (i64, Millis)>,
     web_admin: Option<i64>,
+    /// This machine's clock when it last agreed with the Web Admin's.
+    confirmed: Option<i64>,
 }
 
 /// `one - other`. Millisecond timestamps fit an `i64` for 292 million years; a larger value counts as 0.
@@ -75,6 +79,28 @@ impl PeerClocks {
             *clock != 0
         });
         clocks
+    }
+
+    /// The time with which the leader `me` stamps a command: its own, `at_ms`, unless two other clocks agree that it is wrong.
+    ///
+    /// With fewer than three nodes, one of the two is the Web Admin's. The other is the second node's, or this machine's before
+    /// it jumped back. A jump forward looks like the end of a suspension, so a single node trusts it.
+    pub fn cluster_time(&mut self, me: NodeId, at_ms: Millis, now: Millis) -> Millis {
+        let own = signed_diff(at_ms.0, now.0);
+        let agrees_with_web_admin =
+            |clock: &i64| self.web_admin.is_some_and(|it| it.abs_diff(*clock) <= SKEW_TOLERANCE_MS);
+        let confirmed = Some(own).filter(agrees_with_web_admin).or(self.confirmed);
+        let fresh =
+            self.members.values().filter(|(_, then)| now.0.saturating_sub(then.0) < MAX_REPORT_AGE_MS);
+        let off_ms = if fresh.clone().count() >= 2 {
+            self.skewed_nodes(me, at_ms, now).get(&me).copied()
+        } else {
+            let mut others = fresh.map(|(clock, _)| *clock).chain(confirmed.filter(|before| *before > own));
+            others.find(agrees_with_web_admin).map(|right| own.saturating_sub(right))
+        };
+        self.confirmed = confirmed;
+        let off_ms = off_ms.filter(|off_ms| off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS).unwrap_or(0);
+        Millis(at_ms.0.saturating_add_signed(off_ms.saturating_neg()))
     }
 
     /// How far the Web Admin's clock is ahead of this machine's, milliseconds, which says `at_ms` at `now` by the steady clock; 0 where
@@ -135,5 +161,21 @@ mod tests {
         clocks.handle_web_admin(0, NOW);
         let (set, now) = (Millis(told(HOUR) + 60_000), Millis(NOW.0 + 60_000));
         assert_eq!((clocks.web_admin_off_ms(NOON, NOW), clocks.web_admin_off_ms(set, now)), (HOUR, 0));
+    }
+
+    #[test]
+    fn a_leader_whose_clock_jumps_stamps_the_time_of_the_others() {
+        const YEAR: u64 = 365 * 86_400_000;
+        let (right, now) = (50 * YEAR, Millis(1_000));
+        let stamps = |peers: u64, web_admin: u64| {
+            let mut clocks = PeerClocks::default();
+            (0..peers).for_each(|peer| clocks.handle_member(NodeId(peer + 2), right, Duration::ZERO, now));
+            clocks.handle_web_admin(web_admin, now);
+            [50, 47, 53].map(|year| clocks.cluster_time(NodeId(1), Millis(year * YEAR), now).0 / YEAR)
+        };
+        assert_eq!(stamps(2, 0), [50, 50, 50]);
+        assert_eq!(stamps(1, right), [50, 50, 50]);
+        assert_eq!(stamps(0, right), [50, 50, 53]);
+        assert_eq!(stamps(1, 60 * YEAR), [50, 47, 53], "one other clock is not enough");
     }
 }

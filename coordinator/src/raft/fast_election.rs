@@ -6,9 +6,15 @@
 //! [`Campaign::handle_turn`] returns. The surviving voters take turns, so that their votes do not split.
 //!
 //! Invariant: a node never requests votes against a leader that it has heard from since the last turn. A
-//! leader that is only silent starts no campaign: Raft's timers decide then.
+//! leader that is only silent starts no campaign, because a slow disk can delay its heartbeats. One that also
+//! leaves a probe unanswered, which needs no disk, counts as gone for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A voter probes a leader that has been silent for this many heartbeats, and waits as long for the answer.
+pub const SUSPECT_AFTER_BEATS: u64 = 3;
+/// How long a leader that did not answer counts as gone. By then the ordinary timeouts have run out.
+pub const SUSPECT_FOR_BEATS: u64 = 12;
 
 /// How many times the pause between a candidate's attempts doubles.
 const MAX_DOUBLINGS: u32 = 4;

@@ -3,7 +3,7 @@
 //! Nothing here does I/O or imports openraft. The node measures, passes the results in, and carries out the
 //! answers. The simulation drives the same code.
 //!
-//! - `membership`, `liveness`: which nodes vote, and which one takes over the leadership.
+//! - `membership`, `liveness`: which nodes vote.
 //! - `claim`: the leader's committed lease, whose log index is the fencing token.
 //! - `timing`, `fast_election`: heartbeat and election timeouts, and elections that skip the timeout.
 //! - `clock_skew`: detection of wrong wall clocks.

@@ -45,6 +45,9 @@ pub const ELECTION_BEATS: (u64, u64) = (4, 8);
 
 /// What is measured counts for one to two of these, milliseconds: enough for 150 renewals of a claim.
 const WINDOW_MS: u64 = 150_000;
+/// How long a learner that was chosen as a voter counts for the beat.
+const FUTURE_VOTER_TTL_MS: u64 = 5_000;
+
 /// Fewer samples than this give no 99th percentile.
 const MIN_SAMPLES: u32 = 100;
 /// How long a shorter beat must have sufficed before the beat is shortened, in milliseconds.
@@ -167,11 +170,15 @@ impl LatencyHistogram {
 pub struct LatencyTracker {
     fsync: LatencyHistogram,
     peers: BTreeMap<NodeId, PeerLatency>,
+    /// Learners that are about to vote, and until when they count.
+    future_voters: (Vec<NodeId>, Millis),
 }
 
 #[derive(Clone, Debug, Default)]
 struct PeerLatency {
     rtt: LatencyHistogram,
+    /// The latest round-trip times in microseconds, oldest first; 0 before there are that many.
+    latest_us: [u64; 4],
     fsync_us: u64,
 }
 
@@ -192,7 +199,10 @@ impl LatencyTracker {
 
     /// A peer answered after so long.
     pub fn handle_answer(&mut self, peer: NodeId, took: Duration, now: Millis) {
-        self.peers.entry(peer).or_default().rtt.record(took, now);
+        let peer = self.peers.entry(peer).or_default();
+        peer.rtt.record(took, now);
+        peer.latest_us.rotate_left(1);
+        peer.latest_us[3] = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
     }
 
     /// A peer says how long its own writes take; 0 is not known.
@@ -216,9 +226,27 @@ impl LatencyTracker {
         NodeLatency { fsync_us: self.peers.get(&peer).map_or(0, |peer| peer.fsync_us), rtt_us }
     }
 
+    /// The percentiles need a hundred replies, and minutes to follow a change. So the fastest of the latest replies is their
+    /// lower bound, if it is too slow for the shortest beat.
     fn rtt(&mut self, peer: NodeId, now: Millis) -> Option<RttPercentiles> {
-        let rtt = &mut self.peers.get_mut(&peer)?.rtt;
-        Some(RttPercentiles { p90_us: rtt.percentile_us(90, now)?, p99_us: rtt.percentile_us(99, now)? })
+        let PeerLatency { rtt, latest_us, .. } = self.peers.get_mut(&peer)?;
+        let usual = rtt.percentile_us(90, now).zip(rtt.percentile_us(99, now));
+        let usual = usual.map(|(p90_us, p99_us)| RttPercentiles { p90_us, p99_us });
+        let least_us = latest_us.iter().copied().min().unwrap_or(0);
+        let latest = RttPercentiles { p90_us: least_us, p99_us: least_us };
+        if beat_ms(0, latest) > MIN_BEAT_MS { Some(latest.longest(usual.unwrap_or_default())) } else { usual }
+    }
+
+    /// Makes the beat follow these future voters too, and returns whether it fits them already. Their replies would otherwise
+    /// come too late to count, and the leader would lose its quorum.
+    pub fn prepare_for_voters(&mut self, added: Vec<NodeId>, in_force_ms: u64, now: Millis) -> bool {
+        let fits = added.iter().all(|peer| {
+            let least_us =
+                self.peers.get(peer).and_then(|it| it.latest_us.iter().copied().min()).unwrap_or(0);
+            least_us > 0 && (least_us * 9 / 8_000).min(MAX_BEAT_MS) <= in_force_ms
+        });
+        self.future_voters = (added, Millis(now.0 + FUTURE_VOTER_TTL_MS));
+        fits
     }
 
     /// A peer that has acknowledged nothing for this many milliseconds counts as dead for planning: fifteen
@@ -234,7 +262,8 @@ impl LatencyTracker {
     pub fn target_beat_ms(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Millis) -> Option<u64> {
         let mut slowest = self.own(now).fsync_us;
         let mut longest: Option<RttPercentiles> = None;
-        for peer in peers {
+        let (future, until) = self.future_voters.clone();
+        for peer in peers.into_iter().chain(future.into_iter().filter(|_| now < until)) {
             let Some(way) = self.rtt(peer, now) else { continue };
             longest = Some(way.longest(longest.unwrap_or_default()));
             slowest = slowest.max(self.of_peer(peer, now).fsync_us);
@@ -451,5 +480,17 @@ mod tests {
             pacemaker.handle_target(Some(end), Millis(now + 10 * SHORTEN_AFTER_MS));
             prop_assert_eq!(pacemaker.beat_ms(), settled);
         }
+    }
+
+    #[test]
+    fn the_beat_fits_a_distant_node_before_it_votes_and_follows_a_link_that_slows_down() {
+        let (mut tracker, peer, now) = (LatencyTracker::default(), NodeId(2), Millis(0));
+        assert!(!tracker.prepare_for_voters(vec![peer], 100, now), "not measured");
+        (0..1_000).for_each(|_| tracker.handle_answer(peer, Duration::from_millis(1), now));
+        assert!(tracker.prepare_for_voters(vec![peer], 100, now));
+        (0..4).for_each(|_| tracker.handle_answer(peer, Duration::from_millis(300), now));
+        assert!(!tracker.prepare_for_voters(vec![peer], 200, now));
+        assert_eq!(tracker.target_beat_ms([], now), Some(375));
+        assert!(tracker.prepare_for_voters(vec![peer], 375, now));
     }
 }

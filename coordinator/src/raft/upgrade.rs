@@ -31,6 +31,10 @@ pub const VERSION_9: u32 = 9;
 /// `upstream::resume` and `update`.
 pub const VERSION_10: u32 = 10;
 
+/// Release 0.4.0. Adds `--vote`, rate weights, stalls and overdue readings in the claim, retention that ignores clock jumps,
+/// and abandoned update trials.
+pub const VERSION_11: u32 = 11;
+
 /// The latest version that all members know, if that is later than the cluster's.
 pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {
     let known = members.iter().map(|member| member.cluster_version).min()?;

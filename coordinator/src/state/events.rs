@@ -14,6 +14,7 @@ use quire_proto::store::{DeviceNews, DeviceRow, EventRow, Meta, StatusTold};
 
 use crate::alert;
 use crate::metering::history;
+use crate::store::retention::trusted_time_ms;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _, key_after};
 use crate::upstream::outbox;
@@ -67,7 +68,7 @@ pub(crate) fn count_and_prune(
     clerk: &IdAllocator,
 ) -> Result<(), TableError> {
     meta.events += u64::from(clerk.events);
-    let horizon = clerk.at_ms.saturating_sub(EVENT_RETENTION_MS).to_be_bytes();
+    let horizon = trusted_time_ms(meta, clerk.at_ms).saturating_sub(EVENT_RETENTION_MS).to_be_bytes();
     let to: &[u8] = if meta.events > MAX_EVENTS { &[] } else { &horizon };
     let most = PRUNE_BATCH + 2 * usize::from(clerk.events);
     for (key, stored) in tables.between(Table::Events, &[], to, most)? {

@@ -49,10 +49,10 @@ use crate::metering::{expiry, history};
 use crate::planner::{cost, reach, unit_index};
 use crate::raft::{divergence, recover, rotation, upgrade};
 use crate::schedule::{coverage, usm_refusals};
-use crate::store::address_index;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
+use crate::store::{address_index, retention};
 use crate::upstream::{outbox, resume};
 use crate::{alert, profile};
 use events::IdAllocator;
@@ -175,7 +175,7 @@ fn upgrade(
     at_ms: u64,
     to: &quire_proto::store::Upgrade,
 ) -> Result<Answer, TableError> {
-    if crate::update::node_on_trial(&crate::update::row(tables)?).is_some() {
+    if crate::update::may_roll_back(&crate::update::row(tables)?) {
         return Ok(refuse("a node has a new release on trial, and may go back to the one before"));
     }
     let before = rows::meta(tables)?.cluster_version;
@@ -298,7 +298,8 @@ fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Res
     } else {
         events::continue_resync(tables, &mut meta)?;
     }
-    meta.claim_renewed_at_ms = at_ms;
+    retention::record_renewal(&mut meta, at_ms);
+    meta.overdue.clone_from(&claim.overdue);
     // The rest was meant for above.
     meta.link = claim.link.is_some().then_some(Link { epoch: 0, ahead: 0, ..link });
     rows::put_meta(tables, &meta);
@@ -390,6 +391,7 @@ fn update_member(
         }
     }
     member.cluster_version = update.cluster_version.unwrap_or(member.cluster_version);
+    member.vote = update.vote.unwrap_or(member.vote);
     member.witness = update.witness.unwrap_or(member.witness);
     member.draining = update.draining.unwrap_or(member.draining);
     if let Some(capabilities) = &update.capabilities {

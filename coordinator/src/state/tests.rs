@@ -35,6 +35,7 @@ fn only_the_owner_says_what_its_unit_costs_and_only_under_its_grant() {
     assert!(world.apply_rejected(report(9, UNIT, epoch, 8_000)).contains("not a member"));
 }
 
+mod clock_jump;
 mod hide;
 mod upkeep;
 

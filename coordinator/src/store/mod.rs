@@ -11,6 +11,7 @@
 pub(crate) mod address_index;
 pub(crate) mod outcome;
 pub(crate) mod projection;
+pub(crate) mod retention;
 pub mod rows;
 pub mod tables;
 pub mod write_layer;

@@ -1,7 +1,8 @@
 //! The conditions under which a node keeps a new release.
 //!
 //! A trial demands only what worked on that node just before it installed. So a witness, a site without devices
-//! and a follower that a firewall keeps from the Web Admin do not roll a good release back.
+//! and a follower that a firewall keeps from the Web Admin do not roll a good release back. Nor does an outage of the
+//! Web Admin, which shows in a check that does not depend on the release's TLS or gRPC.
 
 use quire_proto::id::UnitId;
 use quire_proto::store::{HealthBaseline, Meta};
@@ -19,10 +20,12 @@ pub struct TrialEvidence {
     pub has_rejoined: bool,
     /// Under such a claim, the leader's link was connected.
     pub is_linked: bool,
-    /// It has completed a TLS handshake with the Web Admin.
+    /// The Web Admin has answered its test request.
     pub reaches_web_admin: bool,
     /// A reading of its own was committed.
     pub has_read: bool,
+    /// No server answers at the address of the Web Admin, and no other node reaches it either.
+    pub is_web_admin_down: bool,
 }
 
 impl TrialEvidence {
@@ -30,8 +33,11 @@ impl TrialEvidence {
     pub fn missing(self, baseline: &HealthBaseline) -> Option<&'static str> {
         let conditions = [
             (self.has_rejoined, "it has not rejoined the cluster"),
-            (self.reaches_web_admin || !baseline.reaches_web_admin, "it does not reach the Web Admin"),
-            (self.is_linked, "the site is not connected to the Web Admin"),
+            (
+                self.reaches_web_admin || self.is_web_admin_down || !baseline.reaches_web_admin,
+                "it does not reach the Web Admin",
+            ),
+            (self.is_linked || self.is_web_admin_down, "the site is not connected to the Web Admin"),
             (self.has_read || baseline.devices.is_empty(), "it has not read a device"),
         ];
         conditions.into_iter().find(|(is_met, _)| !is_met).map(|(_, what)| what)

@@ -5,7 +5,8 @@
 //! restarted node continues from the row.
 //!
 //! Invariant: a node installs only after its report of that was committed, which needs the turn. So no two nodes
-//! are on trial at once, and none begins after a cancellation or a failure.
+//! are on trial at once, and none begins after a cancellation or a failure. Only a new update may abandon the trial of a
+//! node that is offline. That node's updater gets no more health reports, and rolls back.
 //!
 //! Invariant: the cluster version does not rise while a node is on trial, because the release before must still
 //! be able to open its data.
@@ -22,7 +23,7 @@ use quire_proto::store::{
     EndUpdate, Member, Meta, NodeUpdate, SelfUpdate, StartUpdate, UpdateRow, UpdateTurn,
 };
 
-use crate::raft::upgrade::VERSION_10;
+use crate::raft::upgrade::{VERSION_10, VERSION_11};
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
@@ -66,6 +67,24 @@ pub fn node_on_trial(row: &UpdateRow) -> Option<u64> {
     row.nodes.iter().find(|report| is_on_trial(report.step())).map(|report| report.node)
 }
 
+/// Whether some node may still return to an earlier release, so that the cluster version must not rise.
+pub fn may_roll_back(row: &UpdateRow) -> bool {
+    row.nodes.iter().any(|report| is_on_trial(report.step()) || report.has_abandoned_trial)
+}
+
+/// Gives up the trial of a node that is offline, unless its update is still running and is only asked for again.
+fn abandon_offline_trial(row: &mut UpdateRow, meta: &Meta, version: &str) {
+    if meta.cluster_version < VERSION_11 || (row.phase() == Phase::Running && row.version == version) {
+        return;
+    }
+    for report in &mut row.nodes {
+        if is_on_trial(report.step()) && rows::node_liveness(meta, report.node).is_none() {
+            report.set_step(Step::Failed);
+            report.has_abandoned_trial = true;
+        }
+    }
+}
+
 fn is_on_trial(step: Step) -> bool {
     matches!(step, Step::Installing | Step::Trial)
 }
@@ -89,7 +108,10 @@ pub(crate) fn apply(
 ) -> Result<Answer, TableError> {
     let (mut row, members) = (row(tables)?, rows::members(tables)?);
     let change = match &command.what {
-        Some(What::Start(release)) => start(&mut row, &members, index, release),
+        Some(What::Start(release)) => {
+            abandon_offline_trial(&mut row, &rows::meta(tables)?, &release.version);
+            start(&mut row, &members, index, release)
+        }
         Some(What::Cancel(_)) => Ok(cancel(&mut row)),
         Some(What::Report(report)) => record_report(&mut row, &members, report),
         Some(What::Turn(turn)) => give_turn(&mut row, UpdateTurn { since_ms: at_ms, ..turn.clone() }),
@@ -138,9 +160,10 @@ fn start(row: &mut UpdateRow, members: &[Member], index: u64, release: &StartUpd
         }
     }
     let line = format!("started the update to release {version}");
-    let reset = |NodeUpdate { node, platform, .. }| NodeUpdate {
+    let reset = |NodeUpdate { node, platform, has_abandoned_trial, .. }| NodeUpdate {
         node,
         platform,
+        has_abandoned_trial,
         attempt: index,
         ..NodeUpdate::default()
     };

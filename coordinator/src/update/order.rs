@@ -15,6 +15,8 @@ use crate::store::tables::{TableError, TableRead};
 
 /// Time limit of a turn. It is longer than an installation, a trial and a roll-back together.
 pub(super) const TURN_TIMEOUT_MS: u64 = 2 * 3_600_000;
+/// The same for a node that is offline: twice the default trial.
+const OFFLINE_TURN_TIMEOUT_MS: u64 = 30 * 60_000;
 
 /// Everything that the next step of an update depends on.
 #[derive(Debug)]
@@ -105,7 +107,8 @@ impl<'a> UpdateView<'a> {
         if !is_on_trial(self.step_of(turn.node)) && self.reason_to_wait(turn.node).is_some() {
             return UpdateDecision::RevokeTurn;
         }
-        if Millis(turn.since_ms).has_lasted(TURN_TIMEOUT_MS, self.now) {
+        let timeout_ms = if self.is_online(turn.node) { TURN_TIMEOUT_MS } else { OFFLINE_TURN_TIMEOUT_MS };
+        if Millis(turn.since_ms).has_lasted(timeout_ms, self.now) {
             let name = name_of(&self.members, turn.node);
             return UpdateDecision::Fail(format!(
                 "node `{name}` reported no result: check that it is running"

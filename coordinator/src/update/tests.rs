@@ -271,3 +271,32 @@ fn a_trial_demands_what_worked_before() {
     evidence.has_read = true;
     assert_eq!(evidence.missing(&collector), None);
 }
+
+#[test]
+fn an_outage_of_the_web_admin_does_not_fail_a_trial() {
+    let baseline = HealthBaseline { reaches_web_admin: true, devices: vec!["d1".into()] };
+    let outage = TrialEvidence { has_rejoined: true, is_web_admin_down: true, ..TrialEvidence::default() };
+    assert_eq!(outage.missing(&baseline), Some("it has not read a device"));
+    assert_eq!(TrialEvidence { has_read: true, ..outage }.missing(&baseline), None);
+}
+
+#[test]
+fn a_node_that_dies_in_its_trial_blocks_no_later_update() {
+    let mut site = Site::ready(5);
+    let attempt = site.view().row.attempt;
+    site.commit(What::Turn(UpdateTurn { attempt, node: 2, ..UpdateTurn::default() })).unwrap();
+    site.report(2, Step::Installing).unwrap();
+    for (online, starts) in [(&[1, 2, 3, 4, 5][..], false), (&[1, 3, 4, 5], true)] {
+        site.claim(online, "connected");
+        let meta = Meta { cluster_version: VERSION_11, ..rows::meta(&site.tables).unwrap() };
+        site.tables.change(|tables| rows::put_meta(tables, &meta));
+        assert_eq!(site.start("3.0.0", "linux").is_ok(), starts);
+    }
+    [1, 3, 4, 5].into_iter().for_each(|id| site.report(id, Step::Ready).unwrap());
+    assert_eq!(site.decide(), GiveTurn(NodeId(3)));
+    let upgrade = || Kind::Upgrade(Upgrade { version: VERSION_11 });
+    assert!(site.apply(upgrade()).unwrap_err().contains("may go back"));
+    let back = NodeUpdate { has_abandoned_trial: false, ..report_of(&site.view().row, 2) };
+    site.commit(What::Report(back)).unwrap();
+    site.apply(upgrade()).unwrap();
+}

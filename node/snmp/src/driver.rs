@@ -149,6 +149,7 @@ impl Snmp {
     /// Charges a packet that another part of the node sent to the rate limit. Returns the minimum interval
     /// between two such packets.
     pub fn count_external_packet(&self) -> Duration {
+        self.0.counters.external_packets.add(1);
         self.command(Command::ExternalPacket);
         self.interval()
     }

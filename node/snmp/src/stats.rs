@@ -57,6 +57,8 @@ counters! {
     bytes_unsent,
     /// ICMP errors received.
     unreachable,
+    /// Packets of other protocols that were charged to the rate limit.
+    external_packets,
 }
 
 /// One atomic counter.

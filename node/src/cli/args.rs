@@ -19,6 +19,7 @@ use super::secret::{SecretParser, SecretText};
 use super::targets::parse_one;
 use super::time::parse_past_time;
 use crate::clock;
+use crate::cluster::VoteOption;
 use crate::config::NodeOptions;
 use crate::telemetry::LogFormat;
 
@@ -500,6 +501,9 @@ pub(crate) struct NodeArgs {
     /// Vote and replicate the log, but read no devices
     #[arg(long)]
     witness: bool,
+    /// Whether this node votes; later starts remember it [default: auto]
+    #[arg(long, ignore_case = true)]
+    vote: Option<VoteOption>,
     /// How `quire recover` lets a running node start again
     #[arg(long, hide = true, conflicts_with_all = ["init", "join"])]
     recover: bool,
@@ -549,6 +553,7 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
         init: node.init,
         join: node.join.zip(node.token.map(SecretText::into_inner)),
         witness: node.witness,
+        vote: node.vote.or(file.vote),
         recover: node.recover,
     })
 }

@@ -126,6 +126,7 @@ pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::
         listen: restore.listen,
         advertise: restore.advertise,
         witness: false,
+        vote: None,
         is_unattended: false,
     };
     let forms = restore.passphrase.as_ref().map(SecretText::passphrase_forms).unwrap_or_default();

@@ -105,7 +105,7 @@ impl InstallerProperties {
             (_, None, Some(_)) => bail!("TOKEN needs JOIN, the address and port of a member"),
         };
         let (name, zone, advertise) = (given(&self.name), given(&self.zone), given(&self.advertise));
-        Ok(SetupRequest { cluster, name, zone, advertise, witness: false })
+        Ok(SetupRequest { cluster, name, zone, advertise, witness: false, vote: None })
     }
 }
 

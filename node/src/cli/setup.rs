@@ -16,6 +16,7 @@ use super::args::UsageError;
 use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
+use crate::cluster::VoteOption;
 use crate::cluster::{holds_node, is_data_dir_locked};
 use crate::console::messages::{JoinTokenOptions, JoinTokenReply};
 use crate::console::objects::StatusObject;
@@ -65,11 +66,21 @@ struct NewNodeArgs {
     /// The address that other nodes connect to [default: this host's address, port 7440]
     #[arg(long, value_name = "ADDR:PORT")]
     advertise: Option<String>,
+    /// Whether this node votes [default: auto]
+    #[arg(long, ignore_case = true)]
+    vote: Option<VoteOption>,
 }
 
 impl NewNodeArgs {
     fn request(self, cluster: ClusterChoice, witness: bool) -> SetupRequest {
-        SetupRequest { cluster, name: self.name, zone: self.zone, advertise: self.advertise, witness }
+        SetupRequest {
+            cluster,
+            name: self.name,
+            zone: self.zone,
+            advertise: self.advertise,
+            witness,
+            vote: self.vote,
+        }
     }
 }
 

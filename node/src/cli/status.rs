@@ -30,10 +30,11 @@ fn summary(status: &StatusObject) -> String {
     };
     let clocks: String =
         status.wrong_clocks.iter().flatten().map(|wrong| format!("\nclocks    {wrong}")).collect();
+    let overdue = status.overdue.as_ref().map_or_else(String::new, |what| format!("\noverdue   {what}"));
     let updates = status.update.as_ref().map_or_else(String::new, |it| format!("\nupdates   {}", it.summary));
     format!(
         "cluster   {} ({}, {}, {unassigned} unassigned)\nnode      {node} ({role})\nleader    {} in term {term}\n\
-         quorum    {quorum}\ntiming    {timing}{clocks}\nsweeps    {sweeps}\nupstream  {}{updates}",
+         quorum    {quorum}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{overdue}\nupstream  {}{updates}",
         strip_control_chars(cluster),
         format_devices(status),
         pluralize(status.units, "address range"),

@@ -9,7 +9,8 @@
 //! propose     propose  propose_as_leader  propose_job  create_token
 //! status      watch_status  contact_ages  down_nodes  acked  lag  wait_fenced
 //! membership  add_learner  change_voters  remove
-//! leadership  successor  transfer_leader  request_leader_transfer  hand_over
+//! leadership  transfer_leader  request_leader_transfer  hand_over
+//! health      watch_health  health  test_network  test_web_admin
 //! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part
 //! ```
 //!
@@ -18,6 +19,7 @@
 //! - `raft`: the openraft integration: log, state machine, snapshots, proposals and timing.
 //! - `storage`: the data directory, RocksDB, the spool and backups.
 //! - `rpc`: gRPC between members, and liveness detection.
+//! - `health`: probes, and the reaction to partial faults.
 //! - `admission`: detection of rolled-back and cloned data directories.
 //! - `pki`: certificates, the cluster key and join tokens.
 //! - `lifecycle`: starting, joining, recovering and stopping a node.
@@ -34,6 +36,7 @@
 pub(crate) mod admission;
 mod alert_targets;
 pub(crate) mod fuzz;
+mod health;
 mod lifecycle;
 mod outbound;
 mod pki;
@@ -67,7 +70,6 @@ pub(crate) use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;
 pub use pki::cluster_key::{ClusterKeys, KeyError};
 pub use pki::join_token::BadJoinToken;
-pub(crate) use quire_coordinator::raft::membership::is_fit_to_lead;
 pub use quire_coordinator::settings::SettingsOrigin;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
 pub use raft::status::{RaftRole, RaftStatus};
@@ -77,6 +79,7 @@ pub(crate) use rpc::remote_render::PeerRenderRequest;
 pub use settings::{PutSettingsError, SettingsChange, SettingsError, SettingsOutcome};
 pub(crate) use settings::{open_settings, settings_secrets};
 pub use storage::change_feed::{ChangeSet, ChangeSubscriber, ChangedRow};
+pub use storage::data_dir::VoteOption;
 pub(crate) use storage::data_dir::{DataDir, holds_node, write_file_atomically};
 pub use storage::db::DbView;
 pub use storage::disk_space::DiskSpace;
@@ -106,6 +109,8 @@ pub struct StartOptions {
     pub advertise: Option<String>,
     /// Votes and keeps the log, collects nothing.
     pub witness: bool,
+    /// Default: the cluster decides.
+    pub vote: Option<VoteOption>,
     /// No person waits for the result, so a join is retried for ten minutes.
     pub is_unattended: bool,
 }
@@ -125,6 +130,8 @@ pub struct LocalNode {
     pub listen: SocketAddr,
     /// Votes and keeps the log, collects nothing.
     pub witness: bool,
+    /// Whether it should vote.
+    pub vote: VoteOption,
     /// 16 octets, for ever the cluster's name to machines.
     pub cluster_id: Bytes,
     /// The cluster's name to humans.
@@ -443,40 +450,6 @@ impl Cluster {
     /// This node's heartbeat interval and the measurements behind it.
     pub(crate) fn timing(&self) -> &RaftTiming {
         &self.inner.timing
-    }
-
-    /// The voter that should lead instead of this node: it lives, is fit to lead and `able`, and lacks least.
-    pub fn successor(&self, able: impl Fn(&Member) -> bool) -> Option<NodeId> {
-        let standing = self.inner.status.borrow().clone();
-        let (heard, lags, members) = (self.contact_ages(), self.lag(), rows::members(&self.view()).ok()?);
-        let lag = |id: NodeId| {
-            let lately = heard.get(&id).is_some_and(|ago| *ago < self.timing().transfer_timeout());
-            (lately && !standing.down_nodes.contains(&id)).then(|| lags.get(&id).copied().unwrap_or(u64::MAX))
-        };
-        let votes = |member: &&Member| standing.voters.contains(&NodeId(member.id));
-        let able = members.iter().filter(votes).filter(|member| able(member));
-        quire_coordinator::raft::membership::successor(able, lag)
-    }
-
-    /// Hands leadership to another voter, if this node leads and there is one, and waits up to `timeout` for
-    /// that. Returns true if this node no longer leads.
-    pub async fn hand_over(&self, timeout: Duration) -> bool {
-        let mut standing = self.watch_status();
-        let moved = async {
-            loop {
-                if standing.borrow_and_update().role != RaftRole::Leader {
-                    return true;
-                }
-                let Some(successor) = self.successor(|_| true) else { return false };
-                tracing::info!(%successor, "hand the leadership over");
-                if let Err(error) = self.transfer_leader(successor).await {
-                    tracing::info!(%error, "hand the leadership over");
-                }
-                let moving = standing.wait_for(|now| now.role != RaftRole::Leader);
-                let _ = tokio::time::timeout(self.timing().transfer_timeout(), moving).await;
-            }
-        };
-        tokio::time::timeout(timeout, moved).await.unwrap_or(false)
     }
 
     /// Probes these members, which may include this node, at their advertised addresses.

@@ -10,12 +10,13 @@ use quire_coordinator::settings::NotifyTarget;
 use quire_coordinator::store::rows;
 use quire_coordinator::upstream::proxy::check_supported;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{SetUpstreamProxy, UpstreamProxy};
+use quire_proto::store::{Meta, SetUpstreamProxy, UpstreamProxy};
 use tokio_util::sync::CancellationToken;
 
-use super::Cluster;
+use super::{Cluster, ClusterKeys};
 use crate::net::proxy::{self, HttpProxy};
 use crate::net::{dns, host_of, route};
+use crate::tls::{Connector, TrustStore};
 
 /// The purpose under which a proxy's credentials are sealed.
 const PROXY_PURPOSE: &[u8] = b"quire upstream proxy";
@@ -23,16 +24,27 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for new host names and for lookups that are due.
 const PREFETCH_INTERVAL: Duration = Duration::from_secs(2);
 
+fn open_proxy(meta: &Meta, keys: &ClusterKeys) -> anyhow::Result<Option<HttpProxy>> {
+    let Some(stored) = &meta.upstream_proxy else { return Ok(None) };
+    let mut proxy = HttpProxy::parse(&stored.url).map_err(anyhow::Error::msg)?;
+    if !stored.credentials_sealed.is_empty() {
+        let opened = keys.open(&stored.credentials_sealed, PROXY_PURPOSE);
+        proxy.credentials = Some(opened.context("open the proxy's credentials")?);
+    }
+    Ok(Some(proxy))
+}
+
+/// Tests this node's way to the Web Admin, without a client certificate. It passes if the site is not enrolled.
+pub(super) async fn test_web_admin(meta: &Meta, keys: &ClusterKeys) -> anyhow::Result<()> {
+    let Some(enroll) = &meta.upstream else { return Ok(()) };
+    let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
+    route::test(&enroll.url, &connector, open_proxy(meta, keys)?.as_ref()).await
+}
+
 impl Cluster {
     /// The stored proxy, with its credentials opened.
     pub(crate) fn upstream_proxy(&self) -> anyhow::Result<Option<HttpProxy>> {
-        let Some(stored) = rows::meta(&self.view())?.upstream_proxy else { return Ok(None) };
-        let mut proxy = HttpProxy::parse(&stored.url).map_err(anyhow::Error::msg)?;
-        if !stored.credentials_sealed.is_empty() {
-            let opened = self.keys().open(&stored.credentials_sealed, PROXY_PURPOSE);
-            proxy.credentials = Some(opened.context("open the proxy's credentials")?);
-        }
-        Ok(Some(proxy))
+        open_proxy(&rows::meta(&self.view())?, &self.keys())
     }
 
     /// Stores the proxy for the whole cluster, or removes it.

@@ -194,7 +194,7 @@ fn seal_purpose(path: &str) -> Vec<u8> {
 
 /// The settings' secrets sealed with another generation. Those that nobody can open stay as they are.
 pub(super) fn reseal(keys: &ClusterKeys, generation: u64, toml: &str) -> Result<String, SettingsError> {
-    // Without any key, every secret would count as one that nobody can open.
+    // Without any key, every secret would count as unreadable.
     keys.key(generation).ok_or(KeyError::Missing(generation))?;
     let mut failed = None;
     let resealed = settings::open_secrets(toml, &mut |path, sealed| {

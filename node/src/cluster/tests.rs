@@ -47,6 +47,7 @@ fn start(dir: &Path, name: &str) -> StartOptions {
         listen: Some(SocketAddr::from((own_host(), 0))),
         advertise: None,
         witness: false,
+        vote: None,
         is_unattended: false,
     }
 }

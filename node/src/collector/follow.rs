@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use quire_coordinator::discovery::segments;
+use quire_coordinator::health::rate::WHOLE_RATE;
 use quire_coordinator::planner;
-use quire_coordinator::planner::topology;
+use quire_coordinator::planner::rate_share;
 use quire_coordinator::planner::unit_index::{self, UnitIndex};
 use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit};
 use quire_coordinator::settings::CredentialScope;
@@ -85,7 +86,12 @@ impl Collector {
     /// is applied any more.
     pub(super) fn update_rate_limit(&mut self) {
         let part = self.share.fraction(clock::monotonic_millis());
-        let interval = topology::packet_interval(self.tools.settings.discovery.rate, part);
+        let (rate, stats) = (self.tools.settings.discovery.rate, self.tools.snmp.stats());
+        // Web and IPP requests may use only half of the share.
+        let packets = stats.packets_sent + 2 * stats.external_packets;
+        let demand = self.demand.measure(packets, part, rate, clock::monotonic_millis());
+        self.cluster.health().set_rate_demand(if self.sweeps.is_empty() { demand } else { WHOLE_RATE });
+        let interval = rate_share::packet_interval(rate, part);
         if self.interval.replace(interval) != Some(interval) {
             self.tools.snmp.set_interval(interval);
         }

@@ -185,6 +185,7 @@ mod tests {
             address: address.to_owned(),
             listen: "127.0.0.1:7440".parse().unwrap(),
             witness: false,
+            vote: crate::cluster::VoteOption::Auto,
             cluster_id: bytes::Bytes::new(),
             cluster_name: String::new(),
             incarnation: bytes::Bytes::new(),

@@ -44,11 +44,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use ipnet::IpNet;
+use quire_coordinator::health::rate::DemandMeter;
 use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::metering::meters;
 use quire_coordinator::planner;
 use quire_coordinator::planner::cost::{CostTracker, WorkFrequency};
-use quire_coordinator::planner::topology::RateShare;
+use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::planner::unit_index::UnitIndex;
 use quire_coordinator::raft::upgrade::VERSION_9;
 use quire_coordinator::schedule::coverage::Coverage;
@@ -268,6 +269,7 @@ pub(crate) struct Collector {
     costs: CostTracker,
     costs_reported_at: Instant,
     share: RateShare,
+    demand: DemandMeter,
     /// The time between two packets that was set last.
     interval: Option<Duration>,
 }
@@ -328,6 +330,7 @@ impl Collector {
             costs: CostTracker::default(),
             costs_reported_at: clock::monotonic(),
             share: RateShare::default(),
+            demand: DemandMeter::default(),
             interval: None,
         }
     }
@@ -341,7 +344,6 @@ impl Collector {
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         self.sync()?;
         loop {
-            self.update_rate_limit();
             if self.handover.is_pending() {
                 self.take_overdue_units()?;
                 self.release_moved_units();
@@ -349,6 +351,7 @@ impl Collector {
             self.search_displaced(clock::monotonic())?;
             self.start_due();
             self.start_cross_sweep(clock::now());
+            self.update_rate_limit();
             self.report_costs();
             let pause = self.sleep_duration();
             let look_at = tokio::time::Instant::from_std(self.synced_at + MIN_SYNC_INTERVAL);

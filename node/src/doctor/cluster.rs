@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use quire_coordinator::health::describe_stall;
 use quire_coordinator::raft::clock_skew::SKEW_TOLERANCE_MS;
 use quire_coordinator::raft::timing::{
     DEFAULT_BEAT_MS, MAX_VOTE_BEAT_MS, NodeLatency, RttPercentiles, beat_ms as beat_of, max_silence_ms,
@@ -12,6 +13,7 @@ use quire_coordinator::raft::timing::{
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_platform::advice;
+use quire_proto::store::heard::Stall;
 use quire_proto::store::{Heard, Link, Member, Meta};
 
 use super::{DoctorFinding, certificate, clocks, pluralize, segments};
@@ -283,6 +285,13 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
                 )
                 .about(&member.name),
             ),
+            Some(heard) if heard.stall() != Stall::None => {
+                let what = format!("it is stalled: {}", describe_stall(heard.stall()));
+                found.push(
+                    DoctorFinding::problem("members", what, "see the check `paths`, and run `doctor` there")
+                        .about(&member.name),
+                );
+            }
             Some(heard) if heard.lag > MAX_LAG_ENTRIES => found.push(
                 DoctorFinding::problem(
                     "lag",

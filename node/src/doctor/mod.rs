@@ -3,8 +3,8 @@
 //! [`CheckContext::run_checks`] checks a running node, and [`check_stopped_node`] a data directory alone.
 //! Both return [`DoctorFinding`]s. Each names its check and, for a problem, what the operator should do.
 //!
-//! Invariant: the checks change nothing. They query the kernel, local services and other members, and send no
-//! packet to a device. A stopped node's database is opened read-only, and nothing in its data directory is
+//! Invariant: the checks change nothing. They query the kernel, local services, other members and the Web Admin, and
+//! send no packet to a device. A stopped node's database is opened read-only, and nothing in its data directory is
 //! locked or written. No finding contains a secret.
 
 mod certificate;
@@ -13,7 +13,9 @@ mod cluster;
 mod directory;
 mod dns;
 mod machine;
+mod network;
 mod notifications;
+mod readings;
 mod segments;
 mod settings;
 mod silent_devices;
@@ -131,14 +133,26 @@ impl CheckContext {
     async fn run(&self, for_report: bool) -> Vec<DoctorFinding> {
         let settings = self.cluster.settings();
         let known = settings.as_ref().ok().cloned().flatten();
-        let (looked, names, chromium) = tokio::join!(
+        let (survey, looked, names, chromium) = tokio::join!(
+            network::NetworkSurvey::run(&self.cluster, !for_report),
             cluster::probe_members(&self.cluster),
             dns::check(&self.cluster),
             OptionFuture::from(
                 (!for_report).then(|| machine::check_chromium(&self.browser, known.as_deref()))
             )
         );
-        let mut found = cluster::check_members(&looked, self.cluster.me().id.0);
+        let me = self.cluster.me().id.0;
+        let mut found = cluster::check_members(&looked, me);
+        for (member, _) in
+            looked.iter().filter(|(member, probe)| probe.is_err() && survey.is_link_optional(me, member.id))
+        {
+            for finding in found.iter_mut().filter(|finding| finding.about == member.name) {
+                finding.state = FindingState::Note;
+                "nothing: these two nodes need no direct link".clone_into(&mut finding.fix);
+            }
+        }
+        found.extend(survey.findings());
+        found.extend(readings::check(&self.cluster));
         found.extend(names);
         found.extend(chromium.into_iter().flatten());
         found.extend(cluster::check_status(&self.cluster, &looked));

@@ -57,10 +57,25 @@ pub(crate) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Connects to `HOST:PORT`. `timeout` begins when the addresses are known.
+/// TCP payload that keeps a packet within 1,280 bytes, IPv6's minimum MTU. Tunnels that drop larger packets without an ICMP
+/// error are common, and would let heartbeats pass while all data stalls.
+pub(crate) const SAFE_SEGMENT_BYTES: u32 = 1_200;
+
+/// Connects to `HOST:PORT`, with small packets. `timeout` begins when the addresses are known.
 pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    connect_with_segment(address, timeout, Some(SAFE_SEGMENT_BYTES)).await
+}
+
+/// As [`connect`], with another limit on the segment size, or none.
+pub(crate) async fn connect_with_segment(
+    address: &str,
+    timeout: Duration,
+    max_segment: Option<u32>,
+) -> io::Result<TcpStream> {
     let addresses = socket_addresses(address).await?;
-    connect_first(&addresses, timeout).await.inspect_err(|_| dns::report_failure(host_of(address)))
+    connect_first(&addresses, timeout, max_segment)
+        .await
+        .inspect_err(|_| dns::report_failure(host_of(address)))
 }
 
 /// The socket addresses of `HOST:PORT`.
@@ -77,12 +92,16 @@ pub(crate) async fn socket_addresses(address: &str) -> io::Result<Vec<SocketAddr
 
 /// Connects to the first address that answers. Each gets an equal share of the remaining time, because the
 /// kernel would wait two minutes for a silent one.
-async fn connect_first(addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
+async fn connect_first(
+    addresses: &[SocketAddr],
+    within: Duration,
+    max_segment: Option<u32>,
+) -> io::Result<TcpStream> {
     let until = Instant::now() + within;
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (address, left) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
         let share = until.saturating_duration_since(Instant::now()) / left;
-        match tokio::time::timeout(share, quire_platform::tcp::connect(*address)).await {
+        match tokio::time::timeout(share, quire_platform::tcp::connect(*address, max_segment)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => failed = error,
             Err(_) => failed = io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")),
@@ -105,8 +124,8 @@ mod tests {
         let (silent, good) = (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let addresses = [silent.local_addr().unwrap(), good.local_addr().unwrap()];
         let _first = TcpStream::connect(addresses[0]).await.unwrap();
-        let stream = connect_first(&addresses, Duration::from_secs(1)).await.unwrap();
+        let stream = connect_first(&addresses, Duration::from_secs(1), None).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
-        assert!(connect_first(&[], Duration::from_secs(1)).await.is_err());
+        assert!(connect_first(&[], Duration::from_secs(1), None).await.is_err());
     }
 }

@@ -3,12 +3,17 @@
 //! A proxy that the cluster stores is the only route. Otherwise `HTTPS_PROXY` is tried first and the direct
 //! route second, because a machine may have that variable for other programs.
 
+use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::Context as _;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use tonic::transport::Uri;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tower::{ServiceExt as _, service_fn};
 
 use super::proxy::{self, HttpProxy};
 use super::traffic::CountedStream;
@@ -25,6 +30,13 @@ pub(crate) const INTERCEPTION: &str = "intercepts TLS";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit on unsent bytes in the kernel, behind which a keep-alive ping queues.
 const MAX_UNSENT_BYTES: u32 = 16 << 10;
+
+/// Timeout for the reply to a keep-alive. A ping queues behind the kernel's unsent bytes and about 80 KB of
+/// TLS and HTTP/2 buffers, which take six seconds at 128 kbit/s.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Several full packets, and half of the server's limit on headers.
+const TEST_PADDING_BYTES: usize = 8_000;
 
 /// The Web Admin's `HOST:PORT`.
 pub(crate) fn authority_of(url: &str) -> Option<String> {
@@ -60,6 +72,60 @@ pub(crate) async fn open(
         .map_err(|why| format!("HTTPS_PROXY: {unusable}; directly: {why}"))
 }
 
+/// Opens a channel to the Web Admin over one connection. It never reconnects.
+pub(crate) async fn dial(
+    url: &str,
+    connector: &Connector,
+    proxy: Option<&HttpProxy>,
+) -> anyhow::Result<Channel> {
+    let mut stream = Some(open(url, connector, proxy).await.map_err(anyhow::Error::msg)?);
+    let service = service_fn(move |_: Uri| {
+        std::future::ready(
+            stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")),
+        )
+    });
+    // TLS is ours, so that certificates rotate without a restart; to tonic it looks like plain text.
+    Endpoint::from_shared(format!("http://{SERVER_NAME}"))
+        .context("prepare the channel")?
+        .http2_keep_alive_interval(Duration::from_secs(5))
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .connect_with_connector(service)
+        .await
+        .map_err(|error| anyhow::anyhow!("reach {url}: {}", quire_web::outgoing::root_cause(&error)))
+}
+
+/// Tests the way to the Web Admin with a padded request for a method that does not exist. That opens no link, and every
+/// release answers it.
+pub(crate) async fn test(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -> anyhow::Result<()> {
+    let request =
+        axum::http::Request::post("/quire.Test/Route").header("padding", "X".repeat(TEST_PADDING_BYTES));
+    let reply = dial(url, connector, proxy).await?.oneshot(request.body(tonic::body::Body::empty())?);
+    let late = "the TLS handshake works, but a larger request gets no answer";
+    tokio::time::timeout(CONNECT_TIMEOUT, reply).await.ok().context(late)??;
+    Ok(())
+}
+
+/// Whether any server answers at `url`, found without TLS: a TLS server answers an empty record with an alert.
+pub(crate) async fn has_server(url: &str, proxy: Option<&HttpProxy>) -> bool {
+    let answers = async |proxy: Option<&HttpProxy>| {
+        let mut stream = open_tcp(&authority_of(url)?, proxy).await.ok()?;
+        stream.write_all(&[22, 3, 1, 0, 0]).await.ok()?;
+        tokio::time::timeout(CONNECT_TIMEOUT, stream.read_u8()).await.ok()?.ok()
+    };
+    let of_environment =
+        proxy::from_environment(url).filter(|_| proxy.is_none()).and_then(|it| HttpProxy::parse(&it).ok());
+    answers(proxy).await.is_some()
+        || (of_environment.is_some() && answers(of_environment.as_ref()).await.is_some())
+}
+
+async fn open_tcp(target: &str, proxy: Option<&HttpProxy>) -> Result<TcpStream, String> {
+    match proxy {
+        Some(proxy) => proxy.tunnel(target, CONNECT_TIMEOUT).await,
+        None => super::connect(target, CONNECT_TIMEOUT).await.map_err(|error| error.to_string()),
+    }
+}
+
 fn warn_once(why: &str) {
     static LAST: Mutex<String> = Mutex::new(String::new());
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
@@ -74,10 +140,7 @@ async fn open_tls(
     connector: &Connector,
     proxy: Option<&HttpProxy>,
 ) -> Result<TlsStream<CountedStream<TcpStream>>, String> {
-    let stream = match proxy {
-        Some(proxy) => proxy.tunnel(target, CONNECT_TIMEOUT).await?,
-        None => super::connect(target, CONNECT_TIMEOUT).await.map_err(|error| error.to_string())?,
-    };
+    let stream = open_tcp(target, proxy).await?;
     stream
         .set_nodelay(true)
         .and_then(|()| quire_platform::tcp::limit_unsent_bytes(&stream, MAX_UNSENT_BYTES))

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use quire_coordinator::health::RouteVerdict;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::update::health::{self, TrialEvidence};
-use quire_proto::id::UnitId;
-use quire_proto::store::{HealthBaseline, UnitRow, UpdateTurn};
+use quire_proto::id::{NodeId, UnitId};
+use quire_proto::store::{HealthBaseline, Meta, UnitRow, UpdateTurn};
 use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
 use crate::cluster::{Cluster, READ_TIMEOUT, ReadResult};
 use crate::net::route;
-use crate::tls::{Connector, TrustStore};
 
 /// Time limit for the hand-over of the trial's unit before the installation.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,7 +37,7 @@ pub(super) async fn measure_baseline(cluster: &Cluster, turn: &UpdateTurn) -> an
             devices = candidates;
         }
     }
-    Ok(HealthBaseline { reaches_web_admin: probe_web_admin(cluster).await.is_ok(), devices })
+    Ok(HealthBaseline { reaches_web_admin: reaches_web_admin(cluster, cluster.me().id).await, devices })
 }
 
 /// The trial of this process.
@@ -66,11 +66,10 @@ impl TrialChecks {
         let evidence = &mut self.evidence;
         evidence.has_rejoined = true;
         evidence.is_linked |= health::is_linked(&meta);
-        if baseline.reaches_web_admin
-            && !evidence.reaches_web_admin
-            && take_if_due(&mut self.last_probe, PROBE_INTERVAL)
-        {
-            evidence.reaches_web_admin = probe_web_admin(cluster).await.is_ok();
+        let needs_test = baseline.reaches_web_admin && !evidence.reaches_web_admin;
+        if (needs_test || !evidence.is_linked) && take_if_due(&mut self.last_probe, PROBE_INTERVAL) {
+            evidence.reaches_web_admin |= needs_test && reaches_web_admin(cluster, cluster.me().id).await;
+            evidence.is_web_admin_down = is_web_admin_down(cluster, &meta).await?;
         }
         if !evidence.has_read && owns_unit(cluster, turn) && take_if_due(&mut self.last_read, READ_INTERVAL) {
             evidence.has_read = reads_any(cluster, &baseline.devices).await?;
@@ -109,10 +108,17 @@ async fn reads_any(cluster: &Cluster, devices: &[String]) -> anyhow::Result<bool
     outcome
 }
 
-/// A TLS handshake on the link's route. Only the leader may open a stream.
-async fn probe_web_admin(cluster: &Cluster) -> anyhow::Result<()> {
-    let enroll = rows::meta(&cluster.view())?.upstream.unwrap_or_default();
-    let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
-    let proxy = cluster.upstream_proxy()?;
-    route::open(&enroll.url, &connector, proxy.as_ref()).await.map(drop).map_err(anyhow::Error::msg)
+async fn reaches_web_admin(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.test_web_admin(node).await == RouteVerdict::Works
+}
+
+/// Whether the Web Admin is down for all nodes, and not only for this release.
+async fn is_web_admin_down(cluster: &Cluster, meta: &Meta) -> anyhow::Result<bool> {
+    let Some(enroll) = &meta.upstream else { return Ok(false) };
+    if health::is_linked(meta) || route::has_server(&enroll.url, cluster.upstream_proxy()?.as_ref()).await {
+        return Ok(false);
+    }
+    let tests: Vec<_> =
+        meta.heard.iter().map(|heard| reaches_web_admin(cluster, NodeId(heard.node))).collect();
+    Ok(!futures::future::join_all(tests).await.contains(&true))
 }

@@ -96,6 +96,7 @@ impl Installer {
         let platform = self.updater.policy().map(|_| this_platform()).unwrap_or_default();
         let mut report = NodeUpdate { platform, ..before.clone() };
         match (before.step(), row.turn.as_ref().filter(|turn| turn.node == me)) {
+            _ if before.has_abandoned_trial => self.end_abandoned_trial(&mut report).await?,
             (Step::None | Step::Downloading | Step::Ready, turn) if row.phase() == Phase::Running => {
                 if let Err(error) = self.prepare(&row, &mut report).await {
                     advance(&mut report, Step::Failed, &format!("{error:#}"));
@@ -117,6 +118,16 @@ impl Installer {
             if report.step != before.step {
                 tracing::info!(release = row.version, step = ?report.step(), detail = report.detail, "update");
             }
+        }
+        Ok(())
+    }
+
+    /// Lets the cluster version rise again, once the updater has decided which release stays.
+    async fn end_abandoned_trial(&self, report: &mut NodeUpdate) -> anyhow::Result<()> {
+        if self.updater.status()?.is_none_or(|status| status.phase.is_final()) {
+            self.updater.clear()?;
+            self.commit_version().await?;
+            report.has_abandoned_trial = false;
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use hyper_util::rt::TokioIo;
+
 use quire_coordinator::schedule::backoff::Backoff;
 use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
@@ -41,14 +41,12 @@ use quire_proto::text::sanitize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Channel, Endpoint, Uri};
-use tower::service_fn;
 
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::device::script::ProfileRegistry;
-use crate::net::proxy::HttpProxy;
-use crate::net::route::{self, SERVER_NAME};
+
+use crate::net::route::dial;
 use crate::tls::{self, Connector, TlsIdentity, TrustStore};
 use crate::update::{self, ChunkQueue};
 
@@ -56,10 +54,6 @@ pub(crate) use enroll::enroll;
 pub(crate) use report::FindingsCache;
 pub use session::outbox_batch;
 use session::{UpstreamSession, UpstreamSessionEnd};
-
-/// Timeout for the reply to a keep-alive. A ping queues behind the kernel's unsent bytes and about 80 KB of
-/// TLS and HTTP/2 buffers, which take six seconds at 128 kbit/s.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Interval between polls for a new enrolment or another reason to connect.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -258,25 +252,6 @@ async fn run_session(
 /// Changes whenever the proxy is set or removed.
 fn proxy_version(cluster: &Cluster) -> Option<u64> {
     Some(rows::meta(&cluster.view()).ok()?.upstream_proxy?.index)
-}
-
-/// Opens a channel to the Web Admin over one connection. It never reconnects.
-async fn dial(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -> anyhow::Result<Channel> {
-    let mut stream = Some(route::open(url, connector, proxy).await.map_err(anyhow::Error::msg)?);
-    let service = service_fn(move |_: Uri| {
-        std::future::ready(
-            stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")),
-        )
-    });
-    // TLS is ours, so that certificates rotate without a restart; to tonic it looks like plain text.
-    Endpoint::from_shared(format!("http://{SERVER_NAME}"))
-        .context("prepare the channel")?
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .connect_with_connector(service)
-        .await
-        .map_err(|error| anyhow::anyhow!("reach {url}: {}", quire_web::outgoing::root_cause(&error)))
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::*;
 use crate::cluster::tests::init;
 use crate::cluster::{READ_TIMEOUT, SettingsChange, SettingsOrigin};
+use crate::net::route::SERVER_NAME;
 use crate::tls::{Acceptor, CertNames, ClusterCa, TlsKeyPair};
 
 /// What a site says, and where it is answered.

@@ -20,6 +20,7 @@ use rand::rngs::SmallRng;
 use super::disk::DiskImage;
 use super::net::ADMIN_MACHINE;
 use super::node::{NodeSetup, members};
+use super::partial::{InjectedFault, PartialFault};
 use super::plan;
 use super::runtime::{elapsed, sleep_ms, spawn_in};
 use super::scenario::{apply_settings, command, eventually, join, leader, random_node};
@@ -37,7 +38,7 @@ pub async fn inject_next(world: &SimWorld, dice: &mut SmallRng) {
     }
     let machine = machines[dice.random_range(0..machines.len())];
     let ms = dice.random_range(200..25_000);
-    let kind = dice.random_range(0..100);
+    let kind = dice.random_range(0..110);
     world.checks.trace(&(kind, machine, ms));
     match kind {
         0..8 => kill(world, machine, dice, false),
@@ -59,6 +60,7 @@ pub async fn inject_next(world: &SimWorld, dice: &mut SmallRng) {
         79..82 => replace(world, machine, ms > 8_000).await,
         82..84 => rollback(world, machine, dice).await,
         84..86 => clone(world, machine, dice).await,
+        86..96 => partial(world, machine, dice, ms),
         _ => operate(world, dice).await,
     }
 }
@@ -178,6 +180,15 @@ fn one_way(world: &SimWorld, machines: &[usize], dice: &mut SmallRng, ms: u64) {
     heal_after(world, ms, move |world| pairs.iter().for_each(|(from, to)| world.net.cut(*from, *to, false)));
 }
 
+fn partial(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
+    let fault = PartialFault::ALL[dice.random_range(0..PartialFault::ALL.len())];
+    let Some(leader) = leader(world) else { return };
+    let injected = InjectedFault::new(fault, leader.setup.machine, machine, dice);
+    record_fault(world, "partial faults", format!("{injected:?} for {ms} ms"));
+    injected.set(world, true);
+    heal_after(world, ms, move |world| injected.set(world, false));
+}
+
 fn lossy(world: &SimWorld, dice: &mut SmallRng, ms: u64) {
     let parts = dice.random_range(20..250);
     record_fault(world, "lossy spells", format!("{parts} of 1000 messages are lost or late for {ms} ms"));
@@ -204,7 +215,8 @@ fn disk(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
 }
 
 fn clock_jump(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
-    let ahead = [-3_600_000, -30_000, 5_000, 59_000, 90_000, 86_400_000][dice.random_range(0..6)];
+    let ahead = [-3_600_000, -30_000, 5_000, 59_000, 90_000, 86_400_000, 100_000_000_000, -100_000_000_000]
+        [dice.random_range(0..8)];
     record_fault(
         world,
         "clock jumps",

@@ -8,8 +8,8 @@
 //! - openraft, with the node's own timing.
 //! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
 //!   outbox and its window, membership, fast elections and log retention.
-//! - From the node: admission (`cluster::admission`), the change feed, the handover of units and the reading
-//!   of outbox entries.
+//! - From the node: admission (`cluster::admission`), the change feed, the handover of units, the reading
+//!   of outbox entries, the health task (`cluster::health`) and the guard around Raft (`cluster::raft::guard`).
 //!
 //! Simulated, because the real parts need sockets or RocksDB:
 //!
@@ -27,6 +27,7 @@ pub mod disk;
 pub mod faults;
 pub mod net;
 pub mod node;
+pub mod partial;
 pub mod plan;
 pub mod runtime;
 pub mod scenario;
@@ -59,7 +60,7 @@ pub struct SimReport {
     pub violation: Option<String>,
     /// The trace, where it was wanted.
     pub lines: Vec<String>,
-    /// How long the world turned, seconds.
+    /// Seconds of random faults.
     pub seconds: u64,
 }
 
@@ -139,11 +140,9 @@ pub fn run(seed: u64, seconds: u64, told: bool) -> SimReport {
     let checks = if told { Checks::with_log() } else { Checks::default() };
     let world = SimWorld::new(checks.clone(), RunParams::new(seed, seconds));
     let whole = world.clone();
-    let seconds = runtime::block_on(seed, async move {
+    runtime::block_on(seed, async move {
         scenario::run(whole.clone()).await;
-        let seconds = runtime::elapsed().as_secs();
         whole.close();
-        seconds
     });
     drop(world);
     SimReport {

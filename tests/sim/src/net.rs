@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quire_proto::cluster::{AttendReply, AttendRequest};
+use quire_proto::cluster::{AttendReply, AttendRequest, HealthReport};
 use quire_proto::store::Outcome;
 
 use super::checks::Checks;
-use super::node::raft::{SimSnapshotMeta, SimVote, Types};
+use super::node::raft::{SimEntry, SimSnapshotMeta, SimVote, Types};
 use super::node::state_machine::SnapshotTables;
 use super::runtime::{SimProcess, chance, lock, pick, sleep_ms, spawn_in};
 use super::watch;
@@ -47,6 +47,28 @@ pub enum SimRequest {
     Propose(Bytes),
     /// An introduction, from which process; and its stream, by which each end learns that the other has closed it.
     Attend(AttendRequest, Arc<SimProcess>, tokio::sync::oneshot::Sender<()>),
+    /// A padded probe.
+    Probe(Option<HealthReport>),
+    /// For the observations after this number.
+    PullResults(u64),
+    /// To test the way to the Web Admin.
+    TestWebAdmin,
+}
+
+impl SimRequest {
+    /// The payload of the request or its reply, whichever is larger.
+    fn payload_bytes(&self) -> usize {
+        let of_entry = |entry: &SimEntry| match &entry.payload {
+            openraft::EntryPayload::Normal(proposal) => proposal.0.len(),
+            _ => 0,
+        };
+        match self {
+            SimRequest::Append(rpc, _) => rpc.entries.iter().map(of_entry).sum(),
+            SimRequest::Propose(command) => command.len(),
+            SimRequest::Snapshot(..) | SimRequest::Probe(_) | SimRequest::PullResults(_) => usize::MAX,
+            _ => 0,
+        }
+    }
 }
 
 /// A node's reply to an RPC.
@@ -65,6 +87,10 @@ pub enum SimReply {
     Elsewhere(Option<u64>),
     /// To an introduction.
     Attend(AttendReply),
+    /// To a probe.
+    Probe(Option<HealthReport>),
+    /// A command with observations.
+    Results(Bytes),
     /// It does not want this.
     Refused(String),
 }
@@ -87,6 +113,8 @@ pub struct SimEnvelope {
     pub to: u64,
     /// Of the listener's data directory, as the speaker knows it.
     pub incarnation: u64,
+    /// The machine that relays the call.
+    pub via: Option<usize>,
 }
 
 /// Answers calls.
@@ -104,6 +132,10 @@ struct State {
     dark: BTreeSet<usize>,
     /// Directions that are down.
     cut: BTreeSet<(usize, usize)>,
+    /// Machines whose links lose every message above this size.
+    max_bytes: BTreeMap<usize, usize>,
+    /// Machines that can call, but not be called.
+    closed: BTreeSet<usize>,
     /// Of a thousand calls, those that are lost or late.
     loss: u64,
     /// One way, milliseconds.
@@ -163,10 +195,43 @@ impl SimNetwork {
         });
     }
 
+    /// Makes the links between a machine and the other nodes lose messages above a size.
+    pub fn limit_size(&self, machine: usize, max_bytes: Option<usize>) {
+        self.change(|state| {
+            state.max_bytes.remove(&machine);
+            state.max_bytes.extend(max_bytes.map(|bytes| (machine, bytes)));
+        });
+    }
+
+    /// Closes or opens a machine's port for the calls of others.
+    pub fn close_port(&self, machine: usize, is_closed: bool) {
+        self.change(|state| {
+            state.closed.remove(&machine);
+            state.closed.extend(is_closed.then_some(machine));
+        });
+    }
+
+    /// Whether a call of this size passes one hop.
+    fn accepts(&self, from: usize, to: usize, bytes: usize) -> bool {
+        let state = lock(&self.state);
+        let fits = |machine| state.max_bytes.get(machine).is_none_or(|max| bytes <= *max);
+        fits(&from) && fits(&to) && !state.closed.contains(&to) && !state.cut.contains(&(from, to))
+    }
+
+    /// Whether the relay runs, and has working connections to both ends.
+    fn relays(&self, [from, via, to]: [usize; 3], bytes: usize) -> bool {
+        self.host(via).is_some_and(|(process, _)| !process.is_paused())
+            && [(from, via), (via, to)]
+                .iter()
+                .all(|&(a, b)| self.accepts(a, b, bytes) && self.is_reachable(b, a))
+    }
+
     /// Removes all cuts, loss and delay.
     pub fn heal(&self) {
         self.change(|state| {
             state.cut.clear();
+            state.max_bytes.clear();
+            state.closed.clear();
             (state.loss, state.slow) = (0, 0);
         });
     }
@@ -190,15 +255,14 @@ impl SimNetwork {
     /// Whether the network has no cuts, loss or delay.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let state = lock(&self.state);
-        state.cut.is_empty() && state.loss == 0 && state.slow == 0
+        self.is_lossless() && lock(&self.state).cut.is_empty()
     }
 
     /// Whether the links that are up neither lose nor delay messages.
     #[must_use]
     pub fn is_lossless(&self) -> bool {
         let state = lock(&self.state);
-        state.loss == 0 && state.slow == 0
+        state.loss == 0 && state.slow == 0 && state.max_bytes.is_empty() && state.closed.is_empty()
     }
 
     /// Whether a machine has lost power.
@@ -266,14 +330,20 @@ impl SimNetwork {
             // Sent again by TCP, after a while.
             sleep_ms(pick(200..4_000)).await;
         }
-        if !self.is_reachable(from, to) || self.is_powered_off(to) {
+        let bytes = ask.payload_bytes();
+        let relays = || envelope.via.map(|via| self.relays([from, via, to], bytes));
+        if !relays().unwrap_or_else(|| self.accepts(from, to, bytes)) || self.is_powered_off(to) {
             self.checks.count("messages into a hole");
             sleep_ms(KEEP_ALIVE_MS).await;
             return Err(NoReply::Lost);
         }
         let Some((process, handler)) = self.host(to) else {
             self.one_way_delay().await;
-            return Err(if self.is_reachable(to, from) { NoReply::Refused } else { NoReply::Lost });
+            return Err(if envelope.via.is_none() && self.is_reachable(to, from) {
+                NoReply::Refused
+            } else {
+                NoReply::Lost
+            });
         };
         self.checks.trace(&(from, to, process.serial));
         let (done, mut reply) = tokio::sync::oneshot::channel();
@@ -287,7 +357,7 @@ impl SimNetwork {
         };
         self.one_way_delay().await;
         let lost = chance(loss / 2);
-        if !self.is_reachable(to, from) || lost {
+        if !relays().unwrap_or_else(|| self.is_reachable(to, from)) || lost {
             self.checks.count("answers lost");
             sleep_ms(if lost { pick(1..200) } else { KEEP_ALIVE_MS }).await;
             return Err(NoReply::Lost);

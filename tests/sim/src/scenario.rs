@@ -1,5 +1,5 @@
 //! The course of one run. A cluster is formed, works, suffers random faults of every kind, is healed, and
-//! must then converge.
+//! must then converge, before and after one lasting partial fault.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,12 +20,12 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::disk::{DiskImage, SimDisk};
-use super::faults;
 use super::node::upstream::identity;
 use super::node::{NodeSetup, SimNode, member, members};
 use super::plan::{self, ZONES};
 use super::runtime::{elapsed, sleep_ms, spawn_in, wall_clock_ms};
 use super::world::SimWorld;
+use super::{faults, partial};
 
 /// Once a majority has been healthy for this long, every unit has an owner and a leader holds the claim.
 const OWNERSHIP_DEADLINE: Duration = Duration::from_secs(20);
@@ -67,7 +67,7 @@ pub async fn run(world: SimWorld) {
         };
         sleep_ms(pause).await;
     }
-    heal(&world).await;
+    heal(&world, &mut dice).await;
 }
 
 /// Starts the first node and enrols the cluster; true on success.
@@ -187,10 +187,12 @@ pub async fn eventually<T>(within_ms: u64, mut look: impl FnMut() -> Option<T>) 
     None
 }
 
-/// Checks unit ownership once a second.
+/// Checks unit ownership once a second. A damped hand-over may come late, so a problem must show twice in a row.
 async fn monitor_ownership(world: SimWorld) {
+    let mut last_problem = None;
     loop {
         sleep_ms(1_000).await;
+        let problem_before = last_problem.take();
         if world.time_undisturbed() < OWNERSHIP_DEADLINE
             || world.is_quiet()
             || world.has_degraded_machine()
@@ -199,7 +201,8 @@ async fn monitor_ownership(world: SimWorld) {
             continue;
         }
         if let Some(whole) = majority(&world) {
-            world.checks.owned_within_a_bound(ownership_problem(&world, &whole), OWNERSHIP_DEADLINE);
+            last_problem = ownership_problem(&world, &whole);
+            world.checks.owned_within_a_bound(problem_before.and(last_problem.clone()), OWNERSHIP_DEADLINE);
             if whole.len() < world.in_use().len() {
                 world.checks.count("ownership checked without a node");
             }
@@ -235,7 +238,9 @@ fn majority(world: &SimWorld) -> Option<Vec<Arc<SimNode>>> {
 /// What is wrong with the claim or with unit ownership among these healthy, connected processes, if anything.
 fn ownership_problem(world: &SimWorld, whole: &[Arc<SimNode>]) -> Option<String> {
     let names = || whole.iter().map(|node| node.setup.me).collect::<Vec<_>>();
-    let Some(leader) = whole.iter().find(|node| node.held.borrow().is_some()) else {
+    // A relay can keep a leader outside of them in office.
+    let others = world.healthy();
+    let Some(leader) = whole.iter().chain(&others).find(|node| node.held.borrow().is_some()) else {
         return Some(format!("none of {:?} holds the claim", names()));
     };
     let (index, settings) = leader.settings();
@@ -266,12 +271,16 @@ fn ownership_problem(world: &SimWorld, whole: &[Arc<SimNode>]) -> Option<String>
             });
             stays && near && !cut
         };
-        // Whoever runs and is in touch may own it, even with a slow disk or a wrong calendar.
+        // A node that runs and is in touch, also through a relay, may own it, even with a slow disk or a wrong calendar.
         let in_touch = |node: &&Arc<SimNode>| {
             let (here, there) = (leader.setup.machine, node.setup.machine);
             !node.process.is_paused()
-                && world.net.is_reachable(here, there)
-                && world.net.is_reachable(there, here)
+                && world.nodes().iter().filter(|relay| !relay.process.is_paused()).any(|relay| {
+                    let via = relay.setup.machine;
+                    [(here, via), (via, here), (via, there), (there, via)]
+                        .iter()
+                        .all(|&(from, to)| world.net.is_reachable(from, to))
+                })
         };
         let owner = world.nodes().iter().filter(able).filter(in_touch).any(|node| node.setup.me == row.node);
         if !owner && whole.iter().any(|node| able(&node)) {
@@ -282,12 +291,21 @@ fn ownership_problem(world: &SimWorld, whole: &[Arc<SimNode>]) -> Option<String>
 }
 
 /// Mends everything and waits until nothing is left to do.
-async fn heal(world: &SimWorld) {
+async fn heal(world: &SimWorld, dice: &mut SmallRng) {
     if world.checks.violation().is_some() {
         return;
     }
     world.checks.log(|| "everything is mended".to_owned());
     faults::heal_all(world).await;
+    if eventually(faults::VOTER_REPLACED_MS, || pending_work(world, false).is_none().then_some(()))
+        .await
+        .is_none()
+    {
+        return world
+            .checks
+            .violated(format!("not whole after everything was mended: {:?}", pending_work(world, false)));
+    }
+    partial::check_rule(world, dice).await;
     let mut why = String::new();
     let until = elapsed() + CONVERGE_TIMEOUT;
     let mut quiet_at = None;

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use quire_coordinator::raft::timing::{MAX_BEAT_MS, MIN_BEAT_MS};
 
+use crate::partial::PartialFault;
 use crate::{SimReport, measure_heartbeat, run, run_all, total_counts};
 
 /// Seeds and their minutes of faults. With the regression seeds they must cover [`REQUIRED_EVENTS`]; `make sim` prints the
 /// events of any other seed.
-const SEEDS: [(u64, u64); 2] = [(2, 10), (9, 10)];
+const SEEDS: [(u64, u64); 4] = [(2, 5), (5, 5), (6, 5), (14, 3)];
 
 /// Seeds that once failed, with their minutes of faults and what they found. A seed is kept even if a later
 /// change gives it another course.
@@ -65,6 +66,11 @@ const REQUIRED_EVENTS: &[&str] = &[
     "sweeps of former owners",
     "units swept right after a planned move",
     "ownership checked without a node",
+    "partial faults",
+    "paths changed",
+    "results pulled",
+    "resignations",
+    "damping checked",
 ];
 
 /// Runs seeds on two threads and asserts that none fails.
@@ -95,7 +101,7 @@ fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
         assert!((MIN_BEAT_MS + 1..=MAX_BEAT_MS).contains(&seen.slow_ms), "seed {seed}: {seen:?}");
         assert_eq!((seen.elections, seen.disruptions), (0, 0), "seed {seed}: {seen:?}");
         assert_eq!(seen.quick_ms, MIN_BEAT_MS, "seed {seed}: {seen:?}");
-        assert!((1..2_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
+        assert!((1..1_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
     }
 }
 
@@ -105,7 +111,11 @@ fn fixed_and_regression_seeds_keep_the_invariants_under_every_kind_of_fault() {
     let reports = run_and_check(regressions.chain(SEEDS));
     assert_eq!(reports.len(), SEEDS.len() + REGRESSION_SEEDS.len());
     let counts = total_counts(&reports);
-    let missing: Vec<&str> =
-        REQUIRED_EVENTS.iter().copied().filter(|fault| !counts.contains_key(fault)).collect();
+    let missing: Vec<&str> = REQUIRED_EVENTS
+        .iter()
+        .copied()
+        .chain(PartialFault::ALL.map(PartialFault::event))
+        .filter(|fault| !counts.contains_key(fault))
+        .collect();
     assert!(missing.is_empty(), "never happened: {missing:?} in {counts:?}");
 }

@@ -78,6 +78,7 @@ fn view(size: ScaleSize) -> PlanView {
         witness: false,
         can_collect: true,
         behind: false,
+        stalled: false,
     };
     let ways = |segment: &Segment| {
         let near = (1..=size.nodes).filter(|id| zone(*id) == segment.zone);

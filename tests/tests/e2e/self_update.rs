@@ -232,7 +232,15 @@ fn a_site_refuses_a_foreign_release_rolls_a_bad_one_back_and_updates_its_leader_
     change_the_leader_during_the_download(&mut site)?;
     for node in expected_order(&site)? {
         let id = site.await_request(node)?;
+        // An outage of the Web Admin is not the release's fault.
+        let has_outage = node == "witness";
+        if has_outage {
+            site.cluster.kill_admin()?;
+        }
         site.try_release(node, &id, None)?;
+        if has_outage {
+            site.cluster.start_admin()?;
+        }
         site.write_as_updater(node, "status.json", &json!({"id": id, "phase": "installed"}))?;
     }
     site.await_report("state", &json!("updated"))?;

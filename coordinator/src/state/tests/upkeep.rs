@@ -124,7 +124,8 @@ fn what_waits_for_the_web_admin_outlives_the_history() {
     let mut world = StateFixture::new();
     world.apply_ok(Kind::Enroll(Enroll::default()));
     for hour in 0..24 * 5 {
-        let at_ms = 1_000 * DAY + hour * DAY / 24;
+        let at_ms = (hour + 1) * DAY / 24;
+        world.apply_at(at_ms, Kind::Claim(Claim::default()));
         let read = Observation { at_ms, ..seen(hour + 1, "10.0.0.5", "CNB1", MAC_A, 70 + hour) };
         record_at(&mut world, at_ms, 1, &read);
     }

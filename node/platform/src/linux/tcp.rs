@@ -3,11 +3,16 @@
 use std::io;
 use std::net::SocketAddr;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Connects. A closed port is reported within about a second.
-pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    TcpStream::connect(address).await
+/// Connects. A closed port is reported within about a second. `max_segment` limits the TCP payload of packets in both directions.
+pub async fn connect(address: SocketAddr, max_segment: Option<u32>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(bytes) = max_segment {
+        // Some sandboxes lack the option, and most paths work without it.
+        drop(socket2::SockRef::from(&socket).set_tcp_mss(bytes));
+    }
+    socket.connect(address).await
 }
 
 /// Listens. `[::]` includes IPv4.

@@ -15,8 +15,8 @@ fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
-/// Connects. A closed port is reported within about a second.
-pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+/// Connects. A closed port is reported within about a second. Windows has no option for the segment size.
+pub async fn connect(address: SocketAddr, _max_segment: Option<u32>) -> io::Result<TcpStream> {
     let socket = socket_for(address)?;
     // The largest round-trip time means the system's own.
     let repeats = TCP_INITIAL_RTO_PARAMETERS { Rtt: u16::MAX, MaxSynRetransmissions: SYN_RETRANSMISSIONS };

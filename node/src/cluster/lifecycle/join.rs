@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_coordinator::raft::rotation;
+use quire_coordinator::raft::upgrade::VERSION_11;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt};
 use quire_proto::cluster::door_client::DoorClient;
@@ -116,6 +117,7 @@ impl JoinService {
                 version: request.version.clone(),
                 cluster_version: request.cluster_version,
                 witness: request.witness,
+                vote: if self.tables()?.0.cluster_version >= VERSION_11 { request.vote } else { 0 },
                 incarnation: request.incarnation.clone(),
                 upstream_csr_der: request.upstream_csr_der.clone(),
                 // Members know each other by their keys from this entry on; what the certificate says besides, the member

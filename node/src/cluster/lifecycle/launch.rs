@@ -33,10 +33,11 @@ use crate::cluster::raft::status::{self, RaftStatus};
 use crate::cluster::raft::timing::RaftTiming;
 use crate::cluster::raft::{LogStore, Raft, RaftPeer, RaftTuning, run_blocking};
 use crate::cluster::rpc::client::{Introduction, RpcClient};
+use crate::cluster::rpc::listener;
 use crate::cluster::rpc::liveness_client::{DownNodes, LivenessClient, StartupState};
 use crate::cluster::rpc::members::MemberTable;
 use crate::cluster::rpc::remote_render::PeerRenderQueue;
-use crate::cluster::rpc::server::{self, LeaderContact, RaftService};
+use crate::cluster::rpc::server::{LeaderContact, RaftService};
 use crate::cluster::storage::change_feed::ChangeFeed;
 use crate::cluster::storage::data_dir::DataDir;
 use crate::cluster::storage::db::NodeDb;
@@ -60,7 +61,7 @@ pub(crate) struct RunningNode {
     pub(crate) proposer: Proposer,
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) feed: ChangeFeed,
-    pub(crate) down_nodes: watch::Receiver<DownNodes>,
+    pub(crate) down_nodes: watch::Sender<DownNodes>,
     pub(crate) space: watch::Receiver<DiskSpace>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) startup: Arc<StartupState>,
@@ -198,6 +199,7 @@ fn clean_db_once(store: &NodeDb, gate: &IncomingSnapshot, first: bool) -> std::i
 
 /// State shared by the RPC server and the liveness client.
 struct RpcContext {
+    spool: Spool,
     feed: ChangeFeed,
     leader_contact: LeaderContact,
     status: watch::Receiver<RaftStatus>,
@@ -225,6 +227,7 @@ impl RpcContext {
             cluster_id: me.cluster_id.clone(),
             incarnation: me.incarnation.clone(),
             store: proposer.store.clone(),
+            spool: self.spool.clone(),
             member_table: MemberTable(proposer.store.clone()),
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
@@ -244,7 +247,7 @@ impl RpcContext {
         };
         let doorkeeper = JoinService::new(proposer.clone(), vault.keys().clone(), life);
         let (stop, stopped) = oneshot::channel();
-        let serving = server::serve(entrance, acceptor, members, doorkeeper, stopped);
+        let serving = listener::serve(entrance, acceptor, members, doorkeeper, stopped);
         (stop, spawn_critical(&self.feed, serving))
     }
 
@@ -294,6 +297,7 @@ pub(crate) async fn launch(
     proposer.admission = Some(start.admission.subscribe());
     let (tell, standing) = watch::channel(RaftStatus::default());
     let shared = RpcContext {
+        spool: spool.clone(),
         feed: feed.clone(),
         leader_contact: LeaderContact::default(),
         status: standing.clone(),
@@ -337,7 +341,7 @@ pub(crate) async fn launch(
         proposer,
         status: standing,
         feed,
-        down_nodes: gone.subscribe(),
+        down_nodes: gone,
         space,
         leader_contact: shared.leader_contact,
         startup: shared.startup,

@@ -16,7 +16,7 @@ use crate::cluster::storage::data_dir::{
     CA_CERTIFICATE, CLUSTER_KEY, DataDir, NODE_CERTIFICATE, NODE_KEY, NodeMetadata, UPSTREAM_KEY,
     decode_hex16,
 };
-use crate::cluster::{LocalNode, OpenError};
+use crate::cluster::{LocalNode, OpenError, VoteOption};
 use crate::tls::{TlsIdentity, TlsKeyPair, TrustStore};
 
 /// The metadata, keys and certificates that a node needs to run.
@@ -34,6 +34,7 @@ pub(crate) struct NewNodeIdentity {
     pub(crate) name: String,
     pub(crate) zone: String,
     pub(crate) witness: bool,
+    pub(crate) vote: VoteOption,
     pub(crate) node_key: TlsKeyPair,
     pub(crate) upstream_key: TlsKeyPair,
     pub(crate) incarnation: Bytes,
@@ -41,12 +42,17 @@ pub(crate) struct NewNodeIdentity {
 
 impl NewNodeIdentity {
     /// Draws keys and incarnation.
-    pub(crate) fn new((name, zone): (String, String), witness: bool) -> Result<Self, OpenError> {
+    pub(crate) fn new(
+        (name, zone): (String, String),
+        witness: bool,
+        vote: Option<VoteOption>,
+    ) -> Result<Self, OpenError> {
         let key = || TlsKeyPair::generate().map_err(OpenError::during("generate a key"));
         Ok(NewNodeIdentity {
             name,
             zone,
             witness,
+            vote: vote.unwrap_or_default(),
             node_key: key()?,
             upstream_key: key()?,
             incarnation: random_id()?,
@@ -69,6 +75,7 @@ impl NewNodeIdentity {
             advertise: place.advertise.clone(),
             detected: place.detected,
             witness: self.witness,
+            vote: self.vote,
             cluster_id: HEXLOWER.encode(cluster.0),
             cluster_name: cluster.1.to_owned(),
             incarnation: HEXLOWER.encode(&self.incarnation),
@@ -98,6 +105,7 @@ impl NodeIdentity {
             address: self.metadata.advertise.clone(),
             listen,
             witness: self.metadata.witness,
+            vote: self.metadata.vote,
             cluster_id: bytes(&self.metadata.cluster_id)?,
             cluster_name: self.metadata.cluster_name.clone(),
             incarnation: bytes(&self.metadata.incarnation)?,

@@ -165,6 +165,8 @@ fn reason_to_refuse(
 /// This node's member row, or a new one if the log ends before the node's join.
 fn own_member_row(store: &NodeDb, me: &LocalNode) -> io::Result<Member> {
     let row = rows::member(&store.view()?, me.id).map_err(io::Error::other)?;
+    // The only node must work.
+    let row = row.map(|row| Member { draining: false, ..row });
     Ok(row.unwrap_or_else(|| Member {
         id: me.id.0,
         name: me.name.clone(),

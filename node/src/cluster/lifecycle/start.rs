@@ -91,7 +91,7 @@ pub(crate) async fn init(
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
     let place = NodeAddresses::bind(start.listen, start.advertise).await?;
-    let newborn = NewNodeIdentity::new(labels, start.witness)?;
+    let newborn = NewNodeIdentity::new(labels, start.witness, start.vote)?;
     let cluster_id = random_id()?;
     let authority = ClusterCa::generate(&format!("quire {cluster_name}"))
         .map_err(OpenError::during("make the cluster's CA"))?;
@@ -119,6 +119,7 @@ pub(crate) async fn init(
             version: VERSION.to_owned(),
             cluster_version: tuning.cluster_version,
             witness: newborn.witness,
+            vote: newborn.vote.stored(),
             incarnation: newborn.incarnation.clone(),
             upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
             certificate_der: certificate.clone().into(),
@@ -159,7 +160,7 @@ pub(crate) async fn join(
             bound => break bound?,
         }
     };
-    let newborn = NewNodeIdentity::new(labels, start.witness)?;
+    let newborn = NewNodeIdentity::new(labels, start.witness, start.vote)?;
     let asked = JoinRequest {
         token_id: token.id.clone(),
         token_secret: Bytes::copy_from_slice(&token.secret),
@@ -169,6 +170,7 @@ pub(crate) async fn join(
         address: place.advertise.clone(),
         version: VERSION.to_owned(),
         witness: newborn.witness,
+        vote: newborn.vote.stored(),
         incarnation: newborn.incarnation.clone(),
         upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
         wire_version: quire_proto::WIRE_VERSION,
@@ -191,7 +193,16 @@ pub(crate) async fn join(
         store_join_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
     }
     parts.save(&directory)?;
-    launch(parts, directory, place, store, &tuning, AdmissionState::Open).await
+    let running = launch(parts, directory, place, store, &tuning, AdmissionState::Open).await?;
+    if !running.me.vote.is_auto() {
+        // A cluster at an earlier version has not stored it.
+        running.spawn(update_member_row(
+            running.proposer.clone(),
+            running.me.clone(),
+            tuning.cluster_version,
+        ));
+    }
+    Ok(running)
 }
 
 fn store_join_host(store: &NodeDb, host: &RaftNode) -> Result<(), NodeDbError> {
@@ -219,6 +230,7 @@ pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<Runn
     check_name("--name", &card.name).map_err(OpenError::Address)?;
     check_name("--zone", &card.zone).map_err(OpenError::Address)?;
     card.witness |= start.witness;
+    card.vote = start.vote.unwrap_or(card.vote);
     card.listen = place.listen.to_string();
     card.advertise.clone_from(&place.advertise);
     let store = open_database(&directory.db(), card, false).await?;
@@ -291,10 +303,15 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
     const RETRY_INTERVAL: Duration = Duration::from_secs(2);
     loop {
         let view = proposer.store.view().ok();
+        let stores_votes = view
+            .as_ref()
+            .and_then(|view| rows::meta(view).ok())
+            .is_some_and(|meta| meta.cluster_version >= upgrade::VERSION_11);
         if let Some(row) = view.and_then(|view| rows::member(&view, me.id).ok().flatten()) {
             let known = (&row.name, &row.zone, &row.address, row.version.as_str(), row.witness);
             let same = known == (&me.name, &me.zone, &me.address, VERSION, me.witness);
-            if same && row.cluster_version == cluster_version {
+            let same = same && row.cluster_version == cluster_version;
+            if same && row.vote == me.vote.stored() {
                 return;
             }
             let update = command::Kind::UpdateMember(UpdateMember {
@@ -305,9 +322,12 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
                 version: Some(VERSION.to_owned()),
                 cluster_version: Some(cluster_version),
                 witness: Some(me.witness),
+                vote: stores_votes.then(|| me.vote.stored()),
                 ..UpdateMember::default()
             });
-            if let Err(reason) = proposer.propose(update, Duration::from_secs(10)).await {
+            if (!same || stores_votes)
+                && let Err(reason) = proposer.propose(update, Duration::from_secs(10)).await
+            {
                 tracing::info!(%reason, "tell the cluster about this start");
             }
         }

@@ -10,38 +10,53 @@ use std::sync::Arc;
 
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
-use openraft::type_config::alias::SnapshotOf;
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::TypeConfigExt as _;
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{Raft, RaftTypeConfig};
 use tokio::sync::RwLock;
 
-use super::snapshot::SnapshotPayload;
-use super::{Raft, TypeConfig, Vote};
+use super::LeaderId;
+
+/// The type configurations of the node and of the simulation.
+pub trait GuardedTypes: RaftTypeConfig<LeaderId = LeaderId, Vote = openraft::Vote<LeaderId>> {}
+
+impl<C: RaftTypeConfig<LeaderId = LeaderId, Vote = openraft::Vote<LeaderId>>> GuardedTypes for C {}
 
 /// Removes a commit that the request's leader cannot have made. A later request carries the right one.
-pub(crate) fn drop_later_commit(rpc: &mut AppendEntriesRequest<TypeConfig>) {
+pub fn drop_later_commit<C: GuardedTypes>(rpc: &mut AppendEntriesRequest<C>) {
     rpc.leader_commit.take_if(|commit| commit.leader_id > rpc.vote.leader_id);
 }
 
 /// The only way in which a leader's entries and snapshots reach Raft.
-#[derive(Clone, Default)]
-pub(crate) struct ReplicationGuard(Arc<RwLock<()>>);
+#[derive(Clone, Debug, Default)]
+pub struct ReplicationGuard(Arc<RwLock<()>>);
 
 impl ReplicationGuard {
-    pub(crate) async fn append(
+    /// Passes entries or a heartbeat on.
+    ///
+    /// # Errors
+    /// When Raft has stopped.
+    pub async fn append<C: GuardedTypes, SM: RaftStateMachine<C>>(
         &self,
-        raft: &Raft,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+        raft: &Raft<C, SM>,
+        mut rpc: AppendEntriesRequest<C>,
+    ) -> Result<AppendEntriesResponse<C>, RaftError<C>> {
         drop_later_commit(&mut rpc);
         let _no_snapshot = self.0.read().await;
         raft.append_entries(rpc).await
     }
 
-    pub(crate) async fn install(
+    /// Passes a snapshot on.
+    ///
+    /// # Errors
+    /// When Raft has stopped.
+    pub async fn install<C: GuardedTypes, SM: RaftStateMachine<C>>(
         &self,
-        raft: &Raft,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotPayload>,
-    ) -> Result<SnapshotResponse<TypeConfig>, RaftError<TypeConfig>> {
+        raft: &Raft<C, SM>,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, SM::SnapshotData>,
+    ) -> Result<SnapshotResponse<C>, RaftError<C>> {
         let (exclusive, raft) = (Arc::clone(&self.0).write_owned().await, raft.clone());
         // Raft answers this heartbeat after all earlier commands, also those of cancelled requests. As a follower it then queues
         // none that waits, and if its vote changes it refuses the snapshot.
@@ -53,7 +68,7 @@ impl ReplicationGuard {
         })
         .await?;
         // A task keeps the lock if the leader cancels the call.
-        let installing = tokio::spawn(async move {
+        let installing = C::spawn(async move {
             let _exclusive = exclusive;
             raft.install_full_snapshot(vote, snapshot).await
         });

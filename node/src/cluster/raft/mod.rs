@@ -126,7 +126,7 @@ impl Default for RaftTuning {
             keep_entries: 50_000,
             cluster_version: quire_proto::CLUSTER_VERSION,
             certificate_life: super::pki::renewal::CERTIFICATE_LIFETIME,
-            max_unauthenticated: super::rpc::server::MAX_UNAUTHENTICATED_CONNECTIONS,
+            max_unauthenticated: super::rpc::listener::MAX_UNAUTHENTICATED_CONNECTIONS,
         }
     }
 }

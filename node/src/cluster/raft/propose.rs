@@ -4,8 +4,8 @@
 //! repeat: a join is recognised by its incarnation, and a command whose result an operator sees carries an
 //! id, under which a repeat gets the same outcome.
 //!
-//! The leader stamps each command that it accepts with its own time (`led_at_ms`), which bounds the times of
-//! all other nodes.
+//! The leader stamps each command that it accepts with its time (`led_at_ms`), which bounds the times of
+//! all other nodes. If the other clocks show that its own is wrong, it stamps theirs.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use quire_coordinator::store::tables::{Table, TableReadExt};
 use quire_proto::cluster::propose_reply;
+use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Command, Member, Observation, Outcome, command, outcome};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -74,8 +75,8 @@ impl fmt::Debug for Proposer {
     }
 }
 
-fn encode(kind: command::Kind, job: &str) -> Result<Bytes, ProposeError> {
-    let command = Command { at_ms: clock::now().0, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
+pub(crate) fn encode(kind: command::Kind, job: &str, at: Millis) -> Result<Bytes, ProposeError> {
+    let command = Command { at_ms: at.0, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
     let command = Bytes::from(command.encode_to_vec());
     match command.len() {
         length if length > MAX_PROPOSAL_BYTES => Err(ProposeError::TooLong(length)),
@@ -108,8 +109,8 @@ fn drop_oversized(observation: Bytes, octets: usize) -> Option<Outcome> {
 
 /// Appends the leader's time to an encoded command. In protobuf the last occurrence of a field wins, so this
 /// overrides the stamp of any node that wrongly believed itself the leader.
-pub(crate) fn stamp_leader_time(command: &Bytes) -> Bytes {
-    let stamp = Command { led_at_ms: clock::now().0, ..Command::default() };
+pub(crate) fn stamp_leader_time(command: &Bytes, at: Millis) -> Bytes {
+    let stamp = Command { led_at_ms: at.0, ..Command::default() };
     let mut stamped = Vec::with_capacity(command.len() + 16);
     stamped.extend_from_slice(command);
     stamped.extend(stamp.encode_to_vec());
@@ -160,7 +161,7 @@ impl Proposer {
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
         let (id, alone) = (dedup_id(&kind), single_observation(&kind));
-        let command = match encode(kind, &id) {
+        let command = match encode(kind, &id, clock::now()) {
             Err(ProposeError::TooLong(bytes)) => {
                 let given_up = alone.and_then(|observation| drop_oversized(observation, bytes));
                 return given_up.ok_or(ProposeError::TooLong(bytes));
@@ -191,8 +192,20 @@ impl Proposer {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        let command = encode(kind, job)?;
-        match tokio::time::timeout(timeout, self.try_local(&command)).await {
+        self.propose_encoded(&encode(kind, job, self.cluster_time())?, timeout).await
+    }
+
+    fn cluster_time(&self) -> Millis {
+        self.net.timing().cluster_time(NodeId(self.me))
+    }
+
+    /// Like [`Proposer::propose_as_leader`], for an encoded command.
+    pub(crate) async fn propose_encoded(
+        &self,
+        command: &Bytes,
+        timeout: Duration,
+    ) -> Result<Outcome, ProposeError> {
+        match tokio::time::timeout(timeout, self.try_local(command)).await {
             Ok(Ok(ProposeAttempt::Done(outcome))) => rejection_to_error(outcome),
             Ok(Ok(ProposeAttempt::NotLeader(_))) => Err(ProposeError::NoQuorum),
             Ok(Ok(ProposeAttempt::Unknown)) | Err(_) => Err(ProposeError::Timeout),
@@ -236,7 +249,7 @@ impl Proposer {
 
     /// A process that is not admitted may be a clone. The cluster would take its observations for the
     /// original's, and then drop the original's own as duplicates.
-    fn is_admitted(&self) -> bool {
+    pub(crate) fn is_admitted(&self) -> bool {
         self.admission.as_ref().is_none_or(|admission| *admission.borrow() == AdmissionState::Open)
     }
 
@@ -254,7 +267,7 @@ impl Proposer {
     }
 
     async fn try_local(&self, command: &Bytes) -> Result<ProposeAttempt, ProposeError> {
-        match self.raft.client_write(Proposal(stamp_leader_time(command))).await {
+        match self.raft.client_write(Proposal(stamp_leader_time(command, self.cluster_time()))).await {
             Ok(written) => Ok(ProposeAttempt::Done(written.data.0)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 Ok(ProposeAttempt::NotLeader(to.leader_id.filter(|leader| *leader != self.me)))
@@ -349,7 +362,7 @@ mod tests {
         cluster.propose(command::Kind::CreateApiToken(token), Duration::from_secs(20)).await.unwrap();
         let revoke = command::Kind::RevokeToken(RevokeToken { id: "t".into(), by: "test".into() });
         let id = dedup_id(&revoke);
-        let command = encode(revoke, &id).unwrap();
+        let command = encode(revoke, &id, clock::now()).unwrap();
         for _ in 0..2 {
             let Ok(ProposeAttempt::Done(outcome)) = cluster.proposer().try_local(&command).await else {
                 panic!("not done")

@@ -60,7 +60,7 @@ pub struct RaftStatus {
     /// finished.
     pub joint_target: Option<BTreeSet<NodeId>>,
     /// Nodes whose process is known to be down: their address refuses connections, or they announced their
-    /// shutdown.
+    /// shutdown. For a moment, also a leader that answers nothing.
     pub down_nodes: BTreeSet<NodeId>,
     /// Why this node cannot go on, if so: mostly because its Raft has stopped for good.
     pub failed: Option<String>,

@@ -86,6 +86,21 @@ impl RaftTiming {
         }
     }
 
+    /// Records a peer's wall-clock time from the reply to a probe, so that a new leader knows it at once.
+    pub(crate) fn record_peer_clock(&self, peer: NodeId, asked: Instant, at_ms: u64) {
+        self.clocks().handle_member(peer, at_ms, asked.elapsed(), self.now());
+    }
+
+    /// The time with which this node, `me`, stamps commands as the leader.
+    pub(crate) fn cluster_time(&self, me: NodeId) -> Millis {
+        self.clocks().cluster_time(me, clock::now(), self.now())
+    }
+
+    /// Adapts the heartbeat interval to these future voters, and returns whether it fits them.
+    pub(crate) fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {
+        self.measures().prepare_for_voters(added, self.heartbeat.beat_ms(), self.now())
+    }
+
     /// Records the Web Admin's wall-clock time.
     pub(crate) fn record_web_admin_clock(&self, at_ms: u64) {
         self.clocks().handle_web_admin(at_ms, self.now());

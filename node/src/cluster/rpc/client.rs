@@ -5,6 +5,8 @@
 //!
 //! Invariant: nothing is sent to a peer whose certificate does not carry the expected node id.
 
+mod connect;
+mod health;
 mod probe;
 mod release;
 
@@ -16,7 +18,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper_util::rt::TokioIo;
+use quire_coordinator::health::NodeHealth;
+
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -30,8 +33,8 @@ use quire_proto::cluster as proto;
 use quire_proto::cluster::raft_client::RaftClient;
 use quire_proto::id::NodeId;
 use quire_proto::store::Member;
-use tokio::net::TcpStream;
-use tonic::transport::{Channel, Endpoint};
+
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use zeroize::Zeroizing;
 
@@ -46,16 +49,17 @@ use crate::cluster::raft::timing::RaftTiming;
 use crate::cluster::raft::wire;
 use crate::cluster::raft::{Raft, RaftPeer, TypeConfig, Vote, end_of_log, run_blocking};
 use crate::cluster::storage::db::NodeDb;
-use crate::net;
-use crate::tls::{Connector, TlsError};
 
+use crate::tls::Connector;
+
+use connect::CONNECT_TIMEOUT;
+pub(crate) use connect::{channel_over, dial, endpoint, is_handshake_interrupted};
+pub(super) use health::padding;
 pub(crate) use probe::{MemberProbe, MemberProbeResult, is_removed_error};
 
 /// Size limit of a gRPC message. One carries 1 MiB of entries, or a single larger entry of up to
 /// `MAX_PROPOSAL_BYTES`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// A dead host must not hold up a connection attempt for longer than an election takes.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Base timeout for a batch of entries, which waits for the peer's disk as well as its CPU.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that the append timeout allows for. A batch that times out is resent whole, so with too
@@ -75,6 +79,10 @@ pub(crate) enum TrafficClass {
     Snapshot,
     Proposals,
     Render,
+    /// Probes of the direct path.
+    DirectProbe,
+    /// Probes through this relay.
+    RelayProbe(u64),
 }
 
 /// What a process reports about itself when it opens a liveness stream.
@@ -90,7 +98,7 @@ pub(crate) struct Introduction {
     pub(crate) incarnation: Bytes,
 }
 
-/// Connections to peers, at most five each besides the liveness stream. Clones share them.
+/// Connections to peers, one for each class besides the liveness stream. Clones share them.
 #[derive(Clone)]
 pub(crate) struct RpcClient(Arc<Inner>);
 
@@ -104,6 +112,7 @@ struct Inner {
     timing: RaftTiming,
     channels: Mutex<HashMap<(u64, TrafficClass), Channel>>,
     moved: AddressOverrides,
+    health: Mutex<NodeHealth>,
 }
 
 /// The name that a node's certificate carries for TLS.
@@ -114,40 +123,6 @@ pub(crate) fn server_name(node: u64) -> String {
 /// What a node's certificate says about its holder.
 pub(crate) fn node_uri(cluster_id: &[u8], node: u64) -> String {
     format!("quire://{}/node/{node}", data_encoding::HEXLOWER.encode(cluster_id))
-}
-
-/// Connects over TCP and TLS; `name` is what the certificate must carry.
-pub(crate) async fn dial(
-    address: &str,
-    connector: &Connector,
-    name: &str,
-) -> io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
-    let tcp = net::connect(address, CONNECT_TIMEOUT).await?;
-    tcp.set_nodelay(true)?;
-    let tls = tokio::time::timeout(CONNECT_TIMEOUT, connector.connect(name, tcp)).await;
-    if !matches!(tls, Ok(Ok(_))) {
-        net::dns::report_failure(net::host_of(address));
-    }
-    let tls =
-        tls.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, TlsError::Handshake(late.into())))?;
-    tls.map(TokioIo::new).map_err(io::Error::other)
-}
-
-/// Whether the peer accepted the connection and it ended during the TLS handshake, because one side is too
-/// busy or the peer's connection limit evicted it.
-pub(crate) fn is_handshake_interrupted(error: &io::Error) -> bool {
-    let shaking = error.get_ref().and_then(|why| why.downcast_ref::<TlsError>());
-    matches!(shaking, Some(TlsError::Handshake(why)) if why.kind() != io::ErrorKind::InvalidData)
-}
-
-/// How every connection between nodes behaves.
-pub(crate) fn endpoint() -> Endpoint {
-    Endpoint::from_static("http://quire")
-        .http2_keep_alive_interval(Duration::from_secs(2))
-        .keep_alive_timeout(Duration::from_secs(4))
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(Some(4 << 20))
-        .initial_connection_window_size(Some(8 << 20))
 }
 
 impl RpcClient {
@@ -171,8 +146,13 @@ impl RpcClient {
             timing,
             channels,
             moved,
+            health: Mutex::default(),
         };
         RpcClient(Arc::new(inner))
+    }
+
+    pub(crate) fn timing(&self) -> &RaftTiming {
+        &self.0.timing
     }
 
     /// The member as our tables know it.
@@ -181,7 +161,7 @@ impl RpcClient {
     }
 
     /// The member, at the address that it said last.
-    fn member(&self, node: u64) -> Option<Member> {
+    pub(super) fn member(&self, node: u64) -> Option<Member> {
         self.member_row(node).map(|row| self.0.moved.resolve(row))
     }
 
@@ -204,16 +184,8 @@ impl RpcClient {
             let (weak, known) = (Arc::downgrade(&self.0), known.to_owned());
             endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
                 // The future must not hold the client: after a cancelled request, the channel keeps it without polling it.
-                let target = weak.upgrade().map(RpcClient).map(|net| {
-                    // Asked anew for every connection: a member may have moved.
-                    let address = net.member(node).map_or_else(|| known.clone(), |member| member.address);
-                    (address, net.0.connector.clone())
-                });
-                async move {
-                    let (address, connector) =
-                        target.ok_or_else(|| io::Error::other("this node is stopping"))?;
-                    dial(&address, &connector, &server_name(node)).await
-                }
+                let connecting = weak.upgrade().map(RpcClient).map(|net| net.connect(node, lane, &known));
+                async move { connecting.ok_or_else(|| io::Error::other("this node is stopping"))?.await }
             }))
         });
         opened.clone()
@@ -299,7 +271,7 @@ impl RpcClient {
         known: Option<RaftPeer>,
     ) -> io::Result<Streaming<proto::AttendReply>> {
         let peer = self.peer(target, known).ok_or_else(|| io::Error::other("a node not known here"))?;
-        let stream = dial(&peer.address, &self.0.connector, &server_name(target)).await?;
+        let stream = self.connect(target, TrafficClass::Heartbeat, &peer.address).await?;
         let channel = channel_over(stream).await?;
         let introduction = &self.0.introduction;
         let (term, last) = end_of_log(&self.0.store)?;
@@ -320,18 +292,6 @@ impl RpcClient {
         let opened = opened.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
         Ok(opened.map_err(io::Error::other)?.into_inner())
     }
-}
-
-/// A channel over one established connection. It never reconnects.
-pub(crate) async fn channel_over(
-    stream: TokioIo<tokio_rustls::client::TlsStream<TcpStream>>,
-) -> io::Result<Channel> {
-    let mut once = Some(stream);
-    let connect = tower::service_fn(move |_| {
-        let stream = once.take().ok_or_else(|| io::Error::other("the connection was lost"));
-        std::future::ready(stream)
-    });
-    endpoint().connect_with_connector(connect).await.map_err(io::Error::other)
 }
 
 impl RaftNetworkFactory<TypeConfig> for RpcClient {
@@ -380,6 +340,14 @@ impl PeerClient {
                 RPCError::Unreachable(Unreachable::from_string(reason))
             }
             _ => RPCError::Network(NetworkError::from_string(reason)),
+        }
+    }
+
+    /// openraft cannot step down. A leader that sends nothing is replaced like one that died.
+    fn ensure_not_resigned(&self) -> RpcResult<()> {
+        match self.net.health().has_resigned(clock::monotonic_millis()) {
+            true => Err(RPCError::Unreachable(Unreachable::from_string("this node has resigned"))),
+            false => Ok(()),
         }
     }
 
@@ -471,6 +439,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+        self.ensure_not_resigned()?;
         drop_later_commit(&mut rpc);
         let heartbeat = rpc.entries.is_empty();
         let request = proto::AppendRequest {
@@ -514,6 +483,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.ensure_not_resigned()?;
         let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
         let call = self.measured(async move { client.vote(ballot).await }, |_| None);
         vote_response(&self.with_timeout(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call).await?)
@@ -524,6 +494,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        self.ensure_not_resigned()?;
         let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
         let call = self.measured(async move { client.pre_vote(ballot).await }, |_| None);
         vote_response(&self.with_timeout(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call).await?)

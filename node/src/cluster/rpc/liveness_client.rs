@@ -5,10 +5,10 @@
 //!
 //! If a stream breaks and the peer's address then refuses connections, the peer's process is down: the kernel
 //! of a live host says so at once. When the leader is down, its followers drop its lease and start an
-//! election at once, with pre-vote and one after the other. A dead host sends nothing, so in that case Raft's
-//! timers decide.
+//! election at once, with pre-vote and one after the other. A dead host sends nothing, so in that case a probe
+//! of `health`, or else Raft's timers, decide.
 //!
-//! Invariant: silence is never taken as proof that a process is down. A follower does not ask for votes if
+//! Invariant: admission never takes silence as proof that a process is down. A follower does not ask for votes if
 //! the leader has sent a message since the follower's last turn.
 
 use std::collections::{BTreeMap, BTreeSet};

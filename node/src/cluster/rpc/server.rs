@@ -1,8 +1,4 @@
-//! gRPC server for connections between nodes.
-//!
-//! A connection with a client certificate reaches [`RaftService`]. One without reaches only the join service
-//! (`Door`), with one small request at a time. At most [`MAX_UNAUTHENTICATED_CONNECTIONS`] of those are open,
-//! and a new one evicts the oldest.
+//! gRPC service for authenticated members.
 //!
 //! Invariant: the sender of every request is checked before Raft sees it. The request must be for this
 //! cluster, this node and this incarnation, and come from the node that the certificate names, which must
@@ -12,33 +8,29 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::serve::Listener as _;
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::future::try_join;
+use futures::StreamExt as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
 use quire_proto::cluster as proto;
-use quire_proto::cluster::raft_server::{Raft as Service, RaftServer};
-use quire_proto::cluster::{door_server::DoorServer, propose_reply, snapshot_part::Part};
+use quire_proto::cluster::raft_server::Raft as Service;
+use quire_proto::cluster::{propose_reply, snapshot_part::Part};
 use quire_proto::id::NodeId;
 use quire_proto::store::Member;
-use quire_web::{ConnLimit, LimitedListener, LimitedStream};
 use rustls_pki_types::CertificateDer;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio_rustls::server::TlsStream;
+use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::client::{MAX_MESSAGE_BYTES, RpcClient, node_uri};
+use super::client::{RpcClient, node_uri};
 use super::members::{MemberTable, unavailable};
 use super::remote_render::PeerRenderHandle;
+use super::{health_server, relay};
 use crate::clock;
 use crate::cluster::admission::AdmissionState;
 use crate::cluster::admission::incarnations::IncarnationTable;
-use crate::cluster::lifecycle::join::JoinService;
 use crate::cluster::pki::cluster_key::ClusterKeys;
 use crate::cluster::raft::guard::ReplicationGuard;
 use crate::cluster::raft::propose::stamp_leader_time;
@@ -50,21 +42,9 @@ use crate::cluster::raft::{transfer_leader, wire};
 use crate::cluster::storage::db::NodeDb;
 use crate::cluster::storage::disk_space::SnapshotSpaceCheck;
 use crate::cluster::storage::releases::ReleaseCache;
-use crate::tls::{self, Acceptor, TrustStore};
+use crate::cluster::storage::spool::Spool;
+use crate::tls::{self, TrustStore};
 
-/// Connections that have not presented a certificate, or not yet. For a hostile one, TLS, one request and
-/// [`JOIN_WINDOW_BYTES`] take 150 KiB, so 38 MiB in total. At the limit, a new connection evicts the oldest.
-pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
-/// Authenticated connections. A member has at most seven, so 1,000 members fit.
-const MAX_MEMBER_CONNECTIONS: usize = 8192;
-/// HTTP/2 window of an unauthenticated connection: what the client may send before it is read.
-const JOIN_WINDOW_BYTES: u32 = 64 << 10;
-/// Concurrent requests on one connection. A member has one each for log, heartbeats, proposals and rendering.
-const MAX_CONCURRENT_STREAMS: u32 = 256;
-/// Size limit of a join request, which holds two certificate requests and some names.
-const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
-/// Timeout for a TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A snapshot stream that is idle for this long is dropped, so that another can start.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -99,6 +79,7 @@ pub(crate) struct RaftService {
     pub(crate) cluster_id: Bytes,
     pub(crate) incarnation: Bytes,
     pub(crate) store: NodeDb,
+    pub(crate) spool: Spool,
     pub(crate) member_table: MemberTable,
     pub(crate) raft: Raft,
     /// Told where members are.
@@ -276,6 +257,52 @@ impl RaftService {
 impl Service for RaftService {
     type AttendStream = ReceiverStream<Result<proto::AttendReply, Status>>;
 
+    type RelayStream = futures::stream::BoxStream<'static, Result<proto::RelayChunk, Status>>;
+
+    async fn probe(
+        &self,
+        request: Request<proto::ProbeRequest>,
+    ) -> Result<Response<proto::ProbeReply>, Status> {
+        self.authorize(&request, request.get_ref().envelope.as_ref())?;
+        // A report moves work, so it needs the member's own key.
+        let is_known = self.authorize_by_key(&request, request.get_ref().envelope.as_ref()).is_ok();
+        let mut request = request.into_inner();
+        request.report.take_if(|_| !is_known);
+        Ok(Response::new(self.answer_probe(request)))
+    }
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<proto::RelayChunk>>,
+    ) -> Result<Response<Self::RelayStream>, Status> {
+        let (metadata, extensions, mut chunks) = request.into_parts();
+        let first = chunks.message().await?.ok_or_else(|| missing_field("a target"))?;
+        self.authorize_by_key(&Request::from_parts(metadata, extensions, ()), first.envelope.as_ref())?;
+        let target = self.net.member(first.target).ok_or_else(|| unavailable("the target is no member"))?;
+        Ok(Response::new(
+            relay::forward(&target.address, chunks, self.leaving.clone()).await?.map(Ok).boxed(),
+        ))
+    }
+
+    async fn pull_results(
+        &self,
+        request: Request<proto::PullResultsRequest>,
+    ) -> Result<Response<proto::PullResultsReply>, Status> {
+        self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+        self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
+        self.next_results(request.get_ref().recorded_through).map(Response::new)
+    }
+
+    async fn test_network(
+        &self,
+        request: Request<proto::TestNetworkRequest>,
+    ) -> Result<Response<proto::TestNetworkReply>, Status> {
+        self.authorize(&request, request.get_ref().envelope.as_ref())?;
+        health_server::test_network(&self.net, &self.store, &self.keys, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn attend(
         &self,
         request: Request<proto::AttendRequest>,
@@ -440,20 +467,24 @@ impl Service for RaftService {
     ) -> Result<Response<proto::ProposeReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
-        let result =
-            match self.raft.client_write(Proposal(stamp_leader_time(&request.into_inner().command))).await {
-                Ok(written) => {
-                    let outcome = prost::Message::encode_to_vec(&written.data.0);
-                    propose_reply::Result::Outcome(outcome.into())
-                }
-                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                    propose_reply::Result::Leader(
-                        to.leader_id.filter(|leader| *leader != self.me).unwrap_or(0),
-                    )
-                }
-                Err(RaftError::APIError(unknown)) => return Err(Status::aborted(unknown.to_string())),
-                Err(RaftError::Fatal(fatal)) => return Err(unavailable(fatal)),
-            };
+        let result = match self
+            .raft
+            .client_write(Proposal(stamp_leader_time(
+                &request.into_inner().command,
+                self.timing.cluster_time(NodeId(self.me)),
+            )))
+            .await
+        {
+            Ok(written) => {
+                let outcome = prost::Message::encode_to_vec(&written.data.0);
+                propose_reply::Result::Outcome(outcome.into())
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+                propose_reply::Result::Leader(to.leader_id.filter(|leader| *leader != self.me).unwrap_or(0))
+            }
+            Err(RaftError::APIError(unknown)) => return Err(Status::aborted(unknown.to_string())),
+            Err(RaftError::Fatal(fatal)) => return Err(unavailable(fatal)),
+        };
         Ok(Response::new(proto::ProposeReply { result: Some(result) }))
     }
 }
@@ -470,87 +501,5 @@ fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> proto::VoteRe
         vote: Some(wire::vote(&reply.vote)),
         granted: reply.vote_granted,
         last: reply.last_log_id.as_ref().map(wire::log_id),
-    }
-}
-
-/// Serves until `stop` fires: the Raft service to clients with a certificate, the join service to those
-/// without. So an unauthenticated client has one request at a time and cannot fill this node's memory with
-/// large messages.
-pub(crate) async fn serve(
-    entrance: LimitedListener,
-    acceptor: Acceptor,
-    members: RaftService,
-    doorkeeper: JoinService,
-    stop: oneshot::Receiver<()>,
-) {
-    let ((known, members_in), (strange, strangers_in)) = (mpsc::channel(64), mpsc::channel(64));
-    let member_limit = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
-    let _connections = EvictOnDrop([entrance.limit(), member_limit.clone()]);
-    let stopped = stop.map(drop).shared();
-    let server = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(Duration::from_secs(2)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(4)));
-    let members = RaftServer::new(members)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let raft = server
-        .clone()
-        .initial_stream_window_size(Some(4 << 20))
-        .initial_connection_window_size(Some(8 << 20))
-        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
-        .add_service(members)
-        .serve_with_incoming_shutdown(ReceiverStream::new(members_in), stopped.clone());
-    let door = server
-        .initial_connection_window_size(JOIN_WINDOW_BYTES)
-        .max_concurrent_streams(Some(1))
-        .add_service(DoorServer::new(doorkeeper).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
-        .serve_with_incoming_shutdown(ReceiverStream::new(strangers_in), stopped);
-    let served = tokio::select! {
-        served = try_join(raft, door) => served,
-        // No task of its own: however this ends, the port is free then.
-        () = accept(entrance, acceptor, member_limit, (known, strange)) => return,
-    };
-    if let Err(reason) = served {
-        tracing::error!(%reason, "serve other nodes");
-    }
-}
-
-/// Aborts the remaining connections when the server ends. Each has its own task, which holds the database open for as long as
-/// a peer stalls in the HTTP/2 handshake.
-struct EvictOnDrop([ConnLimit; 2]);
-
-impl Drop for EvictOnDrop {
-    fn drop(&mut self) {
-        self.0.iter().for_each(ConnLimit::evict_all);
-    }
-}
-
-type ConnectionSender = mpsc::Sender<std::io::Result<TlsStream<LimitedStream>>>;
-
-/// Accepts connections, performs the TLS handshake, and routes each by whether it presented a certificate.
-async fn accept(
-    mut entrance: LimitedListener,
-    acceptor: Acceptor,
-    places: ConnLimit,
-    (members, strangers): (ConnectionSender, ConnectionSender),
-) {
-    loop {
-        let (guest, peer) = entrance.accept().await;
-        let (acceptor, places) = (acceptor.clone(), places.clone());
-        let (members, strangers) = (members.clone(), strangers.clone());
-        tokio::spawn(async move {
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
-                Ok(Ok(mut stream)) => {
-                    let known = stream.get_ref().1.peer_certificates().is_some();
-                    if known {
-                        stream.get_mut().0.move_to(&places);
-                    }
-                    let ready = if known { members } else { strangers };
-                    let _ = ready.send(Ok(stream)).await;
-                }
-                Ok(Err(reason)) => tracing::info!(%peer, %reason, "refused a connection"),
-                Err(_) => tracing::info!(%peer, "a handshake took too long"),
-            }
-        });
     }
 }

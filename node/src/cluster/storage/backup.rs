@@ -235,7 +235,7 @@ pub(crate) async fn restore(
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
     let place = NodeAddresses::bind(start.listen, start.advertise).await?;
-    let newborn = NewNodeIdentity::new(labels, start.witness)?;
+    let newborn = NewNodeIdentity::new(labels, start.witness, start.vote)?;
     let base = recover::next_base(backup.head.numbered);
     let (cluster_id, name) = (backup.head.cluster_id.clone(), backup.head.cluster_name.clone());
     let card = newborn.metadata(base, (&cluster_id, &name), &place);

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use quire_platform::files;
+use quire_proto::store::member::VotePreference;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -29,6 +30,35 @@ pub(crate) const DB: &str = "db";
 const UNFINISHED: &str = "unfinished";
 const FORMAT: u32 = 1;
 
+/// The values of `--vote`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum VoteOption {
+    /// The cluster decides
+    #[default]
+    Auto,
+    /// Do not vote or lead, as in a branch office
+    Never,
+    /// Vote before other nodes, as at headquarters
+    Prefer,
+}
+
+impl VoteOption {
+    pub(crate) fn is_auto(&self) -> bool {
+        *self == VoteOption::Auto
+    }
+
+    /// The value of `Member.vote`.
+    pub(crate) fn stored(self) -> i32 {
+        match self {
+            VoteOption::Auto => VotePreference::Auto,
+            VoteOption::Never => VotePreference::Never,
+            VoteOption::Prefer => VotePreference::Prefer,
+        }
+        .into()
+    }
+}
+
 /// The contents of `node.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeMetadata {
@@ -42,6 +72,8 @@ pub(crate) struct NodeMetadata {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) detected: bool,
     pub(crate) witness: bool,
+    #[serde(default, skip_serializing_if = "VoteOption::is_auto")]
+    pub(crate) vote: VoteOption,
     pub(crate) cluster_id: String,
     pub(crate) cluster_name: String,
     pub(crate) incarnation: String,
@@ -276,6 +308,7 @@ mod tests {
             advertise: String::new(),
             detected: false,
             witness: false,
+            vote: VoteOption::Auto,
             cluster_id: String::new(),
             cluster_name: String::new(),
             incarnation: String::new(),

@@ -203,6 +203,13 @@ impl Spool {
         Ok(())
     }
 
+    /// A number that changes whenever the oldest observations leave; `None` while nothing waits.
+    pub(crate) fn head(&self) -> Option<u64> {
+        let state = self.state();
+        // Dropping the oldest at the limit is no progress.
+        (state.kept > 0).then(|| state.first.saturating_sub(state.dropped))
+    }
+
     /// How many wait.
     pub fn len(&self) -> u64 {
         self.state().kept

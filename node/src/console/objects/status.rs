@@ -3,6 +3,7 @@
 //! Any node shows which members are alive, without asking a peer. The leader's claim renewals carry the members
 //! that it hears and the state of the upstream link, so every node knows both a second later.
 
+use quire_coordinator::health;
 use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::DiscoverySettings;
@@ -58,6 +59,8 @@ pub(crate) struct StatusObject {
     pub(crate) upstream: UpstreamObject,
     /// Absent without a Web Admin, and below cluster version 10.
     pub(crate) update: Option<UpdateObject>,
+    /// What keeps readings from the leader, if anything does.
+    pub(crate) overdue: Option<String>,
 }
 
 /// Raft's timeouts, and this node's disk latency.
@@ -134,6 +137,8 @@ pub(crate) struct MemberObject {
     trouble: Option<String>,
     fsync_p99_ms: Option<f64>,
     rtt_p99_ms: Option<f64>,
+    /// `never` or `prefer`, if the node has that `--vote`.
+    vote: Option<String>,
 }
 
 impl StatusObject {
@@ -166,6 +171,7 @@ impl StatusObject {
             quorum: standing.quorum,
             timing: timing(cluster),
             wrong_clocks: non_empty_list(clocks),
+            overdue: meta.overdue.as_ref().filter(|_| standing.quorum).map(|overdue| overdue.what.clone()),
             members,
             units: units.len() as u64,
             unassigned,
@@ -286,7 +292,8 @@ fn member(
         version: member.release().to_owned(),
         draining: member.draining,
         capabilities: member.capabilities.clone(),
-        trouble: non_empty(&member.trouble),
+        trouble: non_empty(health::trouble_of(member, meta)),
+        vote: (member.vote != 0).then(|| member.vote().as_str_name().to_lowercase()),
         fsync_p99_ms: milliseconds(measured.fsync_us),
         rtt_p99_ms: milliseconds(measured.rtt_us),
     }

@@ -10,7 +10,7 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::SetupState;
-use crate::cluster::StartOptions;
+use crate::cluster::{StartOptions, VoteOption};
 use crate::console::control::{JsonResult, bad_request, changes_response};
 use crate::console::setup::join_line::JoinLine;
 
@@ -25,6 +25,7 @@ pub(crate) struct SetupRequest {
     pub(crate) zone: Option<String>,
     pub(crate) advertise: Option<String>,
     pub(crate) witness: bool,
+    pub(crate) vote: Option<VoteOption>,
 }
 
 /// The cluster that a new node becomes a member of.
@@ -57,6 +58,7 @@ async fn attempt(state: Arc<SetupState>, request: SetupRequest) -> Result<(), St
         zone: request.zone.or(given.zone),
         advertise: request.advertise.or(given.advertise),
         witness: request.witness || given.witness,
+        vote: request.vote.or(given.vote),
         ..given
     };
     let started = progress.start_node(start, &request.cluster).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
+use quire_coordinator::health;
 use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::{DiscoverySettings, history};
@@ -118,7 +119,7 @@ fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode
             alive: cluster.is_alive(meta, NodeId(member.id)),
             draining: member.draining,
             version: member.release().to_owned(),
-            trouble: hidden.redact(&member.trouble),
+            trouble: hidden.redact(health::trouble_of(member, meta)),
         }
     };
     members.iter().map(node).collect()

@@ -1,7 +1,7 @@
 //! Scenario for the adaptive heartbeat.
 //!
 //! Slow disks must cause no election. Once the disks are fast again, a silent leader must be replaced within
-//! two seconds. A follower that returns from a partition must cause no election either.
+//! one second. A follower that returns from a partition must cause no election either.
 
 use std::time::Duration;
 

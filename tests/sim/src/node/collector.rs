@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use quire_coordinator::health::rate::{DemandMeter, WHOLE_RATE};
 use quire_coordinator::planner::ip_set::unit_hosts;
-use quire_coordinator::planner::topology;
+use quire_coordinator::planner::rate_share;
 use quire_coordinator::schedule::coverage::{self, Coverage};
 use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit, Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
@@ -145,7 +147,7 @@ pub async fn run(node: Arc<SimNode>) {
         number: 0,
         done,
     };
-    let mut looked = monotonic();
+    let (mut looked, mut meter) = (monotonic(), DemandMeter::default());
     collector.follow(&changes.take());
     loop {
         let overdue = collector.handover.overdue(instant(monotonic()));
@@ -160,9 +162,13 @@ pub async fn run(node: Arc<SimNode>) {
             collector.node.checks.one_rate_a_zone(zone, *me, part);
         }
         collector.start_due();
+        let packets = collector.node.packets_sent.load(Ordering::Relaxed);
+        let demand = meter.measure(packets, part, collector.settings.discovery.rate, monotonic_ms());
+        let sweeps = collector.running.values().any(|running| matches!(running.task, Task::Sweep { .. }));
+        lock(&collector.node.health).set_rate_demand(if sweeps { WHOLE_RATE } else { demand });
         let now = wall_clock_ms();
         let due = collector.roster.poll_timeout().map(|at| at.0.saturating_sub(now));
-        let pause = due.unwrap_or(IDLE_MS).clamp(5, IDLE_MS);
+        let pause = due.filter(|_| !collector.is_idle()).unwrap_or(IDLE_MS).clamp(5, IDLE_MS);
         tokio::select! {
             biased;
             Some((number, fine)) = ended.recv() => collector.end(number, fine),
@@ -314,9 +320,13 @@ impl Collector {
         }
     }
 
+    fn is_idle(&self) -> bool {
+        self.node.world.is_quiet() || self.node.has_unusable_settings.load(Ordering::Relaxed)
+    }
+
     fn start_due(&mut self) {
         self.roster.set_sweeping(self.node.raft_status().quorum);
-        if self.node.world.is_quiet() {
+        if self.is_idle() {
             return;
         }
         while let Some(task) = self.roster.poll(Millis(wall_clock_ms())) {
@@ -553,10 +563,11 @@ impl SimNode {
     async fn await_send_slot(&self, packets: u32) {
         let mut last = self.last_turn.lock().await;
         loop {
-            let interval = topology::packet_interval(self.settings().1.discovery.rate, self.rate_share());
+            let interval = rate_share::packet_interval(self.settings().1.discovery.rate, self.rate_share());
             let wait = (last.0 + interval * last.1).saturating_sub(monotonic());
             if wait.is_zero() {
                 *last = (monotonic(), packets);
+                self.packets_sent.fetch_add(packets.into(), Ordering::Relaxed);
                 return;
             }
             // The part may be another one meanwhile.

@@ -1,6 +1,6 @@
 //! Simulated leader task; mirrors the node's `leader`.
 //!
-//! It renews the claim, commits the plan, changes the membership and hands over the leadership. The
+//! It renews the claim, commits the plan, changes the membership and watches the work. The
 //! coordinator's own code makes the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, ServerState};
+use quire_coordinator::health::overdue::WorkWatch;
 use quire_coordinator::planner::{self, NodeView, PlanChange, PlanView};
 use quire_coordinator::raft::claim::ClaimLease as ClaimCore;
 use quire_coordinator::raft::liveness::Liveness;
@@ -22,9 +23,9 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Claim, Heard, Member, Meta, ReachRow};
 
 use super::propose::SimProposeError;
-use super::timing::{silence_timeout, successor_max_silence};
+use super::timing::silence_timeout;
 use super::{SimNode, members, peer_of};
-use crate::runtime::{monotonic, monotonic_ms, sleep_ms, timeout, wall_clock_ms};
+use crate::runtime::{lock, monotonic, monotonic_ms, sleep_ms, timeout, wall_clock_ms};
 
 const TICK_MS: u64 = 200;
 const PLAN_ROWS: usize = 500;
@@ -78,7 +79,22 @@ impl SimNode {
         SimRaftStatus { leads, term: metrics.current_term, quorum, voters, learners, changing, halfway }
     }
 
-    fn heard_ago(&self) -> BTreeMap<u64, Duration> {
+    pub(super) fn settled_voters(&self) -> BTreeSet<NodeId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .committed_membership_config
+            .membership()
+            .get_joint_config()
+            .iter()
+            .take(1)
+            .flatten()
+            .copied()
+            .map(NodeId)
+            .collect()
+    }
+
+    pub(super) fn heard_ago(&self) -> BTreeMap<u64, Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(beats) = &metrics.heartbeat else { return BTreeMap::new() };
@@ -103,7 +119,7 @@ impl SimNode {
         replication.iter().map(|(id, at)| (*id, at.map_or(0, |id| id.index).min(committed))).collect()
     }
 
-    fn lag(&self) -> BTreeMap<u64, u64> {
+    pub(super) fn lag(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let Some(replication) = &metrics.replication else { return BTreeMap::new() };
@@ -112,7 +128,8 @@ impl SimNode {
         peers.map(|(id, at)| (*id, last.saturating_sub(at.map_or(0, |id| id.index)))).collect()
     }
 
-    fn meta(&self) -> Meta {
+    /// Its meta row.
+    pub fn meta(&self) -> Meta {
         self.setup.disk.inspect(|image| rows::meta(&image.tables)).unwrap_or_default()
     }
 }
@@ -121,7 +138,7 @@ impl SimNode {
 struct PlanInputs {
     settings_index: u64,
     plan_epoch: u64,
-    members: Vec<(u64, bool, bool)>,
+    members: Vec<(u64, bool, bool, bool)>,
     reaches: Vec<ReachRow>,
     turn: u64,
 }
@@ -132,6 +149,7 @@ struct Leader {
     planned: Option<PlanInputs>,
     leading: Option<(u64, Duration)>,
     seen: Liveness,
+    work: WorkWatch,
 }
 
 fn now() -> Millis {
@@ -141,7 +159,7 @@ fn now() -> Millis {
 /// Does the leader's duties while this process leads.
 pub async fn lead(node: Arc<SimNode>) {
     let (claim, seen) = (ClaimCore::new(), Liveness::default());
-    let mut leader = Leader { node, claim, planned: None, leading: None, seen };
+    let mut leader = Leader { node, claim, planned: None, leading: None, seen, work: WorkWatch::default() };
     loop {
         sleep_ms(TICK_MS).await;
         let standing = leader.node.raft_status();
@@ -149,6 +167,7 @@ pub async fn lead(node: Arc<SimNode>) {
         leader.claim.handle_leadership(leads, monotonic_ms());
         if leader.leading.map(|(term, _)| term) != leads {
             leader.leading = leads.map(|term| (term, monotonic()));
+            leader.work = WorkWatch::default();
         }
         leader.publish_claim();
         leader.renew_claim().await;
@@ -178,7 +197,15 @@ impl Leader {
         });
         let heard = heard.collect();
         let link = Some(self.node.link.borrow().clone());
-        let command = Claim { node: self.node.setup.me, renews: proposal.renews, heard, link };
+        let mut command =
+            Claim { node: self.node.setup.me, renews: proposal.renews, heard, link, overdue: None };
+        self.work.amend_claim(
+            &mut command,
+            &lock(&self.node.health),
+            &members,
+            &self.node.meta(),
+            monotonic_ms(),
+        );
         match self.node.propose_local("", Kind::Claim(command), PROPOSE_TIMEOUT).await {
             Ok(outcome) => {
                 if let Some(Answer::Epoch(epoch)) = outcome.result {
@@ -197,7 +224,7 @@ impl Leader {
         self.update_liveness(&members);
         self.plan(epoch, &members).await;
         self.reconcile_membership(&members).await;
-        self.step_down_if_unfit(&members).await;
+        self.watch_work();
     }
 
     fn alive(&self, members: &[Member]) -> BTreeSet<u64> {
@@ -233,7 +260,7 @@ impl Leader {
         let inputs = PlanInputs {
             settings_index: meta.settings_index,
             plan_epoch: meta.plan_epoch,
-            members: members.iter().map(|m| (m.id, m.draining, self.seen(m).0)).collect(),
+            members: members.iter().map(|m| (m.id, m.draining, self.seen(m).0, self.is_stalled(m))).collect(),
             reaches: reaches.clone(),
             turn: now.0 / REPLAN_INTERVAL_MS,
         };
@@ -253,7 +280,15 @@ impl Leader {
 
     fn node_view(&self, member: &Member) -> NodeView {
         let (alive, since) = self.seen(member);
-        NodeView { behind: !self.is_caught_up(member), ..NodeView::of(member, alive, since) }
+        NodeView {
+            stalled: self.is_stalled(member),
+            behind: !self.is_caught_up(member),
+            ..NodeView::of(member, alive, since)
+        }
+    }
+
+    fn is_stalled(&self, member: &Member) -> bool {
+        lock(&self.node.health).is_held_down(NodeId(member.id), monotonic_ms())
     }
 
     fn is_caught_up(&self, member: &Member) -> bool {
@@ -275,7 +310,7 @@ impl Leader {
     async fn reconcile_membership(&self, members: &[Member]) {
         let (standing, me) = (self.node.raft_status(), self.node.setup.me);
         let row = |member: &Member| MemberView::of(member, self.seen(member), self.is_caught_up(member));
-        let view = MembershipView {
+        let mut view = MembershipView {
             leader: NodeId(me),
             members: members.iter().map(row).collect(),
             voters: standing.voters.iter().map(|id| NodeId(*id)).collect(),
@@ -283,8 +318,13 @@ impl Leader {
             changing: standing.changing,
             joint_target: standing.halfway.map(|voters| voters.into_iter().map(NodeId).collect()),
             now: now(),
+            ..MembershipView::default()
         };
+        lock(&self.node.health).amend_membership(&mut view, monotonic_ms());
         let Some(change) = membership::next_change(&view) else { return };
+        if !self.node.timing.prepare_for_voters(change.added_voters(&view)) {
+            return;
+        }
         self.node.checks.count("changes of membership");
         self.node.checks.log(|| format!("node {me} changes the membership: {change:?}"));
         let raft = &self.node.raft;
@@ -310,30 +350,12 @@ impl Leader {
         let _ = timeout(MEMBERSHIP_TIMEOUT, changing).await;
     }
 
-    /// Transfers the leadership if this node is unfit to lead, has no certificate for the Web Admin, or has a
-    /// wrong clock.
-    async fn step_down_if_unfit(&self, members: &[Member]) {
-        let me = self.node.setup.me;
-        let own = members.iter().find(|member| member.id == me);
-        let unfit = own.is_some_and(|member| !membership::is_fit_to_lead(member));
-        let better = membership::preferred_leaders(me, members, &self.node.meta());
-        if !unfit && better.is_none() {
-            return;
-        }
-        let (heard, lags, voters) = (self.node.heard_ago(), self.node.lag(), self.node.raft_status().voters);
-        let gone = self.node.gone.borrow().clone();
-        let is_better = |id: u64| better.as_ref().is_some_and(|(_, better)| better.contains(&id));
-        let able = |member: &&Member| voters.contains(&member.id) && (unfit || is_better(member.id));
-        let lag = |NodeId(id): NodeId| {
-            let there =
-                heard.get(&id).is_some_and(|ago| *ago < successor_max_silence()) && !gone.contains_key(&id);
-            there.then(|| lags.get(&id).copied().unwrap_or(u64::MAX))
-        };
-        let next = membership::successor(members.iter().filter(able), lag);
-        if let Some(next) = next {
-            self.node.checks.count("leaderships handed over");
-            let _ = self.node.raft.trigger().transfer_leader(next.0).await;
-            sleep_ms(500).await;
+    fn watch_work(&mut self) {
+        let (_, settings) = self.node.settings();
+        let _ =
+            self.node.setup.disk.inspect(|image| self.work.scan(&image.tables, &settings, monotonic_ms()));
+        if self.work.has_demand_changed(&lock(&self.node.health)) {
+            self.claim.renew_early();
         }
     }
 }

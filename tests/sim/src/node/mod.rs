@@ -9,6 +9,7 @@
 
 pub mod collector;
 pub mod compaction;
+mod health;
 pub mod leader;
 pub mod liveness;
 pub mod propose;
@@ -20,6 +21,7 @@ pub mod transport;
 pub mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -27,13 +29,15 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesResponse;
-use quire_coordinator::planner::topology::RateShare;
+use quire_coordinator::health::NodeHealth;
+use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::raft::divergence;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::MemoryTables;
 use quire_node::sim::{
-    AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, raft_config, should_remember,
+    AdmissionReplies, AdmissionState, ChangeFeed, ReplicationGuard, check_introduction, raft_config,
+    run_health, should_remember,
 };
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
@@ -128,6 +132,13 @@ pub struct SimNode {
     pub present: Mutex<BTreeMap<u64, ConnectedPeer>>,
     /// Its part of the zone's packets a second.
     pub share: Mutex<RateShare>,
+    /// The packets that it has sent to printers.
+    pub packets_sent: AtomicU64,
+    /// What it knows of its own and its peers' results.
+    pub health: Arc<Mutex<NodeHealth>>,
+    /// It cannot apply the settings, and starts no work.
+    pub has_unusable_settings: AtomicBool,
+    guard: ReplicationGuard,
     /// When its last packets went out, and how many; whoever has this is the next to send.
     pub last_turn: tokio::sync::Mutex<(Duration, u32)>,
     last_word: Mutex<Option<(Duration, u64)>>,
@@ -178,7 +189,9 @@ impl SimNode {
         );
         let timing = SimTiming::default();
         let log = SimLogStore(birth.disk.clone(), timing.clone(), volume.clone());
+        let health = Arc::default();
         let links = SimRpcClient {
+            health: Arc::clone(&health),
             machine: birth.machine,
             me: birth.me,
             net: net.clone(),
@@ -213,6 +226,10 @@ impl SimNode {
             at: monotonic(),
             present: Mutex::default(),
             share: Mutex::default(),
+            packets_sent: AtomicU64::new(0),
+            health,
+            has_unusable_settings: AtomicBool::new(false),
+            guard: ReplicationGuard::default(),
             last_turn: tokio::sync::Mutex::default(),
             last_word: Mutex::default(),
             timing,
@@ -238,6 +255,8 @@ impl SimNode {
     /// Spawns the tasks that the node's `run` spawns once the process is admitted.
     pub fn spawn_tasks(self: &Arc<Self>) {
         spawn(leader::lead(Arc::clone(self)));
+        let node = Arc::clone(self);
+        spawn(async move { run_health(&*node).await });
         spawn(upstream::link(Arc::clone(self)));
         spawn(collector::report(Arc::clone(self)));
         spawn(collector::run(Arc::clone(self)));
@@ -286,12 +305,15 @@ impl SimNode {
         if self.is_removed(envelope.from) {
             return SimReply::Refused("not a member any more".to_owned());
         }
+        if let SimRequest::Probe(report) = ask {
+            return self.answer_probe(envelope.from, report);
+        }
         if *self.admission.borrow() != AdmissionState::Open {
             return SimReply::Refused("this process is not yet known to other members".to_owned());
         }
         let broken = |fatal: String| SimReply::Refused(fatal);
         match ask {
-            SimRequest::Append(rpc, beat_ms) => match self.raft.append_entries(rpc).await {
+            SimRequest::Append(rpc, beat_ms) => match self.guard.append(&self.raft, rpc).await {
                 Ok(reply) => {
                     if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
                         *lock(&self.last_word) = Some((monotonic(), envelope.from));
@@ -310,7 +332,7 @@ impl SimNode {
             SimRequest::Snapshot(vote, meta, copy) => {
                 self.check_history(meta.last_log_id.map_or(0, |last| last.index), &copy.tables);
                 let snapshot = openraft::Snapshot { meta, snapshot: copy };
-                let reply = self.raft.install_full_snapshot(vote, snapshot).await;
+                let reply = self.guard.install(&self.raft, vote, snapshot).await;
                 reply.map_or_else(|fatal| broken(fatal.to_string()), |reply| SimReply::Snapshot(reply.vote))
             }
             SimRequest::Transfer(rpc) => match self.raft.handle_transfer_leader(rpc).await {
@@ -319,7 +341,10 @@ impl SimNode {
                 Err(fatal) => broken(fatal.to_string()),
             },
             SimRequest::Propose(command) => self.handle_forwarded(&command).await,
-            SimRequest::Attend(..) => SimReply::Done,
+            SimRequest::PullResults(through) => self.next_results(through),
+            SimRequest::TestWebAdmin if self.reaches_web_admin().await => SimReply::Done,
+            SimRequest::TestWebAdmin => SimReply::Refused("no way to the Web Admin".to_owned()),
+            SimRequest::Attend(..) | SimRequest::Probe(_) => SimReply::Done,
         }
     }
 

@@ -40,14 +40,14 @@ enum Attempt {
     Unknown,
 }
 
-fn encode(kind: Kind, job: &str) -> Bytes {
-    let command = Command { at_ms: wall_clock_ms(), led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
+pub(super) fn encode(kind: Kind, job: &str, at_ms: u64) -> Bytes {
+    let command = Command { at_ms, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
     command.encode_to_vec().into()
 }
 
 /// Stamps the command with the leader's time, which overrides an earlier stamp.
-fn stamp_leader_time(command: &Bytes) -> Bytes {
-    let stamp = Command { led_at_ms: wall_clock_ms(), ..Command::default() };
+fn stamp_leader_time(command: &Bytes, led_at_ms: u64) -> Bytes {
+    let stamp = Command { led_at_ms, ..Command::default() };
     let mut stamped = command.to_vec();
     stamped.extend(stamp.encode_to_vec());
     stamped.into()
@@ -59,7 +59,7 @@ impl SimNode {
     /// # Errors
     /// When `limit` expires without an outcome, or the state machine rejects the command.
     pub async fn propose(self: &Arc<Self>, kind: Kind, limit: Duration) -> Result<Outcome, SimProposeError> {
-        let command = encode(kind, "");
+        let command = encode(kind, "", wall_clock_ms());
         match timeout(limit, self.until_done(&command)).await {
             Ok(outcome) => self.accepted(outcome, &command),
             Err(_) => Err(SimProposeError::Unknown),
@@ -76,7 +76,7 @@ impl SimNode {
         kind: Kind,
         limit: Duration,
     ) -> Result<Outcome, SimProposeError> {
-        let command = encode(kind, job);
+        let command = encode(kind, job, self.timing.cluster_time_ms(self.setup.me));
         match timeout(limit, self.try_local(&command)).await {
             Ok(Attempt::Done(outcome)) => self.accepted(outcome, &command),
             Ok(Attempt::Elsewhere(_)) => Err(SimProposeError::NoQuorum),
@@ -133,7 +133,11 @@ impl SimNode {
     }
 
     async fn try_local(&self, command: &Bytes) -> Attempt {
-        match self.raft.client_write(SimProposal(stamp_leader_time(command))).await {
+        match self
+            .raft
+            .client_write(SimProposal(stamp_leader_time(command, self.timing.cluster_time_ms(self.setup.me))))
+            .await
+        {
             Ok(written) => Attempt::Done(written.data.0),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 Attempt::Elsewhere(to.leader_id.filter(|leader| *leader != self.setup.me))
@@ -146,7 +150,11 @@ impl SimNode {
 
     /// Handles a command that a peer forwarded: writes it if this node leads.
     pub async fn handle_forwarded(&self, command: &Bytes) -> SimReply {
-        match self.raft.client_write(SimProposal(stamp_leader_time(command))).await {
+        match self
+            .raft
+            .client_write(SimProposal(stamp_leader_time(command, self.timing.cluster_time_ms(self.setup.me))))
+            .await
+        {
             Ok(written) => SimReply::Outcome(written.data.0),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 SimReply::Elsewhere(to.leader_id.filter(|leader| *leader != self.setup.me))
@@ -167,6 +175,7 @@ impl SimNode {
             disk: birth.disk.clone(),
             timing: self.timing.clone(),
             volume: self.volume.clone(),
+            health: Arc::clone(&self.health),
         }
     }
 

@@ -64,6 +64,16 @@ impl SimTiming {
         lock(&self.clocks).skewed_nodes(NodeId(me), Millis(wall_clock_ms()), monotonic_ms())
     }
 
+    /// The time with which `me` stamps commands as the leader.
+    pub fn cluster_time_ms(&self, me: u64) -> u64 {
+        lock(&self.clocks).cluster_time(NodeId(me), Millis(wall_clock_ms()), monotonic_ms()).0
+    }
+
+    /// Adapts the heartbeat interval to these future voters, and returns whether it fits them.
+    pub fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {
+        lock(&self.measures).prepare_for_voters(added, beat_ms(), monotonic_ms())
+    }
+
     /// How long this process's own writes take.
     pub fn fsync_us(&self) -> u64 {
         lock(&self.measures).own(monotonic_ms()).fsync_us

@@ -2,6 +2,7 @@
 //! `cluster::rpc::client`.
 
 use std::future::Future;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -13,7 +14,9 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use quire_coordinator::health::NodeHealth;
 use quire_coordinator::store::rows;
+use quire_node::sim::drop_later_commit;
 use quire_proto::id::NodeId;
 
 use super::compaction::{SimCompaction, last_of};
@@ -23,7 +26,9 @@ use super::state_machine::SnapshotTables;
 use super::timing::SimTiming;
 use crate::disk::SimDisk;
 use crate::net::{NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
-use crate::runtime::{beat_ms, chance, monotonic, pick, scale_to_heartbeat, sleep_ms, spawn, timeout};
+use crate::runtime::{
+    beat_ms, chance, lock, monotonic, monotonic_ms, pick, scale_to_heartbeat, sleep_ms, spawn, timeout,
+};
 
 /// Timeout for a batch of entries, which waits for the peer's disk. The same as in the node.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,6 +53,8 @@ pub struct SimRpcClient {
     pub timing: SimTiming,
     /// What learns who needs which part of the log.
     pub volume: SimCompaction,
+    /// Its paths, and whether it has resigned.
+    pub health: Arc<Mutex<NodeHealth>>,
 }
 
 impl SimRpcClient {
@@ -68,8 +75,30 @@ impl SimRpcClient {
         known: Option<SimPeer>,
         ask: SimRequest,
     ) -> Result<SimReply, NoReply> {
+        // The model of a liveness stream has no relay.
+        let via = lock(&self.health)
+            .paths
+            .relay_to(NodeId(node))
+            .filter(|_| !matches!(ask, SimRequest::Attend(..)));
+        self.call_via(node, via, known, ask).await
+    }
+
+    /// Sends a request on a given path.
+    ///
+    /// # Errors
+    /// When there is no reply.
+    pub async fn call_via(
+        &self,
+        node: u64,
+        via: Option<NodeId>,
+        known: Option<SimPeer>,
+        ask: SimRequest,
+    ) -> Result<SimReply, NoReply> {
+        let via = via
+            .map(|relay| self.peer(relay.0, None).map(|relay| relay.machine).ok_or(NoReply::Lost))
+            .transpose()?;
         let Some(peer) = self.peer(node, known) else { return Err(NoReply::Refused) };
-        let envelope = SimEnvelope { from: self.me, to: node, incarnation: peer.incarnation };
+        let envelope = SimEnvelope { from: self.me, to: node, incarnation: peer.incarnation, via };
         self.net.call(self.machine, peer.machine, envelope, ask).await
     }
 }
@@ -107,6 +136,9 @@ impl SimConnection {
         ask: SimRequest,
         measured: bool,
     ) -> RpcResult<SimReply> {
+        if lock(&self.links.health).has_resigned(monotonic_ms()) {
+            return Err(RPCError::Unreachable(Unreachable::from_string("resigned")));
+        }
         let (links, target, peer, asked) = (self.links.clone(), self.target, self.peer.clone(), monotonic());
         let asking = async move {
             let reply = links.call(target, Some(peer), ask).await;
@@ -142,9 +174,10 @@ impl RaftNetworkV2<Types> for SimConnection {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
+        drop_later_commit(&mut rpc);
         let heartbeat = rpc.entries.is_empty();
         let timeout = if heartbeat { scale_to_heartbeat(option.hard_ttl()) } else { APPEND_TIMEOUT };
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);

@@ -72,6 +72,8 @@ struct State {
     through: Option<u64>,
     connection: u64,
     stored: BTreeMap<String, u64>,
+    /// The time of the last reading that came of each unit.
+    read_at_ms: BTreeMap<String, u64>,
     /// Open and closed jobs: whether the site said that it did them.
     jobs: BTreeMap<String, Option<bool>>,
 }
@@ -81,6 +83,12 @@ impl SimAdmin {
     #[must_use]
     pub fn new(checks: Checks) -> SimAdmin {
         SimAdmin { state: Arc::default(), checks }
+    }
+
+    /// Whether the last reading that came of a unit was made at or after this time.
+    #[must_use]
+    pub fn has_reading_since(&self, unit: &str, at_ms: u64) -> bool {
+        lock(&self.state).read_at_ms.get(unit).is_some_and(|read| *read >= at_ms)
     }
 
     /// Queues a job for the site.
@@ -133,6 +141,7 @@ impl SimAdmin {
                 }
                 self.checks.stored_once_upstream(&row.id, entry.seq);
                 state.stored.insert(row.id.clone(), entry.seq);
+                state.read_at_ms.insert(row.unit.clone(), row.at_ms);
             }
         }
         if !batch.is_empty() {
@@ -244,6 +253,7 @@ async fn hold(node: &Arc<SimNode>, epoch: Option<Epoch>, backoff: &mut Backoff) 
     if meta(node).upstream.is_none() || !certified {
         return Duration::from_secs(1);
     }
+    set_link_state(&node.link, "connecting");
     let (up, outward) = mpsc::channel(16);
     let (answers, down) = mpsc::channel(16);
     let (net, machine, admin) = (node.net.clone(), node.setup.machine, node.world.admin.clone());

@@ -1,0 +1,297 @@
+//! When a leader resigns or hands over, and to which node.
+//!
+//! Invariant: a leader that reaches the Web Admin never hands over to a node that is known not to, whatever else is wrong with
+//! it. So two reasons cannot pass the leadership back and forth.
+//!
+//! Invariant: hand-overs for network faults are spaced ever further apart, whichever nodes make them.
+
+use std::collections::BTreeMap;
+
+use quire_proto::cluster::HealthReport;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::Member;
+use quire_proto::store::member::VotePreference;
+
+use super::damping::{FORGET_AFTER_MS, HoldDown, Stopwatch};
+use super::members::NO_PATH_AFTER_MS;
+use super::{HealthView, NodeHealth};
+use crate::raft::membership::{MAX_CAUGHT_UP_LAG, is_fit_to_lead};
+use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
+
+/// A leader resigns after this many heartbeats without a claim.
+const RESIGN_AFTER_BEATS: u64 = 40;
+/// It then stays silent for several election timeouts, unless another node leads sooner.
+const SILENT_BEATS: u64 = 60;
+
+/// How long uploads must be stuck before the way to the Web Admin is tested.
+const UPLOAD_STUCK_MS: u64 = 2_000;
+/// The pause after a test that moved nothing. It doubles up to the maximum, and starts over after as long without a reason.
+const MIN_RETRY_MS: u64 = 1_000;
+const MAX_RETRY_MS: u64 = 30_000;
+
+/// The pause after a move for a network fault. Each recent one doubles it.
+const HANDOVER_PAUSE_MS: u64 = 30_000;
+/// The longest such pause.
+pub const MAX_HANDOVER_PAUSE_MS: u64 = 240_000;
+
+/// Time for a successor to get its vote and take over.
+const SUCCESSION_TIMEOUT_MS: u64 = 10_000;
+
+/// Why a leader wants to hand over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverReason {
+    /// Uploads are stuck.
+    NoWebAdmin,
+    /// It is draining, short of disk space, or may not vote; or it cannot apply the settings.
+    Unfit,
+    /// It has no certificate for the Web Admin.
+    NoCertificate,
+    /// Its clock is far from the majority's.
+    WrongClock,
+    /// Another node has working paths to more members.
+    Unreachable,
+    /// It is the only voter, and another node has `--vote prefer`.
+    NotPreferred,
+}
+
+/// The result of a node's test of its way to the Web Admin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteVerdict {
+    /// The Web Admin answered.
+    Works,
+    /// The node runs a release without this test.
+    Unknown,
+    /// The Web Admin or the node did not answer.
+    Fails,
+}
+
+/// A hand-over that awaits the tests of the way to the Web Admin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HandoverPlan {
+    /// Why.
+    pub reason: HandoverReason,
+    /// The possible successors, best first.
+    pub candidates: Vec<NodeId>,
+}
+
+impl HandoverPlan {
+    /// The successor, given the leader's own verdict and those of the candidates. `None`: the leadership stays.
+    pub fn choose(&self, own: RouteVerdict, others: &BTreeMap<NodeId, RouteVerdict>) -> Option<NodeId> {
+        let first = |verdict| self.candidates.iter().copied().find(|node| others.get(node) == Some(&verdict));
+        let has_nothing_to_lose = own == RouteVerdict::Fails;
+        match self.reason {
+            HandoverReason::NoWebAdmin => first(RouteVerdict::Works).filter(|_| has_nothing_to_lose),
+            _ => first(RouteVerdict::Works)
+                .or_else(|| first(RouteVerdict::Unknown))
+                .or_else(|| self.candidates.first().copied().filter(|_| has_nothing_to_lose)),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct RetryTimer {
+    next: Millis,
+    pause_ms: u64,
+}
+
+impl RetryTimer {
+    fn start_if_due(&mut self, now: Millis) -> bool {
+        let Some(late_ms) = now.0.checked_sub(self.next.0) else { return false };
+        self.pause_ms =
+            if late_ms > MAX_RETRY_MS { 0 } else { 2 * self.pause_ms }.clamp(MIN_RETRY_MS, MAX_RETRY_MS);
+        self.next = Millis(now.0 + self.pause_ms);
+        true
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct LeadershipWatch {
+    without_claim: Stopwatch,
+    silent_until: Millis,
+    resigned: HoldDown,
+    upload_stuck: Stopwatch,
+    unreachable: Stopwatch,
+    upload_retry: RetryTimer,
+    other_retry: RetryTimer,
+    /// The chosen successor, and when the attempt ends.
+    successor: Option<(NodeId, Millis)>,
+    /// When this node handed over for a network fault.
+    handovers: Vec<Millis>,
+}
+
+impl LeadershipWatch {
+    pub(super) fn successor(&self, now: Millis) -> Option<NodeId> {
+        self.successor.filter(|(_, until)| now < *until).map(|(node, _)| node)
+    }
+
+    pub(super) fn handover_ages_ms(&self, now: Millis) -> Vec<u64> {
+        self.handovers
+            .iter()
+            .map(|at| now.0.saturating_sub(at.0))
+            .filter(|age| *age < FORGET_AFTER_MS)
+            .collect()
+    }
+}
+
+impl HealthView {
+    /// Whether a node can open the link. A leader without a certificate cannot ask for one either.
+    pub fn has_certificate(&self, node: NodeId) -> bool {
+        self.meta.upstream.is_none()
+            || self.members.iter().any(|it| it.id == node.0 && !it.upstream_certificate_der.is_empty())
+    }
+
+    /// Between two check-ins, entries wait by design. A refusal would meet any other leader too.
+    fn is_upload_waiting(&self) -> bool {
+        let Some(link) = self.meta.link.as_ref().filter(|_| self.meta.upstream.is_some()) else {
+            return false;
+        };
+        link.state == "connecting"
+            || (link.state == "connected" && link.mode != "normal" && rows::outbox_pending(&self.meta) > 0)
+    }
+}
+
+impl NodeHealth {
+    /// Resigns if this node leads and cannot commit, and returns whether it just did. Call it with every tick.
+    ///
+    /// It stays if the others need its vote: its log is the longest, so it would only be elected again.
+    pub fn resign_if_stuck(&mut self, view: &HealthView, now: Millis) -> bool {
+        let watch = &mut self.leadership;
+        if view.leader.is_some_and(|leader| leader != view.me) {
+            (watch.silent_until, watch.successor) = (Millis(0), None);
+            (watch.upload_retry, watch.other_retry) = Default::default();
+        }
+        let is_stuck = view.leader == Some(view.me) && !view.has_claim;
+        let stuck_ms = watch.without_claim.track(is_stuck.then_some(view.term), now);
+        let others = view.voters.iter().filter(|voter| view.lags.contains_key(voter)).count();
+        let resigns = stuck_ms >= RESIGN_AFTER_BEATS * view.beat_ms
+            && others * 2 > view.voters.len()
+            && !watch.resigned.is_active(now);
+        if resigns {
+            watch.silent_until = Millis(now.0 + SILENT_BEATS * view.beat_ms);
+            watch.resigned.trip(2 * SILENT_BEATS * view.beat_ms, now);
+        }
+        resigns
+    }
+
+    /// Whether this node has resigned, and so must send neither heartbeats nor vote requests.
+    pub fn has_resigned(&self, now: Millis) -> bool {
+        now < self.leadership.silent_until
+    }
+
+    /// The hand-over to try now, if any. Call it with every tick while none is being tried.
+    pub fn handover_due(&mut self, view: &HealthView, now: Millis) -> Option<HandoverPlan> {
+        let missing_paths = if view.has_claim { self.missing_paths(view, view.me, now).len() } else { 0 };
+        let watch = &mut self.leadership;
+        let waiting = (view.has_claim && view.is_upload_waiting()).then_some(view.meta.outbox_acked);
+        let is_upload_stuck = watch.upload_stuck.track(waiting, now) >= UPLOAD_STUCK_MS;
+        let is_unreachable = watch.unreachable.run_while(missing_paths > 0, now) >= NO_PATH_AFTER_MS;
+        if !view.has_claim || watch.successor(now).is_some() {
+            return None;
+        }
+        let own = view.members.iter().find(|member| member.id == view.me.0)?;
+        let is_stand_in = view.voters.len() == 1 && own.vote() != VotePreference::Prefer;
+        let may_move = !self.is_handover_paused(now);
+        let wish = is_unreachable
+            .then_some(HandoverReason::Unreachable)
+            .or(is_stand_in.then_some(HandoverReason::NotPreferred));
+        let reason = self.defect(view, own, now).or(wish.filter(|_| may_move));
+        if let Some(plan) = reason.and_then(|reason| self.plan_handover(view, reason, now))
+            && self.leadership.other_retry.start_if_due(now)
+        {
+            return Some(plan);
+        }
+        let plan = (is_upload_stuck && may_move)
+            .then(|| self.plan_handover(view, HandoverReason::NoWebAdmin, now))??;
+        self.leadership.upload_retry.start_if_due(now).then_some(plan)
+    }
+
+    /// The possible successors for this reason; `None` if there are none.
+    pub fn plan_handover(
+        &self,
+        view: &HealthView,
+        reason: HandoverReason,
+        now: Millis,
+    ) -> Option<HandoverPlan> {
+        let lost = self.missing_paths(view, view.me, now);
+        // A follower may not have probed them at all.
+        let reaches_all_lost = |node: NodeId, report: &HealthReport| {
+            lost.iter()
+                .all(|to| *to == node || report.reachable.contains(&to.0) || report.relayed.contains(&to.0))
+        };
+        let rank = |member: &Member| {
+            let node = NodeId(member.id);
+            // One that has not caught up would refuse, and each election would restart its snapshot.
+            let lag = view.lags.get(&node).filter(|lag| **lag <= MAX_CAUGHT_UP_LAG)?;
+            let (defect, missing_paths) =
+                (self.defect(view, member, now), self.missing_paths(view, node, now).len());
+            let is_better = match reason {
+                HandoverReason::NoWebAdmin => member.vote() != VotePreference::Never,
+                HandoverReason::Unfit => defect != Some(HandoverReason::Unfit),
+                HandoverReason::NoCertificate => matches!(defect, None | Some(HandoverReason::WrongClock)),
+                HandoverReason::WrongClock => defect.is_none(),
+                HandoverReason::Unreachable => {
+                    defect.is_none()
+                        && self.reports.fresh(node, now).is_some_and(|report| reaches_all_lost(node, report))
+                        && missing_paths < lost.len()
+                }
+                HandoverReason::NotPreferred => {
+                    defect.is_none() && missing_paths == 0 && member.vote() == VotePreference::Prefer
+                }
+            };
+            let is_learner = !view.voters.contains(&node);
+            let key = (defect.is_some(), self.is_held_down(node, now), is_learner, missing_paths);
+            is_better.then_some((key, member.vote() != VotePreference::Prefer, *lag, node))
+        };
+        let mut ranked: Vec<_> = view.members.iter().filter_map(rank).collect();
+        ranked.sort_unstable();
+        let candidates: Vec<NodeId> = ranked.into_iter().map(|(.., node)| node).collect();
+        (!candidates.is_empty()).then_some(HandoverPlan { reason, candidates })
+    }
+
+    /// Records the chosen successor. The voter selection gives it a vote if it has none.
+    pub fn begin_handover(&mut self, reason: HandoverReason, successor: NodeId, now: Millis) {
+        let watch = &mut self.leadership;
+        watch.successor = Some((successor, Millis(now.0 + SUCCESSION_TIMEOUT_MS)));
+        if matches!(reason, HandoverReason::NoWebAdmin | HandoverReason::Unreachable) {
+            watch.handovers.retain(|at| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
+            watch.handovers.push(now);
+        }
+    }
+
+    /// The successor of the hand-over in progress.
+    pub fn successor(&self, now: Millis) -> Option<NodeId> {
+        self.leadership.successor(now)
+    }
+
+    /// What is wrong with a member as the leader, apart from the network.
+    fn defect(&self, view: &HealthView, member: &Member, now: Millis) -> Option<HandoverReason> {
+        let node = NodeId(member.id);
+        let clock_off_ms = rows::node_liveness(&view.meta, member.id).map_or(0, |heard| heard.clock_off_ms);
+        if !is_fit_to_lead(member) || self.reports.fresh(node, now).is_some_and(|it| it.has_unusable_settings)
+        {
+            Some(HandoverReason::Unfit)
+        } else if !view.has_certificate(node) {
+            Some(HandoverReason::NoCertificate)
+        } else {
+            (clock_off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS).then_some(HandoverReason::WrongClock)
+        }
+    }
+
+    /// The live members that lack a path to or from `node`.
+    fn missing_paths(&self, view: &HealthView, node: NodeId, now: Millis) -> Vec<NodeId> {
+        let is_missing = |other: &NodeId| {
+            self.reports.lacks_path(*other, node, now) || self.reports.lacks_path(node, *other, now)
+        };
+        view.live_nodes().filter(is_missing).collect()
+    }
+
+    fn is_handover_paused(&self, now: Millis) -> bool {
+        let ages = self.reports.0.values().flat_map(|(report, at)| {
+            report.handover_ages_ms.iter().map(|age| age.saturating_add(now.0.saturating_sub(at.0)))
+        });
+        let recent: Vec<u64> = ages.filter(|age| *age < FORGET_AFTER_MS).collect();
+        let pause_ms =
+            (HANDOVER_PAUSE_MS << recent.len().saturating_sub(1).min(8)).min(MAX_HANDOVER_PAUSE_MS);
+        recent.iter().any(|age| *age < pause_ms)
+    }
+}

@@ -1,0 +1,155 @@
+//! Fail-over for partial faults: a node is judged by its results, not by its heartbeats.
+//!
+//! Invariant: if a majority can talk, some node can read a printer, and some voter can reach the Web Admin, that printer's
+//! readings arrive. Otherwise an alert says what is stuck.
+//!
+//! Nodes probe each other with full packets, and each probe carries both nodes' reports. [`NodeHealth`] holds what one node
+//! learns from them. The remedies, mildest first:
+//!
+//! - `paths` relays a connection through a third member.
+//! - `members` makes the leader fetch a node's results, move its units, and choose other voters.
+//! - `leadership` hands over to a better node, or resigns.
+//! - `overdue` words the alert.
+//!
+//! `damping` has the timers that keep these moves from repeating. `rate` gives the packet rate to nodes with work, and
+//! `weak_points` finds the single failures that would stop the site. All times are monotonic unless they say otherwise.
+
+mod damping;
+mod leadership;
+mod members;
+pub mod overdue;
+mod paths;
+pub mod rate;
+pub mod weak_points;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_proto::cluster::HealthReport;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::{Member, Meta};
+
+use damping::Stopwatch;
+pub use leadership::{HandoverPlan, HandoverReason, MAX_HANDOVER_PAUSE_MS, RouteVerdict};
+pub use members::{describe_stall, trouble_of};
+pub use paths::{PeerPaths, ProbeRoute, probe_timeout_ms};
+
+/// A report counts for two of the leader's probes and a timeout.
+const REPORT_TTL_MS: u64 = 7_000;
+
+/// A missing cluster key makes the settings unusable for a moment, until it is fetched.
+const SETTINGS_GRACE_MS: u64 = 5_000;
+
+/// The cluster as one node sees it now.
+#[derive(Clone, Debug, Default)]
+pub struct HealthView {
+    /// This node.
+    pub me: NodeId,
+    /// The leader, if there is a quorum.
+    pub leader: Option<NodeId>,
+    /// Raft's term.
+    pub term: u64,
+    /// Whether this node holds the claim.
+    pub has_claim: bool,
+    /// Raft's voters.
+    pub voters: BTreeSet<NodeId>,
+    /// The members table.
+    pub members: Vec<Member>,
+    /// The meta row.
+    pub meta: Meta,
+    /// On the leader: the peers that answered a heartbeat just now, and how many entries each lacks.
+    pub lags: BTreeMap<NodeId, u64>,
+    /// The heartbeat interval.
+    pub beat_ms: u64,
+    /// The number of the oldest observation in this node's spool.
+    pub spool_head: Option<u64>,
+    /// Whether this node fails to read the settings in force.
+    pub has_unusable_settings: bool,
+}
+
+impl HealthView {
+    fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.meta.heard.iter().map(|heard| NodeId(heard.node))
+    }
+}
+
+/// The latest report of each member, this node included, and when it came.
+#[derive(Clone, Debug, Default)]
+struct Reports(BTreeMap<NodeId, (HealthReport, Millis)>);
+
+impl Reports {
+    fn latest(&self, node: NodeId) -> Option<&HealthReport> {
+        self.0.get(&node).map(|(report, _)| report)
+    }
+
+    fn fresh(&self, node: NodeId, now: Millis) -> Option<&HealthReport> {
+        self.0
+            .get(&node)
+            .filter(|(_, at)| now.0.saturating_sub(at.0) < REPORT_TTL_MS)
+            .map(|(report, _)| report)
+    }
+
+    /// Whether `from` says that it reaches `to` neither directly nor through a relay.
+    fn lacks_path(&self, from: NodeId, to: NodeId, now: Millis) -> bool {
+        self.fresh(from, now).is_some_and(|it| it.unreachable.contains(&to.0) && !it.relayed.contains(&to.0))
+    }
+}
+
+/// One node's knowledge of its own and its peers' results.
+#[derive(Clone, Debug, Default)]
+pub struct NodeHealth {
+    /// This node's paths to its peers.
+    pub paths: PeerPaths,
+    reports: Reports,
+    members: members::MemberWatch,
+    leadership: leadership::LeadershipWatch,
+    results_waiting: Stopwatch,
+    claim_unchanged: Stopwatch,
+    settings_unusable: Stopwatch,
+    rate_demand: u32,
+    /// The demand has changed so much that the leader should learn of it at once.
+    is_report_urgent: bool,
+}
+
+impl NodeHealth {
+    /// Advances all timers, and returns the probes to send. Call it several times a second.
+    pub fn tick(&mut self, view: &HealthView, now: Millis) -> Vec<ProbeRoute> {
+        self.results_waiting.track(view.spool_head, now);
+        self.claim_unchanged.track(view.leader.map(|_| view.meta.claim_renewed_at_ms), now);
+        self.settings_unusable.run_while(view.has_unusable_settings, now);
+        let members: BTreeSet<u64> = view.members.iter().map(|member| member.id).collect();
+        self.reports.0.retain(|node, _| members.contains(&node.0));
+        self.handle_report(view.me, self.own_report(now), now);
+        self.members.tick(view, &self.reports, now);
+        if let Some(leader) = view.leader
+            && std::mem::take(&mut self.is_report_urgent)
+        {
+            self.paths.probe_soon(leader);
+        }
+        self.paths.due_probes(view, &self.reports, now)
+    }
+
+    /// Stores the report that came with a probe or its reply.
+    pub fn handle_report(&mut self, from: NodeId, report: HealthReport, now: Millis) {
+        self.reports.0.insert(from, (report, now));
+    }
+
+    /// Sets this node's demand, from [`rate::DemandMeter`].
+    pub fn set_rate_demand(&mut self, demand: u32) {
+        self.is_report_urgent |= (demand == rate::WHOLE_RATE) != (self.rate_demand == rate::WHOLE_RATE);
+        self.rate_demand = demand;
+    }
+
+    /// What this node tells its peers.
+    pub fn own_report(&self, now: Millis) -> HealthReport {
+        HealthReport {
+            results_waiting_ms: self.results_waiting.elapsed_ms(),
+            has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
+            rate_demand: self.rate_demand,
+            handover_ages_ms: self.leadership.handover_ages_ms(now),
+            ..self.paths.report()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

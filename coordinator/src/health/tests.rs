@@ -1,0 +1,304 @@
+//! Tests of the decisions for partial faults. The simulation tests them together.
+
+use proptest::prelude::*;
+use quire_proto::store::heard::Stall;
+use quire_proto::store::member::VotePreference;
+use quire_proto::store::{Claim, DeviceRow, Enroll, Heard, Link, ServiceRow, UnitRow};
+
+use super::RouteVerdict::{Fails, Unknown, Works};
+use super::overdue::WorkWatch;
+use super::weak_points::{SiteGraph, WeakPoint};
+use super::*;
+use crate::raft::upgrade::VERSION_11;
+use crate::settings::Settings;
+use crate::store::rows;
+use crate::store::tables::{MemoryTables, Table};
+
+/// Node 1, which leads voters 1 to 3 and learner 4.
+struct LeaderFixture {
+    health: NodeHealth,
+    view: HealthView,
+    /// What the others report.
+    reports: BTreeMap<u64, HealthReport>,
+    now: Millis,
+}
+
+impl LeaderFixture {
+    fn new() -> LeaderFixture {
+        let member = |id| Member {
+            id,
+            name: format!("n{id}"),
+            upstream_certificate_der: "der".into(),
+            ..Member::default()
+        };
+        let meta = Meta {
+            cluster_version: VERSION_11,
+            upstream: Some(Enroll::default()),
+            heard: (1..=4).map(|node| Heard { node, ..Heard::default() }).collect(),
+            ..Meta::default()
+        };
+        let view = HealthView {
+            me: NodeId(1),
+            leader: Some(NodeId(1)),
+            has_claim: true,
+            voters: [1, 2, 3].map(NodeId).into(),
+            members: (1..=4).map(member).collect(),
+            meta,
+            lags: (2..=4).map(|id| (NodeId(id), 0)).collect(),
+            beat_ms: 100,
+            ..HealthView::default()
+        };
+        LeaderFixture { health: NodeHealth::default(), view, reports: BTreeMap::new(), now: Millis(0) }
+    }
+
+    /// Lets seconds pass in which `answers` says which probes succeed. Returns the last hand-over that was due.
+    fn run_with(&mut self, seconds: u64, answers: impl Fn(ProbeRoute) -> bool) -> Option<HandoverPlan> {
+        let mut due = None;
+        for _ in 0..seconds {
+            self.now.0 += 1_000;
+            for route in self.health.tick(&self.view, self.now) {
+                self.health.paths.handle_probe(route, answers(route), self.now);
+                self.health.handle_report(
+                    route.peer,
+                    self.reports.get(&route.peer.0).cloned().unwrap_or_default(),
+                    self.now,
+                );
+            }
+            self.health.resign_if_stuck(&self.view, self.now);
+            due = self.health.handover_due(&self.view, self.now).or(due);
+        }
+        due
+    }
+
+    fn run(&mut self, seconds: u64) -> Option<(HandoverReason, Vec<u64>)> {
+        self.run_with(seconds, |_| true)
+            .map(|plan| (plan.reason, plan.candidates.iter().map(|id| id.0).collect()))
+    }
+
+    fn report_of(&mut self, node: u64) -> &mut HealthReport {
+        self.reports.entry(node).or_default()
+    }
+}
+
+#[test]
+fn a_leader_without_a_claim_resigns_unless_the_others_need_its_vote() {
+    for (lost, resigns) in [(4, true), (3, false)] {
+        let mut leader = LeaderFixture::new();
+        leader.view.has_claim = false;
+        leader.view.lags.remove(&NodeId(lost));
+        leader.run(3);
+        assert!(!leader.health.has_resigned(leader.now));
+        leader.run(3);
+        assert_eq!(leader.health.has_resigned(leader.now), resigns);
+        leader.run(6);
+        assert!(!leader.health.has_resigned(leader.now), "no other node took over");
+    }
+}
+
+#[test]
+fn each_defect_of_the_leader_has_its_successors() {
+    let due = |change: fn(&mut HealthView)| {
+        let mut leader = LeaderFixture::new();
+        change(&mut leader.view);
+        leader.run(10)
+    };
+    assert_eq!(due(|_| ()), None);
+    assert_eq!(due(|view| view.has_unusable_settings = true), Some((HandoverReason::Unfit, vec![2, 3, 4])));
+    let full = due(|view| {
+        view.members[0].trouble = "the disk is nearly full".into();
+        view.members[1].draining = true;
+        view.lags.insert(NodeId(3), 5_000);
+    });
+    assert_eq!(full, Some((HandoverReason::Unfit, vec![4])));
+    let uncertified =
+        due(|view| view.members[..2].iter_mut().for_each(|it| it.upstream_certificate_der.clear()));
+    assert_eq!(uncertified, Some((HandoverReason::NoCertificate, vec![3, 4])));
+    assert_eq!(due(|view| view.meta.heard[0].clock_off_ms = 59_000), None);
+    let wrong = due(|view| view.meta.heard[..2].iter_mut().for_each(|it| it.clock_off_ms = -61_000));
+    assert_eq!(wrong, Some((HandoverReason::WrongClock, vec![3, 4])));
+    assert_eq!(due(|view| view.meta.link = Some(Link { state: "refused".into(), ..Link::default() })), None);
+    let alone = due(|view| {
+        view.voters = [NodeId(1)].into();
+        view.members[2].set_vote(VotePreference::Prefer);
+    });
+    assert_eq!(alone, Some((HandoverReason::NotPreferred, vec![3])));
+    let unlinked = due(|view| {
+        view.meta.link = Some(Link { state: "connecting".into(), ..Link::default() });
+        view.members[1].draining = true;
+        view.members[3].set_vote(VotePreference::Never);
+    });
+    assert_eq!(unlinked, Some((HandoverReason::NoWebAdmin, vec![3, 2])));
+}
+
+#[test]
+fn the_way_to_the_web_admin_decides_the_successor() {
+    for (own, second, third, for_link, for_drain) in [
+        (Fails, Fails, Works, Some(3), Some(3)),
+        (Works, Fails, Works, None, Some(3)),
+        (Fails, Fails, Fails, None, Some(2)),
+        (Works, Fails, Fails, None, None),
+        (Fails, Fails, Unknown, None, Some(3)),
+    ] {
+        let others = [(NodeId(2), second), (NodeId(3), third)].into();
+        let choice = |reason| {
+            HandoverPlan { reason, candidates: vec![NodeId(2), NodeId(3)] }
+                .choose(own, &others)
+                .map(|id| id.0)
+        };
+        assert_eq!(
+            (choice(HandoverReason::NoWebAdmin), choice(HandoverReason::Unfit)),
+            (for_link, for_drain)
+        );
+    }
+}
+
+#[test]
+fn an_unreachable_leader_fetches_results_and_hands_over_after_the_pause_of_earlier_leaders() {
+    let mut leader = LeaderFixture::new();
+    (2..=4).for_each(|node| {
+        *leader.report_of(node) =
+            HealthReport { unreachable: vec![1], reachable: vec![2, 3, 4], ..HealthReport::default() }
+    });
+    leader.report_of(3).results_waiting_ms = 500;
+    leader.report_of(2).handover_ages_ms = vec![45_000, 200_000];
+    assert_eq!(leader.run(10), None, "the second pause is a minute");
+    assert_eq!(leader.health.nodes_to_pull(&leader.view, leader.now), [NodeId(3)]);
+    leader.report_of(2).handover_ages_ms = vec![45_000];
+    assert_eq!(leader.run(4), Some((HandoverReason::Unreachable, vec![2, 3, 4])));
+}
+
+#[test]
+fn a_relay_stays_while_the_direct_path_flaps() {
+    let mut leader = LeaderFixture::new();
+    for _ in 0..5 {
+        leader.run_with(8, |route| route.peer != NodeId(4) || route.via == Some(NodeId(3)));
+        leader.run(20);
+        assert_eq!(leader.health.paths.relay_to(NodeId(4)), Some(NodeId(3)));
+        assert!(!leader.health.is_held_down(NodeId(4), leader.now));
+    }
+    leader.run(15);
+    assert_eq!(leader.health.paths.relay_to(NodeId(4)), None);
+}
+
+#[test]
+fn a_member_without_results_is_stalled_and_each_stall_holds_it_down_longer() {
+    let mut leader = LeaderFixture::new();
+    for is_held_after_30_s in [false, true] {
+        leader.report_of(2).has_unusable_settings = true;
+        leader.report_of(3).results_waiting_ms = 20_000;
+        let handover = leader.run_with(20, |route| route.peer != NodeId(4));
+        assert_eq!(handover, None, "no other node is known to reach the fourth");
+        let stalls = [1, 2, 3, 4].map(|node| leader.health.stall_of(NodeId(node)));
+        assert_eq!(stalls, [Stall::None, Stall::Settings, Stall::Results, Stall::NoPath]);
+        leader.reports.clear();
+        leader.run(30);
+        assert_eq!(leader.health.is_held_down(NodeId(2), leader.now), is_held_after_30_s);
+    }
+    leader.view.meta.heard[..3].iter_mut().for_each(|heard| heard.acked = 9);
+    leader.run(20);
+    assert_eq!([3, 4].map(|node| leader.health.stall_of(NodeId(node))), [Stall::None, Stall::Log]);
+}
+
+#[test]
+fn a_printer_with_neither_reading_nor_miss_is_overdue() {
+    const HOUR: u64 = 3_600_000;
+    let (leader, mut tables) = (LeaderFixture::new(), MemoryTables::default());
+    let meta = Meta { claim_renewed_at_ms: 10 * HOUR, served_ms: 10 * HOUR, ..leader.view.meta.clone() };
+    tables.change(|tables| {
+        rows::put_meta(tables, &meta);
+        tables.put(Table::Units, b"unit", &UnitRow { devices: 3, ..UnitRow::default() });
+        tables.put(Table::Units, b"empty", &UnitRow::default());
+        tables.put(Table::Service, b"unit", &ServiceRow { served_ms: 10 * HOUR, ..ServiceRow::default() });
+        for (id, hour, misses, unit) in
+            [("late", 7, 0, "unit"), ("read", 9, 0, "unit"), ("off", 1, 1, "unit"), ("usb", 1, 0, "")]
+        {
+            let (unit, address) = (unit.to_owned(), "10.0.0.1:161".to_owned());
+            tables.put(
+                Table::Devices,
+                id.as_bytes(),
+                &DeviceRow { unit, address, misses, served_mark_ms: hour * HOUR, ..DeviceRow::default() },
+            );
+        }
+    });
+    let (settings, mut watch) = (Settings::parse("metering.every = \"1h\"").unwrap(), WorkWatch::default());
+    watch.scan(&tables, &Settings::parse("metering.every = \"4h\"").unwrap(), Millis(0)).unwrap();
+    let mut claim_at = |hour, meta: &Meta| {
+        let mut claim = Claim::default();
+        watch.scan(&tables, &settings, Millis(hour * HOUR)).unwrap();
+        watch.amend_claim(&mut claim, &leader.health, &[], meta, leader.now);
+        claim
+    };
+    assert_eq!(
+        claim_at(1, &meta).overdue.unwrap().what,
+        "1 address range has no node",
+        "the interval was longer until now"
+    );
+    assert_eq!(
+        claim_at(4, &meta).overdue.unwrap().what,
+        "1 printer was not read in time; 1 address range has no node"
+    );
+    assert_eq!(claim_at(4, &Meta { cluster_version: VERSION_11 - 1, ..meta }), Claim::default());
+}
+
+#[test]
+fn uploads_are_overdue_if_the_link_connects_and_nothing_is_acknowledged() {
+    for (state, is_overdue) in [("connected", true), ("connecting", false)] {
+        let (leader, mut tables, mut watch) =
+            (LeaderFixture::new(), MemoryTables::default(), WorkWatch::default());
+        let meta = Meta {
+            outbox_next: 9,
+            link: Some(Link { state: state.into(), ..Link::default() }),
+            ..leader.view.meta
+        };
+        tables.change(|tables| rows::put_meta(tables, &meta));
+        let (settings, mut claim) = (Settings::default(), Claim::default());
+        (0..600).for_each(|second| watch.scan(&tables, &settings, Millis(second * 1_000)).unwrap());
+        watch.amend_claim(&mut claim, &leader.health, &[], &meta, leader.now);
+        assert_eq!(claim.overdue.is_some(), is_overdue);
+    }
+}
+
+#[test]
+fn single_points_of_failure_allow_for_relays() {
+    let weak = |links: &[(u64, u64)], uploaders: &[u64]| {
+        let links = links.iter().map(|&(one, other)| (NodeId(one), NodeId(other))).collect();
+        let uploaders = uploaders.iter().copied().map(NodeId).collect();
+        SiteGraph {
+            nodes: [1, 2, 3, 4].map(NodeId).into(),
+            voters: [1, 2, 3].map(NodeId).into(),
+            links,
+            uploaders,
+        }
+        .weak_points()
+    };
+    let [one, two] = [1, 2].map(NodeId);
+    assert_eq!(weak(&[(1, 2), (1, 3), (2, 3)], &[1, 2]), []);
+    assert_eq!(weak(&[(1, 2), (1, 3)], &[1, 2]), [WeakPoint::Node(one)]);
+    assert_eq!(weak(&[(1, 2), (1, 3), (2, 4), (3, 4)], &[1, 2]), []);
+    assert_eq!(
+        weak(&[(1, 2), (1, 3)], &[2]),
+        [WeakPoint::Node(one), WeakPoint::Node(two), WeakPoint::Link(one, two), WeakPoint::Uplink(two)]
+    );
+}
+
+#[test]
+fn the_rate_goes_to_nodes_with_work() {
+    let percent = |nodes: &[(f64, bool)]| {
+        Vec::from_iter(rate::fair_shares(nodes).iter().map(|share| (share * 100.0).round() as u32))
+    };
+    assert_eq!(percent(&[(0.0, true), (0.0, false), (0.0, false)]), [97, 2, 2]);
+    assert_eq!(percent(&[(0.0, true), (0.2, true), (0.1, true)]), [33, 33, 33]);
+    assert_eq!(percent(&[(1.0, true), (0.2, true), (1.0, true)]), [40, 20, 40]);
+    let mut meter = rate::DemandMeter::default();
+    let demands =
+        [(1, 0), (2, 9), (3, 59)].map(|(second, sent)| meter.measure(sent, 0.5, 100, Millis(second * 1_000)));
+    assert_eq!(demands, [0, 160, rate::WHOLE_RATE]);
+}
+
+proptest! {
+    #[test]
+    fn shares_add_up_to_the_rate(nodes in prop::collection::vec((0.0..=1.0, any::<bool>()), 1..20)) {
+        let shares = rate::fair_shares(&nodes);
+        prop_assert!((shares.iter().sum::<f64>() - 1.0).abs() < 1e-9 && shares.iter().all(|share| *share > 0.0));
+    }
+}

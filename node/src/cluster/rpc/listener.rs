@@ -1,0 +1,117 @@
+//! Listener for connections between nodes.
+//!
+//! A connection with a client certificate reaches [`RaftService`]. One without reaches only the join service
+//! (`Door`), with one small request at a time. At most [`MAX_UNAUTHENTICATED_CONNECTIONS`] of those are open,
+//! and a new one evicts the oldest.
+
+use std::time::Duration;
+
+use axum::serve::Listener as _;
+use futures::FutureExt as _;
+use futures::future::try_join;
+use quire_proto::cluster::door_server::DoorServer;
+use quire_proto::cluster::raft_server::RaftServer;
+use quire_web::{ConnLimit, LimitedListener, LimitedStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio_rustls::server::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::client::MAX_MESSAGE_BYTES;
+use super::server::RaftService;
+use crate::cluster::lifecycle::join::JoinService;
+use crate::tls::Acceptor;
+
+/// Connections that have not presented a certificate, or not yet. For a hostile one, TLS, one request and
+/// [`JOIN_WINDOW_BYTES`] take 150 KiB, so 38 MiB in total. At the limit, a new connection evicts the oldest.
+pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 256;
+/// Authenticated connections. A member has about eight, so 1,000 members fit.
+const MAX_MEMBER_CONNECTIONS: usize = 8192;
+/// HTTP/2 window of an unauthenticated connection: what the client may send before it is read.
+const JOIN_WINDOW_BYTES: u32 = 64 << 10;
+/// Concurrent requests on one connection. A member has one each for log, heartbeats, proposals and rendering.
+const MAX_CONCURRENT_STREAMS: u32 = 256;
+/// Size limit of a join request, which holds two certificate requests and some names.
+const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
+/// Timeout for a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Serves until `stop` fires: the Raft service to clients with a certificate, the join service to those
+/// without. So an unauthenticated client has one request at a time and cannot fill this node's memory with
+/// large messages.
+pub(crate) async fn serve(
+    entrance: LimitedListener,
+    acceptor: Acceptor,
+    members: RaftService,
+    doorkeeper: JoinService,
+    stop: oneshot::Receiver<()>,
+) {
+    let ((known, members_in), (strange, strangers_in)) = (mpsc::channel(64), mpsc::channel(64));
+    let member_limit = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
+    let _connections = EvictOnDrop([entrance.limit(), member_limit.clone()]);
+    let stopped = stop.map(drop).shared();
+    let server = tonic::transport::Server::builder()
+        .http2_keepalive_interval(Some(Duration::from_secs(2)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(4)));
+    let members = RaftServer::new(members)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let raft = server
+        .clone()
+        .initial_stream_window_size(Some(4 << 20))
+        .initial_connection_window_size(Some(8 << 20))
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        .add_service(members)
+        .serve_with_incoming_shutdown(ReceiverStream::new(members_in), stopped.clone());
+    let door = server
+        .initial_connection_window_size(JOIN_WINDOW_BYTES)
+        .max_concurrent_streams(Some(1))
+        .add_service(DoorServer::new(doorkeeper).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
+        .serve_with_incoming_shutdown(ReceiverStream::new(strangers_in), stopped);
+    let served = tokio::select! {
+        served = try_join(raft, door) => served,
+        // No task of its own: however this ends, the port is free then.
+        () = accept(entrance, acceptor, member_limit, (known, strange)) => return,
+    };
+    if let Err(reason) = served {
+        tracing::error!(%reason, "serve other nodes");
+    }
+}
+
+/// Aborts the remaining connections when the server ends. Each has its own task, which holds the database open for as long as
+/// a peer stalls in the HTTP/2 handshake.
+struct EvictOnDrop([ConnLimit; 2]);
+
+impl Drop for EvictOnDrop {
+    fn drop(&mut self) {
+        self.0.iter().for_each(ConnLimit::evict_all);
+    }
+}
+
+type ConnectionSender = mpsc::Sender<std::io::Result<TlsStream<LimitedStream>>>;
+
+/// Accepts connections, performs the TLS handshake, and routes each by whether it presented a certificate.
+async fn accept(
+    mut entrance: LimitedListener,
+    acceptor: Acceptor,
+    places: ConnLimit,
+    (members, strangers): (ConnectionSender, ConnectionSender),
+) {
+    loop {
+        let (guest, peer) = entrance.accept().await;
+        let (acceptor, places) = (acceptor.clone(), places.clone());
+        let (members, strangers) = (members.clone(), strangers.clone());
+        tokio::spawn(async move {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
+                Ok(Ok(mut stream)) => {
+                    let known = stream.get_ref().1.peer_certificates().is_some();
+                    if known {
+                        stream.get_mut().0.move_to(&places);
+                    }
+                    let ready = if known { members } else { strangers };
+                    let _ = ready.send(Ok(stream)).await;
+                }
+                Ok(Err(reason)) => tracing::info!(%peer, %reason, "refused a connection"),
+                Err(_) => tracing::info!(%peer, "a handshake took too long"),
+            }
+        });
+    }
+}

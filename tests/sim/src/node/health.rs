@@ -1,0 +1,166 @@
+//! Simulated I/O for the node's own health task; mirrors `cluster::health` and `cluster::rpc::health_server`.
+
+use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
+
+use quire_coordinator::health::{HandoverReason, HealthView, NodeHealth, ProbeRoute, RouteVerdict};
+use quire_coordinator::store::rows;
+use quire_node::sim::{AdmissionState, HealthHost};
+use quire_proto::cluster::HealthReport;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::Record;
+use quire_proto::store::command::Kind;
+
+use super::timing::successor_max_silence;
+use super::{SimNode, members, propose};
+use crate::net::{ADMIN_MACHINE, SimReply, SimRequest};
+use crate::runtime::{beat_ms, lock, monotonic, monotonic_ms, sleep_ms, wall_clock_ms};
+
+const CONNECT_TIMEOUT_MS: u64 = 5_000;
+const MAX_PULLED_OBSERVATIONS: usize = 64;
+
+impl SimNode {
+    fn report_if_admitted(&self) -> Option<HealthReport> {
+        (*self.admission.borrow() == AdmissionState::Open).then(|| self.health().own_report(self.now()))
+    }
+
+    fn take_report(&self, from: u64, report: Option<HealthReport>) {
+        if let Some(report) = report {
+            self.health().handle_report(NodeId(from), report, self.now());
+        }
+    }
+
+    pub(super) fn answer_probe(&self, from: u64, report: Option<HealthReport>) -> SimReply {
+        self.take_report(from, report);
+        SimReply::Probe(self.report_if_admitted())
+    }
+
+    pub(super) fn next_results(&self, through: u64) -> SimReply {
+        self.spool.trim(through, self.setup.genuine.then_some(&self.checks));
+        let observations = self.spool.page(MAX_PULLED_OBSERVATIONS);
+        if observations.is_empty() {
+            return SimReply::Done;
+        }
+        SimReply::Results(propose::encode(
+            Kind::Record(Record { node: self.setup.me, observations }),
+            "",
+            wall_clock_ms(),
+        ))
+    }
+
+    pub(super) async fn reaches_web_admin(&self) -> bool {
+        let machine = self.setup.machine;
+        let reaches =
+            self.net.is_reachable(machine, ADMIN_MACHINE) && self.net.is_reachable(ADMIN_MACHINE, machine);
+        sleep_ms(if reaches { 20 } else { CONNECT_TIMEOUT_MS }).await;
+        reaches
+    }
+}
+
+impl HealthHost for SimNode {
+    fn now(&self) -> Millis {
+        monotonic_ms()
+    }
+
+    async fn sleep_ms(&self, ms: u64) {
+        sleep_ms(ms).await;
+    }
+
+    fn health(&self) -> MutexGuard<'_, NodeHealth> {
+        lock(&self.health)
+    }
+
+    fn view(&self) -> HealthView {
+        let (status, heard) = (self.raft_status(), self.heard_ago());
+        let is_there = |id: &u64| {
+            heard.get(id).is_some_and(|ago| *ago < successor_max_silence())
+                && !self.gone.borrow().contains_key(id)
+        };
+        HealthView {
+            me: NodeId(self.setup.me),
+            leader: self.leader().filter(|_| status.quorum).map(NodeId),
+            term: status.term,
+            has_claim: self.held.borrow().is_some(),
+            voters: self.settled_voters(),
+            members: members(&self.setup.disk),
+            meta: self.meta(),
+            lags: self
+                .lag()
+                .into_iter()
+                .filter(|(id, _)| is_there(id))
+                .map(|(id, lag)| (NodeId(id), lag))
+                .collect(),
+            beat_ms: beat_ms(),
+            spool_head: self.setup.disk.inspect(|image| image.spool.keys().next().copied()),
+            has_unusable_settings: self.has_unusable_settings.load(Ordering::Relaxed),
+        }
+    }
+
+    async fn probe(&self, route: ProbeRoute) -> bool {
+        let request = SimRequest::Probe(self.report_if_admitted());
+        let Ok(SimReply::Probe(report)) =
+            self.rpc_client().call_via(route.peer.0, route.via, None, request).await
+        else {
+            return false;
+        };
+        self.take_report(route.peer.0, report);
+        true
+    }
+
+    fn reset_connections(&self, route: ProbeRoute, is_rerouted: bool) {
+        if is_rerouted {
+            self.checks.count("paths changed");
+            let via = self.health().paths.relay_to(route.peer);
+            self.checks.log(|| format!("node {} reaches {} via {via:?}", self.setup.me, route.peer));
+        }
+    }
+
+    async fn test_web_admin(&self, node: NodeId) -> RouteVerdict {
+        let works = match node.0 == self.setup.me {
+            true => self.reaches_web_admin().await,
+            false => matches!(
+                self.rpc_client().call(node.0, None, SimRequest::TestWebAdmin).await,
+                Ok(SimReply::Done)
+            ),
+        };
+        if works { RouteVerdict::Works } else { RouteVerdict::Fails }
+    }
+
+    async fn pull_results(&self, node: NodeId) -> Option<()> {
+        let through = self.setup.disk.inspect(|image| rows::recorded_through(&image.tables, node)).ok()?;
+        let Ok(SimReply::Results(command)) =
+            self.rpc_client().call(node.0, None, SimRequest::PullResults(through)).await
+        else {
+            return None;
+        };
+        self.checks.count("results pulled");
+        matches!(self.handle_forwarded(&command).await, SimReply::Outcome(_)).then_some(())
+    }
+
+    async fn transfer_leader(&self, to: NodeId, reason: HandoverReason) {
+        self.checks.count("leaderships handed over");
+        self.checks.log(|| format!("node {} hands over to {to}: {reason:?}", self.setup.me));
+        let _ = self.raft.trigger().transfer_leader(to.0).await;
+    }
+
+    fn beat_ms(&self) -> u64 {
+        beat_ms()
+    }
+
+    fn leader_silence(&self) -> Option<(NodeId, u64)> {
+        self.last_leader_contact()
+            .map(|(at, leader)| (NodeId(leader), monotonic().saturating_sub(at).as_millis() as u64))
+    }
+
+    fn set_gone(&self, NodeId(node): NodeId, is_gone: bool) -> bool {
+        self.gone.send_if_modified(|gone| match is_gone {
+            true => !gone.contains_key(&node) && gone.insert(node, monotonic()).is_none(),
+            false => gone.remove(&node).is_some(),
+        })
+    }
+
+    fn log_resignation(&self) {
+        self.checks.count("resignations");
+        self.checks.log(|| format!("node {} resigns", self.setup.me));
+    }
+}
