@@ -18,9 +18,9 @@ test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon po
 test+=(curl nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
-accidents=(iproute2 libfaketime)
+accidents=(iproute2 nftables libfaketime)
 # Network namespaces, and who is measured beside Quire. A peer that this release lacks is left out: its row says so.
-bench=(iproute2 snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter postgresql)
+bench=(iproute2 nftables snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter postgresql)
 # The cross compiler, and what makes and signs the installer. `make test` does without them.
 windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
 windows_test=(wine wine64 iproute2 openssl zstd python3-venv)

@@ -359,7 +359,7 @@ impl TestCluster {
         }
     }
 
-    fn spawn_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
+    pub(crate) fn spawn_with(&mut self, name: &str, options: &[&str]) -> Result<()> {
         let log = self.log_of(name);
         let program = self.programs_of(name).path("quire");
         let nowhere = self.dir.path().join("no-programs");

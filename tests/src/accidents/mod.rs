@@ -10,13 +10,14 @@
 //! identical.
 //!
 //! API: [`run`] takes [`AccidentOptions`] and returns an [`AccidentReport`]; [`upgrade::run`] runs a rolling
-//! upgrade under load.
+//! upgrade under load; [`trials`] has the faults that last.
 
 pub mod checks;
 pub mod history;
 pub mod schedule;
 pub mod site;
 pub mod switch;
+pub mod trials;
 pub mod upgrade;
 pub mod wires;
 

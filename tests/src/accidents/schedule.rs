@@ -119,6 +119,7 @@ fn all_accidents(chance: &mut StdRng, nodes: usize) -> Vec<(Accident, Victim)> {
         loss: chance.random_range(20..100),
         delay: Duration::from_millis(chance.random_range(5..60)),
         jitter: Duration::from_millis(chance.random_range(1..40)),
+        max_packet_bytes: None,
     };
     let leader_or = |chance: &mut StdRng| if chance.random_range(0..2) == 0 { Victim::Leader } else { any };
     vec![

@@ -90,19 +90,11 @@ impl AccidentSite {
         let mut cluster = TestCluster::empty(unique_loopback(), PORTS)?;
         let library = faketime();
         for name in &names {
-            let mut environment = Vec::new();
-            if let Some(library) = &library {
-                let clock = cluster.scratch(&format!("{name}.clock"));
-                set_clock(&clock, 0)?;
-                environment = vec![
-                    ("LD_PRELOAD".to_owned(), library.clone()),
-                    ("FAKETIME_TIMESTAMP_FILE".to_owned(), clock),
-                    // The calendar alone: a clock that is set moves no timer (clock_settime(2)).
-                    ("FAKETIME_DONT_FAKE_MONOTONIC".to_owned(), "1".into()),
-                    ("FAKETIME_CACHE_DURATION".to_owned(), "1".into()),
-                    ("FAKETIME_DISABLE_SHM".to_owned(), "1".into()),
-                ];
-            }
+            let environment = library
+                .as_ref()
+                .map(|library| fake_clock(&cluster, name, library))
+                .transpose()?
+                .unwrap_or_default();
             cluster.set_placement(name, ProgramPlacement { environment, ..wires.placement(name)? });
         }
         cluster.set_placement(ADMIN, wires.placement(ADMIN)?);
@@ -367,8 +359,26 @@ impl AccidentSite {
     }
 }
 
+/// The environment in which a node takes its clock's offset from the scratch file `NAME.clock`.
+pub(super) fn fake_clock(
+    cluster: &TestCluster,
+    name: &str,
+    library: &Path,
+) -> Result<Vec<(String, PathBuf)>> {
+    let clock = cluster.scratch(&format!("{name}.clock"));
+    set_clock(&clock, 0)?;
+    Ok(vec![
+        ("LD_PRELOAD".to_owned(), library.to_owned()),
+        ("FAKETIME_TIMESTAMP_FILE".to_owned(), clock),
+        // The calendar alone: a clock that is set moves no timer (clock_settime(2)).
+        ("FAKETIME_DONT_FAKE_MONOTONIC".to_owned(), "1".into()),
+        ("FAKETIME_CACHE_DURATION".to_owned(), "1".into()),
+        ("FAKETIME_DISABLE_SHM".to_owned(), "1".into()),
+    ])
+}
+
 /// The offset that libfaketime reads, written beside and renamed.
-fn set_clock(file: &Path, seconds: i64) -> Result<()> {
+pub(super) fn set_clock(file: &Path, seconds: i64) -> Result<()> {
     let beside = file.with_extension("new");
     std::fs::write(&beside, format!("{seconds:+}\n")).context("write a clock")?;
     std::fs::rename(&beside, file).context("set a clock")

@@ -54,6 +54,8 @@ pub struct Impairment {
     pub delay: Duration,
     /// And so much more at the most.
     pub jitter: Duration,
+    /// Larger IP packets vanish without an ICMP error.
+    pub max_packet_bytes: Option<usize>,
 }
 
 /// An SNMP request to a device, or its response, as it arrived from the sender's port, whether or not it was
@@ -316,7 +318,7 @@ impl Relay {
     fn forward(&mut self, from: usize, to: usize, frame: Vec<u8>) {
         let fate = lock(&self.shared.fates)[from][to];
         let mut counts = lock(&self.shared.counts);
-        if fate.cut {
+        if fate.cut || fate.max_packet_bytes.is_some_and(|max| frame.len() - 14 > max) {
             counts.cut += 1;
             return;
         }

@@ -194,6 +194,41 @@ impl SwitchedNetwork {
         Ok(())
     }
 
+    /// Changes both directions between `end` and each of `others`.
+    ///
+    /// # Errors
+    /// When there is no such end.
+    pub fn impair(&self, end: &str, others: &[String], change: impl Fn(&mut Impairment)) -> Result<()> {
+        others
+            .iter()
+            .try_for_each(|other| self.change(end, other, &change).and(self.change(other, end, &change)))
+    }
+
+    /// Runs `nft` with these commands at an end.
+    ///
+    /// # Errors
+    /// When it fails.
+    pub fn nft(&self, end: &str, commands: &str) -> Result<()> {
+        ip(&format!("netns exec {} nft {commands}", self.namespace(end))).map(drop)
+    }
+
+    /// Drops the packets to a TCP port of an end, or stops that. Its own connections keep working.
+    ///
+    /// # Errors
+    /// When `nft` fails.
+    pub fn close_port(&self, end: &str, port: u16, is_closed: bool) -> Result<()> {
+        let chain =
+            format!("{{ chain input {{ type filter hook input priority 0 ; tcp dport {port} drop ; }} ; }}");
+        self.nft(
+            end,
+            &if is_closed {
+                format!("add table ip closed {chain}")
+            } else {
+                "delete table ip closed".to_owned()
+            },
+        )
+    }
+
     /// Sets the loss and delay between all ends; cuts are unchanged.
     ///
     /// # Errors
@@ -201,7 +236,9 @@ impl SwitchedNetwork {
     pub fn impair_all(&self, weather: Impairment) -> Result<()> {
         for from in &self.ends {
             for to in &self.ends {
-                self.change(from, to, |fate| *fate = Impairment { cut: fate.cut, ..weather })?;
+                self.change(from, to, |fate| {
+                    *fate = Impairment { cut: fate.cut, max_packet_bytes: fate.max_packet_bytes, ..weather }
+                })?;
             }
         }
         Ok(())

@@ -2,6 +2,7 @@
 //! with its goal.
 
 use super::BenchRow;
+use crate::accidents::trials;
 use crate::cluster::Programs;
 use crate::process::run;
 use anyhow::{Context, Result};
@@ -42,7 +43,9 @@ impl Goal {
 
 /// Until everything works again after a kill; after the leader fell silent.
 const KILLED: Goal = Goal::Mostly(0.5, 1.0);
-const SILENT: Goal = Goal::Nearly(2.5);
+const SILENT: Goal = Goal::Nearly(1.0);
+/// Until readings of every address range arrive again, while a partial fault lasts.
+const PARTIAL: Goal = Goal::Always(15.0);
 /// Of a rolling upgrade: a unit without an owner, and how late a reading is.
 const UNOWNED: Goal = Goal::Always(1.0);
 const LATE: Goal = Goal::Always(2.0);
@@ -104,8 +107,22 @@ pub fn rows(amounts: &FailoverCounts) -> Result<Vec<BenchRow>> {
             rows.push(row(&said, "rolling upgrade", step, &on, Some(goal))?);
         }
     }
+    for (name, _) in trials::TIMED {
+        rows.push(partial_fault(name, faults)?);
+    }
     rows.push(elections(election_minutes)?);
     Ok(rows)
+}
+
+fn partial_fault(name: &str, runs: usize) -> Result<BenchRow> {
+    let what = format!("{name}: readings arrive again");
+    let times: Option<Vec<Duration>> = (0..runs).map(|_| trials::run(name)).collect::<Result<_>>()?;
+    let Some(mut times) = times else { return Ok(BenchRow::absent(&what, "quire", "needs root")) };
+    times.sort_unstable();
+    let [median, worst] = [runs / 2, runs - 1].map(|index| times[index].as_secs_f64());
+    let on = format!("{runs} times, 3 nodes, 24 printers every 10 s");
+    Ok(BenchRow::new(&what, "quire", format!("{median:.1} s median, {worst:.1} most"), &on)
+        .against(PARTIAL.judge(median, worst, worst)))
 }
 
 /// Elections that nobody asked for, while every core and the disk are busy.
@@ -162,7 +179,7 @@ mod tests {
         assert_eq!(leads.value, "0.402 s median, 0.301 least, 0.503 for 99 of 100, 0.604 most");
         assert!(leads.ratio.is_empty(), "the goal is that of everything");
         let ratio = |goal| row("everything", goal).unwrap().ratio;
-        assert!(ratio(KILLED).ends_with("MISSED") && ratio(SILENT).ends_with("within 2.5 s: met"));
+        assert!(ratio(KILLED).ends_with("MISSED") && ratio(SILENT).ends_with("within 1 s: MISSED"));
         assert!(ratio(LATE).ends_with("2 s: met") && ratio(UNOWNED).ends_with("1 s: MISSED"));
         assert!(row("its link is accepted", KILLED).is_err());
     }

@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use quire_tests::accidents::{AccidentOptions, run};
+use quire_tests::accidents::{AccidentOptions, run, trials};
 use quire_tests::process::exit_code_of;
 use std::io::Write;
 use std::process::ExitCode;
@@ -24,6 +24,9 @@ struct Arguments {
     /// Nodes of the cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
+    /// Runs only these trials of a lasting fault. Without it, all follow the rounds.
+    #[arg(long, num_args = 1.., value_parser = clap::builder::PossibleValuesParser::new(trials::names()))]
+    trial: Vec<String>,
 }
 
 fn main() -> ExitCode {
@@ -31,7 +34,20 @@ fn main() -> ExitCode {
 }
 
 fn accidents(arguments: &Arguments) -> Result<()> {
-    let Arguments { seed, minutes, nodes } = *arguments;
+    if arguments.trial.is_empty() {
+        run_rounds(arguments)?;
+    }
+    for name in trials::names()
+        .filter(|name| arguments.trial.is_empty() || arguments.trial.iter().any(|it| it == name))
+    {
+        let result = trials::run(name)?.map_or("skipped".to_owned(), |took| format!("held after {took:.1?}"));
+        writeln!(std::io::stdout(), "{name}: {result}").context("print")?;
+    }
+    Ok(())
+}
+
+fn run_rounds(arguments: &Arguments) -> Result<()> {
+    let Arguments { seed, minutes, nodes, .. } = *arguments;
     let options = AccidentOptions { seed, lasts: Duration::from_secs(minutes * 60), nodes: nodes.into() };
     let Some(report) = run(&options)? else { bail!("network namespaces are needed: run it as root") };
     let mut out = std::io::stdout();

@@ -42,6 +42,7 @@ mod newer_format;
 mod openapi;
 mod packages;
 mod pages;
+mod partial_faults;
 mod pins;
 mod politeness;
 mod privacy;

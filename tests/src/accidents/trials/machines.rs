@@ -1,0 +1,141 @@
+//! Trials with a fault of a machine: its clock, disk, address or routes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::site::{Skipped, TrialSite, poll, text};
+use crate::accidents::site::{fake_clock, set_clock};
+use crate::cluster::ProgramPlacement;
+use crate::disk::SmallDisk;
+use crate::lab::ip;
+use crate::process::faketime;
+
+const THREE_YEARS_S: i64 = 3 * 365 * 86_400;
+
+fn with_fake_clocks(nodes: usize) -> Result<TrialSite> {
+    let (mut site, library) = (TrialSite::wire(nodes)?, faketime().context(Skipped)?);
+    for name in &site.nodes {
+        let environment = fake_clock(&site.cluster, name, &library)?;
+        site.cluster.set_placement(name, ProgramPlacement { environment, ..site.wires.placement(name)? });
+    }
+    Ok(site)
+}
+
+fn ensure_kept(before: &[Value], after: &[Value]) -> Result<()> {
+    let ids: BTreeSet<&str> = after.iter().map(|row| text(row, "id")).collect();
+    ensure!(before.iter().all(|row| ids.contains(text(row, "id"))), "readings were deleted");
+    Ok(())
+}
+
+/// The leader's clock jumps three years ahead, and then its successor's three years back.
+pub(super) fn clock_jumps() -> Result<Duration> {
+    let mut site = with_fake_clocks(3)?;
+    let began = Timestamp::now() - Duration::from_secs(60);
+    site.form(&[&[], &[]], 3)?;
+    site.start_work(false)?;
+    let (before, mut took) = (site.cluster.list(&["readings"])?, Duration::ZERO);
+    for offset_s in [THREE_YEARS_S, -THREE_YEARS_S] {
+        let leader = site.cluster.leader()?;
+        let others: Vec<&str> =
+            site.nodes.iter().map(String::as_str).filter(|name| *name != leader).collect();
+        let clock = site.cluster.scratch(&format!("{leader}.clock"));
+        set_clock(&clock, offset_s)?;
+        site.await_leader(others[0], &others)?;
+        took = took.max(site.await_readings()?);
+        set_clock(&clock, 0)?;
+        site.cluster.await_all_alive()?;
+    }
+    site.await_readings()?;
+    let after = site.cluster.list(&["readings"])?;
+    ensure_kept(&before, &after)?;
+    for row in after.iter().chain(&site.cluster.admin_list("readings")?) {
+        ensure!(
+            (began..Timestamp::now()).contains(&text(row, "at").parse()?),
+            "a reading is dated {}",
+            row["at"]
+        );
+    }
+    site.finish("n1").map(|()| took)
+}
+
+/// A single node's clock jumps three years back, three years ahead, and returns.
+pub(super) fn single_node_clock_jumps() -> Result<Duration> {
+    let mut site = with_fake_clocks(1)?;
+    site.form(&[], 1)?;
+    site.start_work(false)?;
+    let (before, clock) = (site.cluster.list(&["readings"])?, site.cluster.scratch("n1.clock"));
+    set_clock(&clock, -THREE_YEARS_S)?;
+    site.await_readings()?;
+    set_clock(&clock, THREE_YEARS_S)?;
+    poll("readings after the jump", || {
+        let next_day = Timestamp::now() + Duration::from_secs(86_400);
+        let devices = site.cluster.list(&["devices"])?;
+        ensure!(
+            devices.iter().all(|it| text(it, "metered_at").parse().is_ok_and(|at: Timestamp| at > next_day)),
+            "not of all"
+        );
+        Ok(())
+    })?;
+    set_clock(&clock, 0)?;
+    let took = site.await_readings()?;
+    ensure_kept(&before, &site.cluster.list(&["readings"])?)?;
+    site.finish("n1").map(|()| took)
+}
+
+pub(super) fn leader_disk_full() -> Result<Duration> {
+    let mut site = TrialSite::wire(3)?;
+    let disk = SmallDisk::mount(&site.cluster.scratch("n1"), 600)?.context("mount a small disk")?;
+    site.form(&[&[], &[]], 3)?;
+    site.start_work(false)?;
+    site.cluster.expect_error("MB are left on the disk");
+    disk.fill(5)?;
+    let took = site.await_readings()?;
+    site.await_leader("n2", &["n2", "n3"])?;
+    site.await_finding("n2", "problem", "the disk is nearly full")?;
+    site.cluster.stop("n1")?;
+    drop(disk);
+    site.finish("n2").map(|()| took)
+}
+
+/// The procedure of the manual: one voter keeps its old address until the others have told it theirs.
+pub(super) fn all_addresses_changed() -> Result<Duration> {
+    let mut site = TrialSite::of_three(false)?;
+    let renumber = |site: &mut TrialSite, name: &str| {
+        let (namespace, new) =
+            (site.wires.namespace(name), format!("10.79.0.{}", 101 + site.wires.port(name)?));
+        ip(&format!("-n {namespace} addr del {}/24 dev lan0", site.wires.host(name)?))?;
+        ip(&format!("-n {namespace} addr add {new}/24 dev lan0"))?;
+        ip(&format!("-n {namespace} route add 10.76.0.0/15 via {}", site.wires.host("devices")?))?;
+        site.cluster.spawn_with(name, &["--listen", &format!("{new}:7440"), "--console", "127.0.0.1:7480"])
+    };
+    site.nodes.iter().try_for_each(|name| site.cluster.kill(name))?;
+    site.cluster.restart("n1")?;
+    renumber(&mut site, "n2")?;
+    renumber(&mut site, "n3")?;
+    poll("the new addresses", || {
+        let members = site.cluster.list(&["members"])?;
+        ensure!(
+            members.iter().filter(|it| text(it, "address").ends_with(":7440")).count() == 2,
+            "{members:?}"
+        );
+        Ok(())
+    })?;
+    site.cluster.stop("n1")?;
+    renumber(&mut site, "n1")?;
+    let took = site.await_readings()?;
+    site.cluster.await_all_alive()?;
+    site.finish("n1").map(|()| took)
+}
+
+pub(super) fn route_to_printers_lost() -> Result<Duration> {
+    let site = TrialSite::of_three(false)?;
+    let owner =
+        site.cluster.status()?.members.into_iter().rfind(|member| member.units > 0).context("no owner")?;
+    ip(&format!("-n {} route del 10.76.0.0/15", site.wires.namespace(&owner.name)))?;
+    let took = site.await_readings()?;
+    site.finish("n1").map(|()| took)
+}

@@ -1,0 +1,49 @@
+//! Trials of the fail-over rule with real processes, one for each mechanism. `make accidents` runs all trials.
+
+use anyhow::Result;
+use quire_tests::accidents::trials;
+
+#[test]
+fn readings_pass_a_tunnel_that_drops_large_packets() -> Result<()> {
+    trials::run("leader-mtu-1400").map(drop)
+}
+
+#[test]
+fn a_leader_that_cannot_commit_is_replaced() -> Result<()> {
+    trials::run("leader-mtu-700").map(drop)
+}
+
+#[test]
+fn a_follower_that_gets_only_heartbeats_loses_its_ranges() -> Result<()> {
+    trials::run("follower-mtu-700").map(drop)
+}
+
+#[test]
+fn a_learner_leads_if_it_alone_reaches_the_web_admin() -> Result<()> {
+    trials::run("only-a-learner-reaches-web-admin").map(drop)
+}
+
+#[test]
+fn a_leader_whose_port_is_closed_hands_over() -> Result<()> {
+    trials::run("leader-port-closed").map(drop)
+}
+
+#[test]
+fn a_branch_that_is_cut_from_the_leader_works_through_a_relay() -> Result<()> {
+    trials::run("branch-cut-from-leader").map(drop)
+}
+
+#[test]
+fn alerts_say_what_is_stuck() -> Result<()> {
+    trials::run("alerts").map(drop)
+}
+
+#[test]
+fn the_operator_chooses_voters() -> Result<()> {
+    trials::run("vote-option").map(drop)
+}
+
+#[test]
+fn clock_jumps_neither_delete_nor_misdate_readings() -> Result<()> {
+    trials::run("clock-jumps").map(drop)
+}
