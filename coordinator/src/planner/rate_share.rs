@@ -61,7 +61,7 @@ pub struct RateShare {
     per: RatePer,
     /// There are settings.
     sends: bool,
-    /// What is in force; `None` while nobody sends.
+    /// What is in force; `None` while no node sends.
     part: Option<f64>,
     /// The least that it might have grown to since then.
     grows: Option<(f64, Millis)>,
@@ -175,7 +175,7 @@ impl RateShare {
 
 /// The share of node `me` while the leader hears it, and while it does not.
 fn fractions(members: &[Member], meta: &Meta, me: u64, zone: &str) -> (f64, f64) {
-    // The only member commits every join itself, so nobody is there that it does not know of.
+    // The only member commits every join itself, so it knows all nodes.
     if let [only] = members
         && only.id == me
     {
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(
             fractions(&members, &Meta::default(), 1, "hq"),
             (1.0, 1.0),
-            "alone, nobody needs to be heard"
+            "a single node need not be heard"
         );
         assert!(fractions(&members, &meta, 3, "hq").1 <= 0.1, "its own row has yet to come");
     }
@@ -282,12 +282,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_where_others_cannot_have_more() {
+    fn no_node_waits_where_others_cannot_have_more() {
         let both = |at| renewed(at, 1..=2);
         let mut first = RateShare::default();
         assert_eq!(part(&mut first, &Meta { settings_index: 0, ..renewed(DAY, 2..=2) }, DAY), 0.1);
         let founded = Meta { settings_index: 0, ..both(DAY + 1_000) };
-        assert_eq!(part(&mut first, &founded, DAY + 1_000), 0.5, "nobody sends yet");
+        assert_eq!(part(&mut first, &founded, DAY + 1_000), 0.5, "no node sends yet");
         assert_eq!(part(&mut first, &both(DAY + 1_000), DAY + 1_100), 0.5, "the first settings");
 
         let mut share = RateShare::default();
@@ -364,7 +364,7 @@ mod tests {
             self.now += 250;
             let now = self.now;
             if has_leader && now.is_multiple_of(1_000) {
-                // It takes the leader a while to miss somebody.
+                // It takes the leader a while to miss a node.
                 let is_named = |node: &&Node| node.cut_at.is_none_or(|at| now - at < 2_000);
                 let meta = renewed(now, self.nodes.iter().filter(is_named).map(|node| node.id));
                 self.log.push((now, self.members(), meta));

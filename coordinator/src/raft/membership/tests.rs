@@ -120,7 +120,7 @@ fn draining_voters_are_relieved_where_possible() {
     assert_eq!(next_change(&view), set(&[1, 3, 4]));
     view.members.pop();
     view.learners.clear();
-    assert_eq!(next_change(&view), None, "nobody could stand in");
+    assert_eq!(next_change(&view), None, "no node could stand in");
 }
 
 #[test]
@@ -242,7 +242,7 @@ proptest! {
                 prop_assert!(matches!(voters.len(), 1 | 3 | 5), "{:?}", voters);
                 let alive = |set: &BTreeSet<NodeId>| set.iter().filter(|id| members.get(id).is_some_and(|m| m.alive)).count();
                 prop_assert!(alive(voters) * 2 > voters.len(), "a quorum of the dead: {:?}", voters);
-                prop_assert!(alive(&view.voters) * 2 > view.voters.len(), "nobody could agree to {:?}", voters);
+                prop_assert!(alive(&view.voters) * 2 > view.voters.len(), "no node could agree to {:?}", voters);
                 for id in voters.difference(&view.voters) {
                     let new = &members[id];
                     prop_assert!(new.alive && new.caught_up && !new.draining, "{:?} must not vote yet", new);
@@ -250,7 +250,7 @@ proptest! {
             }
             apply(&mut view, change);
         }
-        // Whoever was removed has no vote any more, if anybody could decide that.
+        // A removed node has no vote any more, if a majority could decide that.
         let known = view.voters.iter().all(|id| members.contains_key(id));
         let alive = view.voters.iter().filter(|id| members.get(id).is_some_and(|m| m.alive)).count();
         prop_assert!(known || alive * 2 <= view.voters.len(), "{:?}", view);
