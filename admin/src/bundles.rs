@@ -251,10 +251,11 @@ pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) ->
 /// Opens a bundle for a download, which is audited. Returns the file, its name and its size.
 pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, String, u64), ActionError> {
     let sql =
-        store.scoped("SELECT b.id, b.site FROM bundles b JOIN sites s ON s.key = b.site WHERE b.id = $1");
-    let row: Option<(String, i64)> =
+        store.scoped("SELECT b.id, b.site, s.name, b.received_at_ms FROM bundles b JOIN sites s ON s.key = b.site WHERE b.id = $1");
+    let row: Option<(String, i64, String, i64)> =
         sqlx::query_as(sql).bind(database::strip_nul(id)).fetch_optional(&store.read).await?;
-    let (id, site) = row.ok_or_else(|| ActionError::NotFound(format!("no bundle `{id}`")))?;
+    let (id, site, site_name, received_at_ms) =
+        row.ok_or_else(|| ActionError::NotFound(format!("no bundle `{id}`")))?;
     let opened = File::open(store.bundles.join(bundle_file_name(&id)))
         .and_then(|file| Ok((file.metadata()?.len(), file)));
     let (bytes, file) = opened.map_err(|error| {
@@ -263,7 +264,7 @@ pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<(File, S
         ))
     })?;
     store.audit_site(site, "bundle.download", &id).await?;
-    Ok((file, bundle_file_name(&id), bytes))
+    Ok((file, quire_web::bundle_download_name(&site_name, Millis(uint(received_at_ms))), bytes))
 }
 
 /// Removes what broken streams left.

@@ -40,6 +40,7 @@ pub const NODE_LISTINGS: &[(&[&str], &str)] = &[
     (&["devices"], "/api/v1/devices"),
     (&["events"], "/api/v1/events"),
     (&["members"], "/api/v1/members"),
+    (&["networks"], "/api/v1/networks"),
     (&["reachability"], "/api/v1/reachability"),
     (&["readings"], "/api/v1/readings"),
     (&["review"], "/api/v1/review"),

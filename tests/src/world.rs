@@ -56,13 +56,29 @@ impl Snmpd {
 
     /// Starts it on a loopback address, as whatever user we are, with all its files in a fresh directory.
     pub fn start(host: Ipv4Addr) -> Result<Snmpd> {
+        Snmpd::start_with(SocketAddr::new(host.into(), free_udp_port(host.into())?), "")
+    }
+
+    /// Like [`Snmpd::start`], with a printer's serial number and counter.
+    pub fn start_printer(address: SocketAddr, serial: &str) -> Result<Snmpd> {
+        let objects = format!(
+            "sysDescr Example Laser 4000\nsysObjectID .1.3.6.1.4.1.32473.1\n\
+             override .1.3.6.1.2.1.43.5.1.1.17.1 octet_str {serial}\n\
+             override .1.3.6.1.2.1.43.10.2.1.3.1.1 integer 7\noverride .1.3.6.1.2.1.43.10.2.1.4.1.1 counter 812\n\
+             view printer included .1.3.6.1.2.1.1\nview printer included .1.3.6.1.2.1.43\n"
+        );
+        Snmpd::start_with(address, &objects)
+    }
+
+    /// With `printer`, its lines of the configuration, the user sees nothing of this machine.
+    fn start_with(address: SocketAddr, printer: &str) -> Result<Snmpd> {
         let program = Snmpd::program().context("snmpd is not installed")?;
         let dir = tempfile::Builder::new().prefix("quire-snmpd-").tempdir()?;
-        let address = SocketAddr::new(host.into(), free_udp_port(host.into())?);
+        let view = if printer.is_empty() { "" } else { " -V printer" };
         let config = dir.path().join("snmpd.conf");
         let text = format!(
             "agentAddress udp:{address}\nrocommunity {community}\nsysLocation bench\nsysContact nobody\n\
-             createUser {user} SHA-256 {auth} AES {privacy}\nrouser {user} authpriv\n",
+             createUser {user} SHA-256 {auth} AES {privacy}\n{printer}rouser {user} authpriv{view}\n",
             community = Snmpd::COMMUNITY,
             user = Snmpd::USER,
             auth = Snmpd::AUTH,

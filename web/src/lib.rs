@@ -7,6 +7,7 @@
 //! - `date`: the date format.
 //! - `row`, `chart`: the data that templates render.
 //! - `search`: the words of a search, and the text in which a device is found.
+//! - `sweep`: the words for what a sweep found.
 //! - `columns`: the columns of listings.
 //! - `http_security`: request checks, response headers and the login cookie.
 //! - `api`: the errors of both HTTP APIs, and the common parts of their OpenAPI documents.
@@ -43,6 +44,7 @@ pub mod search;
 mod server;
 pub mod settings_form;
 pub mod stream_limit;
+pub mod sweep;
 
 pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
 pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
@@ -55,6 +57,7 @@ pub use row::{JsonRow, MeterView};
 pub use server::serve;
 
 use quire_proto::id::Millis;
+use quire_proto::input::fold_word;
 
 /// The stylesheet of every page.
 pub const STYLE: &str = concat!(
@@ -109,6 +112,18 @@ pub fn part_numbers(text: &str) -> Vec<(&str, bool)> {
     let words =
         text.split_inclusive(' ').flat_map(|word| <[&str; 2]>::from(word.split_at(word.trim_end().len())));
     words.map(|word| (word, is_part(word))).collect()
+}
+
+/// A file's name without its extension, of ASCII letters, digits and hyphens, so that any header can carry it.
+pub fn file_stem(parts: &[&str]) -> String {
+    let words = parts.iter().flat_map(|text| text.split([' ', '-']));
+    let words = words.map(|word| fold_word(word).replace(|c: char| !c.is_ascii_alphanumeric(), ""));
+    words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-")
+}
+
+/// `quire-head-office-2026-12-28.tar.zst`, with the day in UTC.
+pub fn bundle_download_name(site: &str, made_at: Millis) -> String {
+    format!("{}.tar.zst", file_stem(&["quire", site, made_at.rfc3339().get(..10).unwrap_or_default()]))
 }
 
 /// `1 device`, `1 234 devices`.

@@ -125,7 +125,7 @@ pub(crate) async fn preview_alert_rule(
     let mut preview = AlertRulePreview { when, ..AlertRulePreview::default() };
     let scope = rule.condition.scope();
     let is_unreported = ["device.hops", "node.lag"].iter().any(|field| preview.when.contains(field));
-    if is_unreported || matches!(scope, RuleScope::Unit | RuleScope::Cluster) {
+    if is_unreported || matches!(scope, RuleScope::Unit | RuleScope::Network | RuleScope::Cluster) {
         let text = "The Web Admin lacks values that this condition uses, so a site may open more alerts.";
         preview.warnings.push(text.to_owned());
     }
@@ -156,7 +156,7 @@ pub(crate) async fn preview_alert_rule(
                 let nodes = status.report.iter().flat_map(|report| &report.nodes);
                 nodes.for_each(|node| preview.add_node(&rule, &site.name, node));
             }
-            RuleScope::Unit | RuleScope::Cluster => {}
+            RuleScope::Unit | RuleScope::Network | RuleScope::Cluster => {}
         }
     }
     let line = |(remark, sites)| format!("{}: {remark}", quire_coordinator::settings::name_list(sites));

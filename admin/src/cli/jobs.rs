@@ -66,6 +66,16 @@ enum JobCommand {
         /// A .rhai file
         file: PathBuf,
     },
+    /// Stop the trial of a profile's new version; the version in use stays
+    StopTrial {
+        /// A name under `profiles` in `report SITE`
+        profile: String,
+    },
+    /// Remove an uploaded profile; the built-in one of its name applies again
+    RemoveProfile {
+        /// A name under `profiles` in `report SITE`
+        profile: String,
+    },
     /// Have the site send a support bundle: no credentials, and nothing that identifies devices; `bundles` lists it
     Bundle,
     /// Keep the site connected, so that jobs start at once, or go back to check-ins
@@ -182,6 +192,8 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
         JobCommand::Address { address } => JobKind::Address(address.to_string()),
         JobCommand::Drain { node } => JobKind::Drain(node.clone()),
         JobCommand::Resume { node } => JobKind::Resume(node.clone()),
+        JobCommand::StopTrial { profile } => JobKind::StopTrial(profile.clone()),
+        JobCommand::RemoveProfile { profile } => JobKind::RemoveProfile(profile.clone()),
         JobCommand::Bundle => JobKind::Bundle,
         JobCommand::ServiceMode { mode } => JobKind::ServiceMode(matches!(mode, Switch::On)),
         JobCommand::Segment { decision, segment, in_zone, confirm_large } => {

@@ -55,10 +55,11 @@ enum RequestedKind {
     Device,
     Identity,
     Node,
+    Profile,
 }
 
-/// What a `segment` job (`accept`, `refuse`, `reset`), a `node` job (`drain`, `resume`) or an `identity`
-/// job (the others) does.
+/// What a `segment` job (`accept`, `refuse`, `reset`), a `node` job (`drain`, `resume`), a `profile` job
+/// (`stop` its trial, `remove`) or an `identity` job (the others) does.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 enum RequestedAction {
@@ -71,6 +72,8 @@ enum RequestedAction {
     KeepApart,
     Drain,
     Resume,
+    Stop,
+    Remove,
 }
 
 /// A new job. A field that does not belong to its kind is an error.
@@ -83,7 +86,7 @@ struct JobRequest {
     /// `sweep`: a network, or nothing for all. `read`, `device`, and `merge` or `split` of `identity`: a device's
     /// id, address or serial number. `settings`: TOML. `script`: a profile's source. `service-mode`: `on` or
     /// `off`. `segment`: a found network. `undo` and `keep-apart`: an id from the site's report. `node`: a
-    /// node's name.
+    /// node's name. `profile`: an uploaded profile's name.
     argument: Option<String>,
     action: Option<RequestedAction>,
     /// `settings`: add to the site's settings instead of replacing them.
@@ -154,6 +157,11 @@ impl JobRequest {
                 Some(RequestedAction::Drain) => JobKind::Drain(argument),
                 Some(RequestedAction::Resume) => JobKind::Resume(argument),
                 _ => return Err("the `action` of a `node` job is `drain` or `resume`".to_owned()),
+            },
+            RequestedKind::Profile => match self.action.take() {
+                Some(RequestedAction::Stop) => JobKind::StopTrial(argument),
+                Some(RequestedAction::Remove) => JobKind::RemoveProfile(argument),
+                _ => return Err("the `action` of a `profile` job is `stop` or `remove`".to_owned()),
             },
             RequestedKind::Identity => JobKind::Identity(self.take_identity_action(argument)?),
         };

@@ -11,7 +11,6 @@ use std::sync::mpsc::sync_channel;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
-use quire_proto::input::fold_word;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
@@ -39,12 +38,9 @@ pub(crate) struct ExportFile {
     pub(crate) left_out: u64,
 }
 
-/// `usage-acme-2026-12.xlsx`. It has only ASCII letters, digits and hyphens, so that any header can carry it.
+/// `usage-acme-2026-12.xlsx`.
 pub(crate) fn file_name(customer: Option<&str>, period: &str, format: ExportFormat) -> String {
-    let words =
-        ["usage", customer.unwrap_or_default(), period].into_iter().flat_map(|text| text.split([' ', '-']));
-    let words = words.map(|word| fold_word(word).replace(|c: char| !c.is_ascii_alphanumeric(), ""));
-    format!("{}.{}", words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-"), word_of(&format))
+    format!("{}.{}", quire_web::file_stem(&["usage", customer.unwrap_or_default(), period]), word_of(&format))
 }
 
 /// Writes all lines of a report.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Subnets};
+use quire_proto::address::ScanTarget;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -31,6 +32,14 @@ fn network_of(address: IpAddr) -> Option<IpNet> {
     }
 }
 
+/// A reported prefix, address or range as prefixes. None for a masked one.
+fn prefixes_of(network: &str) -> Vec<IpNet> {
+    match network.parse() {
+        Ok(ScanTarget::Range(first, last, _)) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
+        _ => network.parse().or_else(|_| network.parse::<IpAddr>().map(IpNet::from)).into_iter().collect(),
+    }
+}
+
 /// The networks of a site's imported addresses that it neither searches nor has refused.
 pub(crate) async fn proposed_networks(
     store: &AdminStore,
@@ -47,11 +56,10 @@ pub(crate) async fn proposed_networks(
         .and_then(|status| status.report)
         .map(|report| report.networks)
         .unwrap_or_default();
-    let parse = |text: &str| text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok();
     let decided: Vec<IpNet> = reported
         .iter()
         .filter(|line| line.state != "proposed")
-        .filter_map(|line| parse(&line.network))
+        .flat_map(|line| prefixes_of(&line.network))
         .collect();
     let addresses = addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
     let mut networks = BTreeMap::<IpNet, u64>::new();

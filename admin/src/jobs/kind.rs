@@ -1,11 +1,13 @@
 //! The closed list of jobs: their arguments, their limits, and their stored and wire forms.
 
 use quire_coordinator::privacy::has_token;
+use quire_coordinator::profile::PROFILE_JOB;
 use quire_coordinator::settings::{self, BadSettings};
 use quire_coordinator::update::UPDATE_JOB;
 use quire_coordinator::upstream::resume::ADDRESS_JOB;
 use quire_proto::upstream::{
-    DeviceJob, IdentityJob, MergeDevices, NodeJob, SegmentJob, SplitDevice, UpdateJob, identity_job, job,
+    DeviceJob, IdentityJob, MergeDevices, NodeJob, ProfileJob, SegmentJob, SplitDevice, UpdateJob,
+    identity_job, job,
 };
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +33,10 @@ pub enum JobKind {
     Settings(SettingsUpdate),
     /// Put a profile (its source), which the site tries before it is in force.
     Script(String),
+    /// Stop the trial of the profile with this name.
+    StopTrial(String),
+    /// Remove the uploaded profile with this name.
+    RemoveProfile(String),
     /// Send a support bundle.
     Bundle,
     /// Stay connected for remote service, or go back to check-ins.
@@ -164,6 +170,7 @@ impl JobKind {
             JobKind::Read(_) => "read",
             JobKind::Settings(_) => "settings",
             JobKind::Script(_) => "script",
+            JobKind::StopTrial(_) | JobKind::RemoveProfile(_) => PROFILE_JOB,
             JobKind::Bundle => "bundle",
             JobKind::ServiceMode(_) => "service-mode",
             JobKind::Segment(_) => "segment",
@@ -183,6 +190,8 @@ impl JobKind {
             }
             JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
             JobKind::Bundle => String::new(),
+            JobKind::StopTrial(name) => format!("stop {name}"),
+            JobKind::RemoveProfile(name) => format!("remove {name}"),
             JobKind::Drain(name) => format!("drain {name}"),
             JobKind::Resume(name) => format!("resume {name}"),
             JobKind::Update(version) => version.clone().unwrap_or_default(),
@@ -232,6 +241,11 @@ impl JobKind {
                 ("resume", name) => Some(JobKind::Resume(name.to_owned())),
                 _ => None,
             },
+            (PROFILE_JOB, _) => match argument.split_once(' ')? {
+                ("stop", name) => Some(JobKind::StopTrial(name.to_owned())),
+                ("remove", name) => Some(JobKind::RemoveProfile(name.to_owned())),
+                _ => None,
+            },
             ("bundle", _) => Some(JobKind::Bundle),
             ("service-mode", _) => Some(JobKind::ServiceMode(argument == "on")),
             ("settings", None) => {
@@ -260,6 +274,8 @@ impl JobKind {
             }),
             JobKind::Drain(name) => job::What::Node(NodeJob { name, drain: true }),
             JobKind::Resume(name) => job::What::Node(NodeJob { name, drain: false }),
+            JobKind::StopTrial(name) => job::What::Profile(ProfileJob { name, trial_only: true }),
+            JobKind::RemoveProfile(name) => job::What::Profile(ProfileJob { name, trial_only: false }),
             JobKind::Bundle => job::What::Bundle(true),
             JobKind::ServiceMode(on) => job::What::ServiceMode(on),
             JobKind::Segment(SegmentChoice { segment, zone, decision, confirm_large }) => {
@@ -308,6 +324,9 @@ impl JobKind {
             }
             JobKind::Script(source) if source.trim().is_empty() => "the profile is empty",
             JobKind::Drain(name) | JobKind::Resume(name) if name.trim().is_empty() => "name the node",
+            JobKind::StopTrial(name) | JobKind::RemoveProfile(name) if name.trim().is_empty() => {
+                "name the profile"
+            }
             JobKind::Segment(choice) if choice.segment.trim().is_empty() => {
                 "name the network, such as 10.1.0.0/24"
             }

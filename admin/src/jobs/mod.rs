@@ -57,7 +57,7 @@ pub struct JobLine {
     /// The site's name.
     pub site: String,
     /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity`, `address`,
-    /// `update` or `node`.
+    /// `update`, `node` or `profile`.
     pub kind: String,
     /// The job's argument. Absent for settings, which can hold secrets, and for profiles.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -131,6 +131,8 @@ impl JobLine {
             ("settings", _) if self.merge => "Merge settings".to_owned(),
             ("settings", _) => "Apply settings".to_owned(),
             ("script", _) => "Upload a profile".to_owned(),
+            ("profile", ("stop", name)) => format!("Stop the trial of profile {name}"),
+            ("profile", (_, name)) => format!("Remove profile {name}"),
             ("address", _) => format!("Move to {argument}"),
             ("update", ("", _)) => "Cancel the update".to_owned(),
             ("update", _) => format!("Begin the update to {argument}"),

@@ -69,7 +69,8 @@ impl JobAvailability {
         if !self.kinds.iter().any(|known| known == kind) {
             return Some(self.too_old(&format!("does not support {} from here", job_label(kind))));
         }
-        self.denied.iter().any(|denied| denied == kind).then(|| {
+        let denied_as = if kind == quire_coordinator::profile::PROFILE_JOB { "script" } else { kind };
+        self.denied.iter().any(|denied| denied == denied_as).then(|| {
             format!(
                 "This site refuses {}. Only the customer's IT can change that, in the collector's settings.",
                 job_label(kind)
@@ -109,6 +110,7 @@ pub(crate) fn job_label(kind: &str) -> &str {
         "read" => "reading a device",
         "settings" => "changes to its settings",
         "script" => "profile uploads",
+        "profile" => "stopping and removing profiles",
         "bundle" => "support bundles",
         "service-mode" => "switching ServiceMode",
         "segment" => "decisions on found networks",

@@ -41,7 +41,7 @@ pub(crate) async fn forget_closed(tx: &mut Transaction<'_, Any>, id: &str) -> Re
     let row = sqlx::query_as(
         "SELECT j.key, j.site, j.kind, substr(j.argument, 1, 100), j.created_at_ms, p.since_ms
          FROM jobs j JOIN privacy p ON p.site = j.site
-         WHERE j.id = $1 AND p.mask <> 0 AND j.kind NOT IN ('update', 'service-mode', 'script', 'settings', 'bundle')",
+         WHERE j.id = $1 AND p.mask <> 0 AND j.kind NOT IN ('update', 'service-mode', 'script', 'profile', 'settings', 'bundle')",
     );
     let row: Option<(i64, i64, String, String, i64, i64)> = row.bind(id).fetch_optional(&mut **tx).await?;
     let Some((key, site, kind, argument, created_at_ms, since_ms)) = row else { return Ok(()) };

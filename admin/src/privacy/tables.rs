@@ -198,7 +198,7 @@ impl Forgetting<'_> {
         let rows: Vec<(i64, String, String, String, Option<i64>)> = self
             .by_key(
                 "SELECT key, id, kind, substr(argument, 1, 100), closed_at_ms FROM jobs
-                 WHERE site = $1 AND key > $2 AND kind NOT IN ('update', 'service-mode', 'script') ORDER BY key LIMIT $3",
+                 WHERE site = $1 AND key > $2 AND kind NOT IN ('update', 'service-mode', 'script', 'profile') ORDER BY key LIMIT $3",
             )
             .await?;
         for (key, id, kind, argument, _) in

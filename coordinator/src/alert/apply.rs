@@ -11,7 +11,7 @@ use quire_proto::store::{
     Alert, AlertChange, AlertDelivery, AlertNews, AlertRow, AlertsTold, DeviceRow, EventRow, Meta, UnitRow,
 };
 
-use super::subject::device_subject_name;
+use super::subject::{HIDDEN_SUFFIX, NETWORKS, device_subject_name};
 use super::{CLEARED, EPISODE_GAP_MS, OPEN, key, pending, row};
 use crate::state::events::{self, IdAllocator, is_hidden};
 use crate::store::outcome::refuse;
@@ -128,7 +128,8 @@ fn id(meta: &Meta, index: u64, change: &AlertChange) -> String {
     let cluster: String = meta.cluster_id.iter().take(4).map(|octet| format!("{octet:02x}")).collect();
     // Two alerts of one entry differ in rule or subject.
     // A unit's prefix could be found by trying which one gives the hash.
-    let salt: &[u8] = if change.subject.starts_with("unit/") { &meta.pseudonym_key } else { &[] };
+    let has_prefix = ["unit/", NETWORKS].iter().any(|start| change.subject.starts_with(start));
+    let salt: &[u8] = if has_prefix { &meta.pseudonym_key } else { &[] };
     let hash = fnv1a([salt, change.subject.as_bytes(), &[0], change.rule.as_bytes()].concat());
     format!("{cluster}-{index}-{hash:016x}")
 }
@@ -148,7 +149,7 @@ fn add_targets(row: &mut AlertRow, targets: &[String]) {
     }
 }
 
-/// Whether the alert is about a device or unit that `hide` covers.
+/// Whether the alert is about a device, unit or addresses that `hide` covers.
 pub(crate) fn is_in_hidden_segment(
     tables: &impl TableRead,
     meta: &Meta,
@@ -158,6 +159,9 @@ pub(crate) fn is_in_hidden_segment(
         let device: Option<DeviceRow> = tables.row(Table::Devices, alert.device.as_bytes())?;
         // Who is gone stays as hidden as it was.
         return Ok(device.map_or(alert.hidden, |row| is_hidden(meta, &row)));
+    }
+    if alert.subject.starts_with(NETWORKS) {
+        return Ok(alert.subject.ends_with(HIDDEN_SUFFIX));
     }
     let Some(unit) = alert.subject.strip_prefix("unit/") else { return Ok(false) };
     let row: Option<UnitRow> = tables.row(Table::Units, unit.as_bytes())?;

@@ -13,12 +13,13 @@ use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
 
 /// The names of the built-in rules.
-pub const BUILTIN_RULE_NAMES: [&str; 9] = [
+pub const BUILTIN_RULE_NAMES: [&str; 10] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
     SERVICE_NEEDED,
     PRINTER_SILENT,
+    LOGIN_REJECTED,
     NODE_DOWN,
     NODE_STALLED,
     READINGS_OVERDUE,
@@ -30,6 +31,7 @@ const TONER_EMPTY: &str = "toner empty";
 const WASTE_FULL: &str = "waste box full";
 const SERVICE_NEEDED: &str = "service needed";
 const PRINTER_SILENT: &str = "printer silent";
+const LOGIN_REJECTED: &str = "login rejected";
 const NODE_DOWN: &str = "node down";
 const NODE_STALLED: &str = "node stalled";
 const READINGS_OVERDUE: &str = "readings overdue";
@@ -58,7 +60,7 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
     }
     let own = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
     for mut rule in builtin_rules(settings.metering.every_ms, &settings.metering.hours) {
-        if [NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str())
+        if [LOGIN_REJECTED, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str())
             && cluster_version < VERSION_11
         {
             continue;
@@ -95,6 +97,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
         (WASTE_FULL, has("waste-full"), Some(waste)),
         (SERVICE_NEEDED, format!("{} || {}", has("service-requested"), has("overdue-maintenance")), None),
         (PRINTER_SILENT, format!("device.silent_for > {silent_s}s"), None),
+        (LOGIN_REJECTED, r#"network.rejected != """#.to_owned(), None),
         (NODE_DOWN, "!node.alive".to_owned(), None),
         (NODE_STALLED, r#"node.stall != """#.to_owned(), None),
         (READINGS_OVERDUE, r#"cluster.overdue != """#.to_owned(), None),
@@ -136,7 +139,7 @@ mod tests {
     fn they_are_in_force_by_default_once_every_node_knows_them() {
         assert_eq!(names("", VERSION_11 - 1).last().unwrap(), NODE_DOWN);
         let mut all = names("", VERSION_11);
-        assert_eq!(all.len(), 12, "every condition parses");
+        assert_eq!(all.len(), 13, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
         assert!(names("", VERSION_9 - 1).is_empty());

@@ -184,7 +184,7 @@ impl AlertCondition {
     pub fn field_unknown_at(&self, cluster_version: u32) -> Option<Field> {
         self.fields.iter().copied().find(|field| match field {
             Field::Device(DeviceField::LargeMono | DeviceField::LargeColor) => cluster_version < VERSION_9,
-            Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall) => {
+            Field::Network(_) | Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall) => {
                 cluster_version < VERSION_11
             }
             _ => false,

@@ -1,6 +1,8 @@
 //! Wording of field values for alert texts: `14 % left` where the condition has `supply.percent`.
 
-use super::field::{ClusterField, DeviceField, Field, FieldValue, NodeField, SupplyField, UnitField};
+use super::field::{
+    ClusterField, DeviceField, Field, FieldValue, NetworkField, NodeField, SupplyField, UnitField,
+};
 use crate::settings::format_duration_ms;
 
 /// A field's value, worded for the reader of an alert.
@@ -32,6 +34,9 @@ pub(super) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
         (Field::Cluster(ClusterField::Upstream), value) => format!("link to the Web Admin {value}"),
         (Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall), FieldValue::Text(what)) => {
             if what.is_empty() { "nothing is stuck" } else { what }.to_owned()
+        }
+        (Field::Network(NetworkField::Rejected), FieldValue::Text(what)) => {
+            if what.is_empty() { "no login is rejected" } else { what }.to_owned()
         }
         // Toner, low, offline: such words need no other beside them.
         (Field::Device(_) | Field::Supply(_), FieldValue::Word(word, _)) if *word != "unknown" => {

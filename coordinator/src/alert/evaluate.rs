@@ -3,7 +3,9 @@
 //! It runs on the leader and writes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use ipnet::IpNet;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Reading, Supply};
@@ -11,11 +13,13 @@ use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Met
 
 use super::condition::AlertCondition;
 use super::field::RuleScope;
-use super::subject::{AlertSubject, CLUSTER, DeviceSubject, device_subject_name, supply_index};
+use super::subject::{
+    AlertSubject, CLUSTER, DeviceSubject, NETWORKS, NetworkSubject, device_subject_name, supply_index,
+};
 use super::{CLEARED, OPEN, key, pending};
+use crate::discovery::networks::{self, AddressScope};
 use crate::metering::expiry;
-use crate::schedule::hours::WorkingHours;
-use crate::settings::{AlertRule, NotifyTarget};
+use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 
@@ -49,7 +53,7 @@ pub struct RuleResult {
 /// Evaluates rules against one snapshot of the tables.
 pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
     rules: &'a [AlertRule],
-    hours: WorkingHours,
+    settings: Arc<Settings>,
     tables: &'a T,
     meta: Meta,
     /// Of nodes.
@@ -63,13 +67,13 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     /// When the store fails or a row is damaged.
     pub fn new(rules: &'a [AlertRule], tables: &'a T) -> Result<Self, TableError> {
         let names = rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
-        Ok(RuleEvaluator { rules, hours: WorkingHours::default(), tables, meta: rows::meta(tables)?, names })
+        Ok(RuleEvaluator { rules, settings: Arc::default(), tables, meta: rows::meta(tables)?, names })
     }
 
-    /// Counts only these hours in `device.silent_for`.
+    /// Takes the networks, and the working hours that `device.silent_for` counts, from these settings.
     #[must_use]
-    pub fn with_working_hours(self, hours: WorkingHours) -> Self {
-        RuleEvaluator { hours, ..self }
+    pub fn with_settings(self, settings: Arc<Settings>) -> Self {
+        RuleEvaluator { settings, ..self }
     }
 
     /// Evaluates all rules for a device and its supplies. A device that is gone or expired has no alerts.
@@ -83,7 +87,8 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         };
         let reading = convert::decode(&row.reading).unwrap_or_default();
         let idle_ms = expiry::idle_ms(self.tables, &self.meta, &row)?;
-        let silent_ms = self.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
+        let silent_ms =
+            self.settings.metering.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
         let node = self.names.get(&row.node).map(String::as_str);
         let device = DeviceSubject { row: &row, reading: &reading, node, silent_ms };
         let mut verdicts = Vec::new();
@@ -98,7 +103,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
                         self.evaluate_rule(rule, AlertSubject::Supply(&device, supply), &open)
                     }));
                 }
-                RuleScope::Unit | RuleScope::Node | RuleScope::Cluster => {}
+                RuleScope::Unit | RuleScope::Network | RuleScope::Node | RuleScope::Cluster => {}
             }
         }
         for verdict in &mut verdicts {
@@ -117,6 +122,32 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         if let Some(row) = &row {
             let rules = self.rules.iter().filter(|rule| rule.condition.scope() == RuleScope::Unit);
             verdicts.extend(rules.map(|rule| self.evaluate_rule(rule, AlertSubject::Unit(row), &open)));
+        }
+        self.clear_orphans(&mut verdicts, &open, |_| false);
+        Ok(verdicts)
+    }
+
+    /// Evaluates all rules for all networks. Reads every unit.
+    fn evaluate_networks(&self) -> Result<Vec<RuleResult>, TableError> {
+        let (open, discovery) = (self.open_with_prefix(NETWORKS)?, &self.settings.discovery);
+        let rules: Vec<_> =
+            self.rules.iter().filter(|rule| rule.condition.scope() == RuleScope::Network).collect();
+        let units = if rules.is_empty() { Vec::new() } else { rows::units(self.tables)? };
+        let hide: Vec<IpNet> = self.meta.hide.iter().filter_map(|prefix| prefix.parse().ok()).collect();
+        let mut verdicts = Vec::new();
+        for network in &networks::searched(&units, discovery, &hide) {
+            let is_all_hidden = network.is_inside(&hide);
+            for (is_hidden, scope) in
+                [(false, AddressScope::Without(&hide)), (true, AddressScope::Only(&hide))]
+            {
+                let rejected = network.describe_rejections(&discovery.exclude, scope);
+                if is_hidden == is_all_hidden || !rejected.is_empty() {
+                    let subject = NetworkSubject { network, is_hidden, rejected };
+                    let evaluate =
+                        |rule: &&AlertRule| self.evaluate_rule(rule, AlertSubject::Network(&subject), &open);
+                    verdicts.extend(rules.iter().map(evaluate));
+                }
+            }
         }
         self.clear_orphans(&mut verdicts, &open, |_| false);
         Ok(verdicts)
@@ -145,7 +176,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
                 RuleScope::Cluster => {
                     verdicts.push(self.evaluate_rule(rule, AlertSubject::Cluster(&self.meta), &open))
                 }
-                RuleScope::Device | RuleScope::Supply | RuleScope::Unit => {}
+                RuleScope::Device | RuleScope::Supply | RuleScope::Unit | RuleScope::Network => {}
             }
         }
         self.clear_orphans(&mut verdicts, &open, |_| false);
@@ -183,6 +214,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
                 self.evaluate_device(rest.split_once("/supply/").map_or(rest, |(id, _)| id))
             }
             Some(("unit", id)) => self.evaluate_unit(id),
+            Some(("network", _)) => self.evaluate_networks(),
             Some(_) | None => self.evaluate_cluster(),
         }?;
         for verdict in verdicts.iter_mut().filter(|verdict| verdict.change.waits > 0) {
@@ -311,7 +343,7 @@ pub fn preview_device(rule: &AlertRule, row: &DeviceRow, node: Option<&str>, sil
     let subjects = match rule.condition.scope() {
         RuleScope::Device => vec![AlertSubject::Device(&device)],
         RuleScope::Supply => reading.supplies.iter().map(|it| AlertSubject::Supply(&device, it)).collect(),
-        RuleScope::Unit | RuleScope::Node | RuleScope::Cluster => Vec::new(),
+        RuleScope::Unit | RuleScope::Network | RuleScope::Node | RuleScope::Cluster => Vec::new(),
     };
     let holds =
         |subject: &AlertSubject<'_>| rule.condition.holds(&|field| subject.value(field)) == Some(true);
@@ -423,7 +455,6 @@ impl AlertDebouncer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Settings;
 
     #[test]
     fn what_has_held_for_a_while_still_has_when_other_settings_are_applied() {

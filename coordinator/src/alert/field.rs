@@ -17,6 +17,8 @@ pub enum RuleScope {
     Supply,
     /// Every unit of the plan.
     Unit,
+    /// Every searched network.
+    Network,
     /// Every node.
     Node,
     /// The cluster as a whole.
@@ -30,6 +32,7 @@ impl RuleScope {
             RuleScope::Device => "devices",
             RuleScope::Supply => "supplies",
             RuleScope::Unit => "units",
+            RuleScope::Network => "networks",
             RuleScope::Node => "nodes",
             RuleScope::Cluster => "the cluster",
         }
@@ -197,6 +200,13 @@ fields! {
         Segment = "unit.segment", Text;
         /// Whether a node has it.
         Owned = "unit.owned", Truth;
+    }
+    /// Of a network.
+    Network, NetworkField {
+        /// Its prefix or range.
+        Name = "network.name", Text;
+        /// Which devices reject the SNMPv3 login, and why; empty if none does.
+        Rejected = "network.rejected", Text;
     }
     /// Of a node.
     Node, NodeField {

@@ -44,6 +44,7 @@ pub use field::{Field, FieldValue, RuleScope};
 pub use pending::long_rule_hash;
 pub(crate) use pending::retain_pending;
 pub(crate) use spelling::normalize_condition;
+pub use subject::NETWORKS;
 
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 

@@ -1,4 +1,4 @@
-//! Subjects of alert rules (devices, supplies, units, nodes and the cluster) and the values of their fields.
+//! Subjects of alert rules (devices, supplies, units, networks, nodes and the cluster) and the values of their fields.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,10 @@ use quire_proto::address;
 use quire_proto::reading::{Reading, Status, Supply, SupplyState};
 use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 
-use super::field::{ClusterField, DeviceField, Field, FieldValue, NodeField, SupplyField, UnitField};
+use super::field::{
+    ClusterField, DeviceField, Field, FieldValue, NetworkField, NodeField, SupplyField, UnitField,
+};
+use crate::discovery::networks::SearchedNetwork;
 use crate::health::describe_stall;
 use crate::store::rows;
 
@@ -21,6 +24,19 @@ pub(super) struct DeviceSubject<'a> {
     pub(super) silent_ms: u64,
 }
 
+/// A network's addresses that the Web Admin may know, or its hidden ones.
+#[derive(Clone, Debug)]
+pub(super) struct NetworkSubject<'a> {
+    pub(super) network: &'a SearchedNetwork<'a>,
+    pub(super) is_hidden: bool,
+    pub(super) rejected: String,
+}
+
+/// The start of every network's subject. As a subject, it stands for all networks.
+pub const NETWORKS: &str = "network/";
+/// The end of the subject of a network's hidden addresses.
+pub(super) const HIDDEN_SUFFIX: &str = "/hidden";
+
 /// One thing for which a rule is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum AlertSubject<'a> {
@@ -30,6 +46,8 @@ pub(super) enum AlertSubject<'a> {
     Supply(&'a DeviceSubject<'a>, &'a Supply),
     /// A unit of the plan.
     Unit(&'a UnitRow),
+    /// A searched network.
+    Network(&'a NetworkSubject<'a>),
     /// A node, what the last claim heard, and whether it joined too recently for the leader to have heard it.
     Node(&'a Member, &'a Meta, bool),
     /// The cluster.
@@ -59,6 +77,14 @@ impl<'a> AlertSubject<'a> {
             AlertSubject::Device(device) => device_subject_name(&device.row.id),
             AlertSubject::Supply(device, supply) => supply_subject_name(&device.row.id, supply.index),
             AlertSubject::Unit(unit) => format!("unit/{}", unit.unit),
+            AlertSubject::Network(NetworkSubject { network, is_hidden, .. }) => {
+                format!(
+                    "{NETWORKS}{}:{}{}",
+                    network.zone,
+                    network.name,
+                    if *is_hidden { HIDDEN_SUFFIX } else { "" }
+                )
+            }
             AlertSubject::Node(member, ..) => format!("node/{}", member.id),
             AlertSubject::Cluster(_) => CLUSTER.to_owned(),
         }
@@ -70,6 +96,7 @@ impl<'a> AlertSubject<'a> {
             AlertSubject::Device(device) => device.label(),
             AlertSubject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
             AlertSubject::Unit(unit) => format!("unit {}", unit.unit),
+            AlertSubject::Network(subject) => format!("network {}", subject.network.label()),
             AlertSubject::Node(member, ..) => format!("node {}", member.name),
             AlertSubject::Cluster(meta) => format!("cluster {}", meta.cluster_name),
         }
@@ -83,6 +110,10 @@ impl<'a> AlertSubject<'a> {
             }
             (AlertSubject::Supply(_, supply), Field::Supply(field)) => supply_value(supply, field),
             (AlertSubject::Unit(unit), Field::Unit(field)) => unit_value(unit, field),
+            (AlertSubject::Network(subject), Field::Network(field)) => FieldValue::text(Some(match field {
+                NetworkField::Name => &subject.network.name,
+                NetworkField::Rejected => &subject.rejected,
+            })),
             (AlertSubject::Node(member, meta, is_new), Field::Node(field)) => {
                 node_value((*member, *is_new), meta, field)
             }

@@ -5,8 +5,10 @@
 //! - `routers`: the breadth-first exploration, which node queries which router, and the rule that accepts a
 //!   segment automatically.
 //! - `segments`: the stored rows of found segments, the operator's decisions, and which segments are swept.
+//! - `networks`: the swept segments as users typed them, and what their last sweeps found.
 //!
 //! The planner cuts the segments of the settings into units first, and found segments get what is left.
 
+pub mod networks;
 pub mod routers;
 pub mod segments;

@@ -14,14 +14,18 @@ use std::collections::BTreeMap;
 use quire_proto::id::NodeId;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Meta, PutScript, RemoveScript, ReportScripts, ScriptCount, ScriptRow, ScriptRuns, ScriptTrial,
-    ScriptVerdict, ScriptVersion,
+    Meta, ProfileMatches, PutScript, RemoveScript, ReportScripts, ScriptCount, ScriptRow, ScriptRuns,
+    ScriptTrial, ScriptVerdict, ScriptVersion,
 };
 
+use crate::raft::upgrade::VERSION_11;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use rollout::{RolloutVerdict, RunCounts};
+
+/// The kind of job that stops a trial or removes a profile. `[remote] deny` refuses it as `script`.
+pub const PROFILE_JOB: &str = "profile";
 
 /// Profiles per cluster. With three versions of 64 KB each that is at most 48 MB; in practice a few hundred
 /// KB.
@@ -104,9 +108,10 @@ pub(crate) fn put(
     row.refused = None;
     let replaced = active_version(&row).map(|old| format!(" over {}", old.version)).unwrap_or_default();
     let mut what = format!("put script `{}` version {}{replaced}", put.name, put.version);
-    match choose_node(tables, None)?.filter(|_| !put.now) {
+    let matches = if knows_matches(tables)? { put.matches.clone() } else { Vec::new() };
+    match choose_node(tables, &matches, None)?.filter(|_| !put.now) {
         Some((node, name)) => {
-            row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms });
+            row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms, matches });
             what.push_str(&format!(", on trial on node `{name}`"));
         }
         None => promote(&mut row, version),
@@ -122,12 +127,21 @@ pub(crate) fn remove(
     at_ms: u64,
     remove: &RemoveScript,
 ) -> Result<Answer, TableError> {
-    if tables.row::<ScriptRow>(Table::Scripts, remove.name.as_bytes())?.is_none() {
+    let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, remove.name.as_bytes())? else {
         return Ok(refuse(format!("no script `{}` was put", remove.name)));
-    }
-    tables.delete(Table::Scripts, remove.name.as_bytes());
-    count_trials(tables)?;
-    let what = format!("removed script `{}`", remove.name);
+    };
+    let what = if remove.trial_only {
+        let Some(version) = row.trial.take().and_then(|trial| trial.version) else {
+            return Ok(refuse(format!("script `{}` is not on trial", remove.name)));
+        };
+        let what = take_back(&mut row, &version, format!("the trial was stopped by {}", remove.by), at_ms);
+        save(tables, &row)?;
+        what
+    } else {
+        tables.delete(Table::Scripts, remove.name.as_bytes());
+        count_trials(tables)?;
+        format!("removed script `{}`", remove.name)
+    };
     audit(tables, index, at_ms, &remove.by, what.clone());
     Ok(Answer::Changes(what))
 }
@@ -149,8 +163,24 @@ pub(crate) fn report(
         told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
         save(tables, &row)?;
     }
+    for found in &report.trials {
+        let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, found.name.as_bytes())? else { continue };
+        let is_meant =
+            |trial: &&mut ScriptTrial| trial.version.as_ref().is_some_and(|it| it.sha256 == found.sha256);
+        if let Some(trial) = row.trial.as_mut().filter(is_meant)
+            && knows_matches(tables)?
+        {
+            trial.matches.clone_from(&found.matches);
+            told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
+            save(tables, &row)?;
+        }
+    }
     audit_changes(tables, index, at_ms, &told);
     Ok(Answer::Done(true))
+}
+
+fn knows_matches(tables: &Overlay<'_>) -> Result<bool, TableError> {
+    Ok(rows::meta(tables)?.cluster_version >= VERSION_11)
 }
 
 fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
@@ -200,7 +230,9 @@ fn evaluate_rollout(
     let version = trial.version.unwrap_or_default();
     let (new, old) = (total_runs(&version.counts), total_runs(&row.counts));
     let (name, number) = (row.name.clone(), version.version.clone());
-    match rollout::evaluate_trial(new, old, at_ms.saturating_sub(trial.since_ms)) {
+    let (age_ms, matches) = (at_ms.saturating_sub(trial.since_ms), trial.matches);
+    let is_untested = new.runs == 0 && !matches.is_empty() && age_ms < rollout::MAX_UNTESTED_MS;
+    match if is_untested { RolloutVerdict::Wait } else { rollout::evaluate_trial(new, old, age_ms) } {
         RolloutVerdict::Keep => {
             row.trial = None;
             promote(row, version);
@@ -214,18 +246,21 @@ fn evaluate_rollout(
         RolloutVerdict::Wait => {
             let able = can_host_trial(tables, trial.node)?;
             // A node that reads nothing learns nothing, as long as another does.
-            if able
-                && (new.runs > 0 || devices_per_node(tables)?.get(&trial.node).is_some_and(|has| *has > 0))
-            {
+            let can_learn = new.runs > 0
+                || match matches.is_empty() {
+                    true => devices_per_node(tables)?.get(&trial.node).is_some_and(|has| *has > 0),
+                    false => matching_devices(&matches, trial.node) > 0,
+                };
+            if able && can_learn {
                 return Ok(None);
             }
-            let Some((node, on)) = choose_node(tables, (!able).then_some(trial.node))? else {
+            let Some((node, on)) = choose_node(tables, &matches, (!able).then_some(trial.node))? else {
                 return Ok(None);
             };
             if node == trial.node {
                 return Ok(None);
             }
-            row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms });
+            row.trial = Some(ScriptTrial { version: Some(version), node, since_ms: at_ms, matches });
             Ok(Some(format!("script `{name}` version {number} is on trial on node `{on}` now")))
         }
     }
@@ -253,6 +288,12 @@ fn promote(row: &mut ScriptRow, version: ScriptVersion) {
 fn record_rollback(row: &mut ScriptRow, version: &ScriptVersion, old: RunCounts, at_ms: u64) -> String {
     let RunCounts { runs, failures } = total_runs(&version.counts);
     let why = format!("{failures} of {runs} runs failed, of the one before {} of {}", old.failures, old.runs);
+    take_back(row, version, why, at_ms)
+}
+
+/// Records that a version is no longer used. Returns the text for the audit.
+fn take_back(row: &mut ScriptRow, version: &ScriptVersion, why: String, at_ms: u64) -> String {
+    let RunCounts { runs, failures } = total_runs(&version.counts);
     let what = format!("took back script `{}` version {}: {why}", row.name, version.version);
     row.refused = Some(ScriptVerdict {
         version: version.version.clone(),
@@ -287,8 +328,16 @@ fn devices_per_node(tables: &Overlay<'_>) -> Result<BTreeMap<u64, u64>, TableErr
     Ok(devices)
 }
 
-/// The node that has the most devices, of equals the oldest: that one learns most. Its id and name.
-fn choose_node(tables: &Overlay<'_>, not: Option<u64>) -> Result<Option<(u64, String)>, TableError> {
+fn matching_devices(matches: &[ProfileMatches], node: u64) -> u64 {
+    matches.iter().find(|matches| matches.node == node).map_or(0, |matches| matches.devices)
+}
+
+/// The id and name of the node with the most matching devices. Of equals, that with the most devices, then the oldest.
+fn choose_node(
+    tables: &Overlay<'_>,
+    matches: &[ProfileMatches],
+    not: Option<u64>,
+) -> Result<Option<(u64, String)>, TableError> {
     let devices = devices_per_node(tables)?;
     let meta = rows::meta(tables)?;
     let members = rows::members(tables)?;
@@ -297,7 +346,7 @@ fn choose_node(tables: &Overlay<'_>, not: Option<u64>) -> Result<Option<(u64, St
     });
     let best = fit.max_by_key(|member| {
         let has = devices.get(&member.id).copied().unwrap_or(0);
-        (has, std::cmp::Reverse(member.id))
+        (matching_devices(matches, member.id), has, std::cmp::Reverse(member.id))
     });
     Ok(best.map(|member| (member.id, member.name)))
 }

@@ -18,9 +18,12 @@ pub const MIN_TRIAL_RUNS: u64 = 10;
 pub const MIN_ROLLBACK_FAILURES: u64 = 3;
 /// Minimum length of a trial, so that it sees more than the reads of a single second.
 pub const MIN_TRIAL_MS: u64 = 30_000;
-/// Maximum length of a trial: two reads of every device at the default period. If the node has no matching
+/// Maximum length of a trial: two reads of every device at the default period. If the site has no matching
 /// device, the version passes.
 pub const MAX_TRIAL_MS: u64 = 2 * 3_600_000;
+/// How long a trial waits for its first run if devices match. They are not read outside working hours, and a page
+/// reader runs only where SNMP leaves gaps.
+pub const MAX_UNTESTED_MS: u64 = 7 * 24 * 3_600_000;
 /// One failure in this many runs is not held against a version: devices answer badly now and then.
 const FAILURE_MARGIN: u64 = 20;
 

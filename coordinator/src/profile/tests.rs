@@ -2,10 +2,10 @@
 
 use proptest::prelude::*;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{Bootstrap, Claim, Command, Heard, Member, UnitRow, UpdateMember};
+use quire_proto::store::{Bootstrap, Claim, Command, Heard, Member, TrialMatches, UnitRow, UpdateMember};
 
 use super::*;
-use crate::profile::rollout::{MAX_TRIAL_MS, MIN_TRIAL_MS};
+use crate::profile::rollout::{MAX_TRIAL_MS, MAX_UNTESTED_MS, MIN_TRIAL_MS};
 use crate::state;
 use crate::store::tables::MemoryTables;
 
@@ -50,7 +50,7 @@ impl ProfileFixture {
         let sha256 = script("a", version).sha256;
         let error = if failures > 0 { format!("no, said {node}") } else { String::new() };
         let runs = vec![ScriptRuns { name: "a".to_owned(), sha256, runs, failures, error }];
-        self.apply(Kind::ReportScripts(ReportScripts { node, serial, runs }));
+        self.apply(Kind::ReportScripts(ReportScripts { node, serial, runs, trials: Vec::new() }));
     }
 
     /// A claim or its renewal by node 1, which hears these.
@@ -81,7 +81,7 @@ fn script(name: &str, version: &str) -> PutScript {
         source: format!("// {version}"),
         sha256: vec![version.bytes().fold(1, u8::wrapping_add); 32].into(),
         by: "operator".to_owned(),
-        now: false,
+        ..PutScript::default()
     }
 }
 
@@ -102,6 +102,43 @@ fn a_version_is_tried_on_one_node_and_then_in_force_on_all() {
     assert_eq!(world.running(), ["2", "2", "2"]);
     assert_eq!(rows::meta(&world.tables).unwrap().trials, 0);
     assert_eq!(world.put("2", false), "script `a` is in force already");
+}
+
+#[test]
+fn a_version_is_tried_where_it_matches_and_waits_for_a_run() {
+    let mut world = ProfileFixture::new();
+    let mut meta = rows::meta(&world.tables).unwrap();
+    meta.cluster_version = VERSION_11;
+    world.tables.change(|tables| {
+        rows::put_meta(tables, &meta);
+        tables.put(Table::Units, b"large", &UnitRow { node: 1, devices: 90, ..UnitRow::default() });
+    });
+    let on = |node| vec![ProfileMatches { node, devices: 2 }];
+    world.apply(Kind::PutScript(PutScript { matches: on(3), ..script("a", "1") }));
+    assert_eq!(world.running(), ["", "", "1"]);
+    // The matching devices have moved to another node.
+    let trials = vec![TrialMatches { name: "a".into(), sha256: script("a", "1").sha256, matches: on(2) }];
+    world.apply(Kind::ReportScripts(ReportScripts { node: 3, serial: 1, runs: Vec::new(), trials }));
+    assert_eq!(world.running(), ["", "1", ""]);
+    world.at_ms += MAX_TRIAL_MS;
+    world.claim(&[1, 2, 3]);
+    assert_eq!(world.running(), ["", "1", ""], "it has never run");
+    world.at_ms += MAX_UNTESTED_MS;
+    world.claim(&[1, 2, 3]);
+    assert_eq!(world.running(), ["1", "1", "1"]);
+}
+
+#[test]
+fn a_stopped_trial_leaves_the_version_in_force() {
+    let mut world = ProfileFixture::new();
+    world.put("1", true);
+    world.put("2", false);
+    let stop = || Kind::RemoveScript(RemoveScript { name: "a".into(), by: "Ann".into(), trial_only: true });
+    let stopped = "took back script `a` version 2: the trial was stopped by Ann";
+    assert_eq!(world.apply(stop()), Answer::Changes(stopped.into()));
+    assert_eq!(world.running(), ["1", "1", "1"]);
+    assert_eq!(rows::meta(&world.tables).unwrap().trials, 0);
+    assert_eq!(world.apply(stop()), Answer::Rejected("script `a` is not on trial".into()));
 }
 
 #[test]
@@ -177,7 +214,13 @@ fn a_trial_goes_where_the_devices_are() {
 fn a_script_is_removed_with_its_trial() {
     let mut world = ProfileFixture::new();
     world.put("1", false);
-    let gone = || Kind::RemoveScript(RemoveScript { name: "a".to_owned(), by: "operator".to_owned() });
+    let gone = || {
+        Kind::RemoveScript(RemoveScript {
+            name: "a".to_owned(),
+            by: "operator".to_owned(),
+            trial_only: false,
+        })
+    };
     assert!(matches!(world.apply(gone()), Answer::Changes(_)));
     assert!(matches!(world.apply(gone()), Answer::Rejected(_)));
     assert_eq!(rows::meta(&world.tables).unwrap().trials, 0);

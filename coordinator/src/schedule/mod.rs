@@ -8,6 +8,7 @@
 //! - `local_time`: the time zone of both.
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
+//! - `sweep_result`: what the last sweep found at each address.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
 //! - `backoff`: exponential retry delays.
 
@@ -18,4 +19,5 @@ pub mod hours;
 pub mod local_time;
 pub mod progress;
 pub mod scheduler;
+pub mod sweep_result;
 pub mod usm_refusals;

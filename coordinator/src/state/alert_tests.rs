@@ -21,6 +21,7 @@ use crate::store::tables::MemoryTables;
 
 mod builtin;
 mod pending;
+mod rejected_logins;
 
 const HOOK: &str = "webhook:hooks.example#1";
 

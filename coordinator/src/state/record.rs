@@ -37,7 +37,8 @@ use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces;
 use crate::identity::faces::{DeviceMatch, agents, fast_path};
 use crate::metering::{expiry, history, meters, supplies};
-use crate::raft::upgrade::VERSION_9;
+use crate::raft::upgrade::{VERSION_9, VERSION_11};
+use crate::schedule::sweep_result;
 use crate::state::events::{self, IdAllocator};
 use crate::state::prefetch::{self, ParsedObservation};
 use crate::store::address_index;
@@ -116,6 +117,9 @@ fn apply_observation(
             // What cannot be read was refused when it was spooled.
             let Some(told) = &sighting.reading_view else { return Ok(()) };
             let hops = unit.and_then(|unit| unit.hops);
+            if granted && !observation.facts_only && unit.is_some_and(|unit| unit.last_sweep_has_failures) {
+                sweep_result::record_reading(tables, observation)?;
+            }
             record_reading(tables, meta, (node, clerk), (sighting, hops), (told, reading), !in_force)
         }
         Some(What::Silence(silence)) if in_force => {
@@ -125,12 +129,15 @@ fn apply_observation(
             if let Some(id) = id.filter(|_| in_force)
                 && let Some(unit) = rows::unit(tables, id)?
             {
-                record_sweep_progress(tables, unit, mark, observation.at_ms);
+                record_sweep_progress(tables, meta, unit, mark, observation.at_ms);
             }
             Ok(())
         }
         Some(What::Refusal(refusal)) => {
             clear_refused_credential(tables, clerk.at_ms, sighting)?;
+            if granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
+                sweep_result::record_rejection(tables, observation, &refusal.reason)?;
+            }
             crate::schedule::coverage::record_refusal(tables, (node, clerk), observation, refusal)
         }
         Some(What::Silence(_)) | None => Ok(()),
@@ -511,8 +518,16 @@ fn record_silence(
     Ok(())
 }
 
-fn record_sweep_progress(tables: &mut Overlay<'_>, mut unit: UnitRow, mark: &SweepMark, at_ms: u64) {
+fn record_sweep_progress(
+    tables: &mut Overlay<'_>,
+    meta: &Meta,
+    mut unit: UnitRow,
+    mark: &SweepMark,
+    at_ms: u64,
+) {
     let mut mark = mark.clone();
+    mark.result.take_if(|_| meta.cluster_version < VERSION_11);
+    sweep_result::merge_mark(&mut unit, &mut mark);
     if mark.finished {
         unit.swept_at_ms = at_ms;
         // Begun by a clock that is ahead, it would stand in the way of every slot until then.

@@ -37,7 +37,7 @@ pub(crate) struct DeviceAddressListView {
     pub(crate) addresses: Vec<String>,
 }
 
-/// The owner, epoch and hop count of a `store::UnitRow`.
+/// The fields of a `store::UnitRow` that every observation needs.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct UnitGrantView {
     #[prost(uint64, tag = "5")]
@@ -46,6 +46,8 @@ pub(crate) struct UnitGrantView {
     pub(crate) epoch: u64,
     #[prost(uint32, optional, tag = "8")]
     pub(crate) hops: Option<u32>,
+    #[prost(bool, tag = "231")]
+    pub(crate) last_sweep_has_failures: bool,
 }
 
 /// The device id of a `store::FaceRow`.
@@ -218,7 +220,7 @@ mod tests {
         assert_eq!((glimpse.one, glimpse.other), (decided.one, decided.other));
         assert_eq!((glimpse.apart, glimpse.settled), (decided.apart, decided.settled));
         let unit = UnitRow { node: 7, epoch: 8, hops: Some(0), cost: 9, ..UnitRow::default() };
-        let granted = UnitGrantView { node: 7, epoch: 8, hops: Some(0) };
+        let granted = UnitGrantView { node: 7, epoch: 8, hops: Some(0), last_sweep_has_failures: false };
         assert_eq!(UnitGrantView::decode(&unit.encode_to_vec()[..]).unwrap(), granted);
         let row = ReadingRow {
             id: "r".into(),

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, RuleScope, rules_in_force};
+use quire_coordinator::alert::{AlertDebouncer, NETWORKS, RuleEvaluator, RuleScope, rules_in_force};
 use quire_coordinator::settings::AlertRule;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableRead as _, key_after};
@@ -44,6 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two steps of the scan for silent devices, if only the built-in rule needs it. A pass over 100,000
 /// devices then takes about an hour, of a limit of three days.
 const BUILTIN_AGE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Between two evaluations of the networks while units change. Each reads all units.
+const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two evaluations, so that a busy log is evaluated in batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// Devices per step of a full scan, about 10 ms of work. After a change of leader or settings a million
@@ -116,6 +118,8 @@ struct EvaluationTask {
     scan: Option<FullScan>,
     /// Position of the continuous scan for age-based rules, and when it last advanced.
     age_scan: (Vec<u8>, std::time::Instant),
+    /// When the networks are evaluated next; `None` while no unit has changed.
+    networks_due: Option<std::time::Instant>,
     warned_of_limit: bool,
 }
 
@@ -131,6 +135,7 @@ impl EvaluationTask {
             watch: AlertDebouncer::new(clock::now()),
             scan: None,
             age_scan: (Vec::new(), clock::monotonic()),
+            networks_due: None,
             warned_of_limit: false,
         }
     }
@@ -158,6 +163,7 @@ impl EvaluationTask {
 
     fn restart_scan(&mut self) {
         self.scan = Some(FullScan::Devices(Vec::new()));
+        self.networks_due = Some(clock::monotonic());
     }
 
     /// Evaluates the changed subjects, those that are due, and the next page of a full scan if one is
@@ -180,7 +186,7 @@ impl EvaluationTask {
         }
         let now = clock::now();
         let settings = self.cluster.settings_of(&meta).ok().flatten().unwrap_or_default();
-        let judge = RuleEvaluator::new(&rules, &tables)?.with_working_hours(settings.metering.hours.clone());
+        let judge = RuleEvaluator::new(&rules, &tables)?.with_settings(settings);
         let mut subjects: BTreeSet<String> = BTreeSet::from(["cluster".to_owned()]);
         for (table, key) in &seen.rows {
             let name = String::from_utf8_lossy(key);
@@ -189,6 +195,12 @@ impl EvaluationTask {
                 Table::Units => subjects.insert(format!("unit/{name}")),
                 _ => false,
             };
+        }
+        if seen.rows.iter().any(|(table, _)| *table == Table::Units) {
+            self.networks_due.get_or_insert_with(|| clock::monotonic() + NETWORK_INTERVAL);
+        }
+        if self.networks_due.take_if(|due| *due <= clock::monotonic()).is_some() {
+            subjects.insert(NETWORKS.to_owned());
         }
         subjects.extend(self.watch.due_subjects(now));
         self.scan = match self.scan.take() {
@@ -294,14 +306,15 @@ impl EvaluationTask {
     }
 }
 
-/// Maps supplies to their device and nodes to the cluster, so that each is evaluated once.
+/// Maps supplies to their device, nodes to the cluster and a network to all networks, so that each is evaluated once.
 fn parent_subjects(subjects: BTreeSet<String>) -> BTreeSet<String> {
     let device = |name: String| match name.split_once("/supply/") {
         Some((device, _)) if device.starts_with("device/") => device.to_owned(),
         _ => name,
     };
     let nodes = |name: String| if name.starts_with("node/") { "cluster".to_owned() } else { name };
-    subjects.into_iter().map(device).map(nodes).collect()
+    let networks = |name: String| if name.starts_with(NETWORKS) { NETWORKS.to_owned() } else { name };
+    subjects.into_iter().map(device).map(nodes).map(networks).collect()
 }
 
 #[cfg(test)]

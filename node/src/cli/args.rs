@@ -113,6 +113,8 @@ pub(crate) enum CliCommand {
         #[arg(long, value_name = "ADDRESS", value_parser = parse_one::<std::net::IpAddr>)]
         explain: Option<std::net::IpAddr>,
     },
+    /// List the searched networks with what their last sweeps found; JSON has the addresses and remedies
+    Networks,
     /// List the address ranges (parts of networks, at most a /24) with their sweep progress
     Units,
     /// List each node's hop count, latency and packet loss to each network
@@ -247,7 +249,7 @@ pub(crate) enum CliCommand {
     ///
     /// Works on a running or stopped node. It does not change the data directory, and sends nothing to devices.
     Doctor,
-    /// Write a support bundle (.tar.zst) with this node's state and logs
+    /// Write a support bundle (.tar.zst) with the cluster's state and the logs of all nodes that answer
     ///
     /// It contains health checks, status, members, address ranges, reachability, networks, settings without comments and
     /// secrets, metrics, recent log lines, the audit log, events, profile versions, and each device's model, firmware,
@@ -259,8 +261,8 @@ pub(crate) enum CliCommand {
     ///
     /// For a stopped node, the bundle has only what can be read from its data directory.
     Bundle {
-        /// The output file; it is written atomically, and only its owner can read it
-        file: PathBuf,
+        /// The output file; it is written atomically, and only its owner can read it [default: quire-CLUSTER-DATE.tar.zst]
+        file: Option<PathBuf>,
         /// Include the devices' addresses, serial numbers and other identifying values
         #[arg(long)]
         with_devices: bool,
@@ -433,6 +435,11 @@ pub(crate) enum ScriptCommand {
         /// Activate it on every node at once, without a trial
         #[arg(long)]
         now: bool,
+    },
+    /// Stop the trial of a profile's new version; the version in force stays
+    Stop {
+        /// The profile's name
+        name: String,
     },
     /// Run a profile on a recorded device, and print the reading, the changed values and the cost
     ///

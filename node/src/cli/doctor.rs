@@ -5,9 +5,10 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use quire_coordinator::store::rows;
 use serde_json::{Value, json};
 
 use super::file::AtomicFile;
@@ -19,8 +20,14 @@ use crate::console::bundle::{self, BundleInput, BundleOptions, ManifestEntry};
 use crate::doctor::{DoctorFinding, check_stopped_node};
 use crate::telemetry;
 
-const FINDINGS: &[Column] =
-    &[("STATE", "state"), ("CHECK", "check"), ("ABOUT", "about"), ("WHAT", "what"), ("FIX", "fix")];
+const FINDINGS: &[Column] = &[
+    ("STATE", "state"),
+    ("CHECK", "check"),
+    ("ABOUT", "about"),
+    ("WHAT", "what"),
+    ("FIX", "fix"),
+    ("ADDRESSES", "addresses"),
+];
 
 /// Prints what is found; an error where a human is needed.
 pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result<()> {
@@ -56,10 +63,14 @@ fn console_address(data_dir: &Path) -> Option<SocketAddr> {
 /// Writes a bundle to `file`, and lists on stderr what went in.
 pub(super) async fn bundle(
     data_dir: &Path,
-    file: &Path,
+    file: Option<PathBuf>,
     with_devices: bool,
     force: bool,
 ) -> anyhow::Result<()> {
+    let file = &match file {
+        Some(file) => file,
+        None => quire_web::bundle_download_name(&cluster_name(data_dir).await, crate::clock::now()).into(),
+    };
     let new = AtomicFile::new(file, force)?.for_user();
     let listed = write_and_verify(data_dir, &new, BundleOptions { with_devices, upstream: false }).await?;
     let bytes = new.persist()?;
@@ -67,6 +78,17 @@ pub(super) async fn bundle(
         output::print_note(&format!("{:>9} bytes  {:<20}  {}", entry.octets, entry.name, entry.what));
     }
     Ok(output::line(&format!("{}: {bytes} bytes", file.display()))?)
+}
+
+/// Empty if neither the node nor its data directory says it.
+async fn cluster_name(data_dir: &Path) -> String {
+    match NodeClient::running(data_dir).await {
+        Some((_, status)) => status.cluster,
+        None => {
+            let view = DataDirInspection::open(data_dir).view();
+            view.and_then(|view| rows::meta(&view).ok()).unwrap_or_default().cluster_name
+        }
+    }
 }
 
 /// Writes the bundle, reads it back and returns the entries of its manifest.
@@ -91,9 +113,15 @@ async fn write_and_verify(
 
 async fn bundle_from_data_dir(data_dir: &Path, wanted: BundleOptions, out: File) -> io::Result<()> {
     let (inspection, doctor) = check_stopped(data_dir).await;
+    let node = inspection.name().map_or("", |(name, _)| name).to_owned();
+    let members = inspection.view().and_then(|view| rows::members(&view).ok()).unwrap_or_default();
+    let others = members.into_iter().filter(|member| member.name != node);
+    let other_logs =
+        others.map(|member| (member.name, Err("not asked: this node is stopped".to_owned()))).collect();
     let known = BundleInput {
         wanted,
-        node: inspection.name().map_or("", |(name, _)| name).to_owned(),
+        node,
+        other_logs,
         doctor,
         view: inspection.view(),
         keys: inspection.keys(),

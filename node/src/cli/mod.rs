@@ -134,7 +134,7 @@ async fn dispatch(
                 CliCommand::Join(args) => return setup::join(&data_dir, args).await,
                 CliCommand::Doctor => return doctor::run(&data_dir, format).await,
                 CliCommand::Bundle { file, with_devices, force } => {
-                    return doctor::bundle(&data_dir, &file, with_devices, force).await;
+                    return doctor::bundle(&data_dir, file, with_devices, force).await;
                 }
                 CliCommand::LoginLink(args) => return login::print_link(&data_dir, args).await,
                 CliCommand::Recover { .. } => return recovery::recover(&data_dir).await,

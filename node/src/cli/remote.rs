@@ -36,6 +36,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Members => node.list("members", MEMBERS, format).await,
         CliCommand::Plan { explain: Some(address) } => explain(&node, address, format).await,
         CliCommand::Plan { explain: None } => node.list("plan", PLAN, format).await,
+        CliCommand::Networks => node.list("networks", NETWORKS, format).await,
         CliCommand::Units => node.list("units", UNITS, format).await,
         CliCommand::Reachability => node.list("reachability", REACHABILITY, format).await,
         CliCommand::Segments { command: None } => node.list("segments", SEGMENTS, format).await,
@@ -147,6 +148,14 @@ const UNITS: &[Column] = &[
     ("RESPONDERS", "responders"),
     ("DEVICES", "devices"),
     ("EPOCH", "epoch"),
+];
+const NETWORKS: &[Column] = &[
+    ("NETWORK", "network"),
+    ("ZONE", "zone"),
+    ("STATE", "state"),
+    ("DEVICES", "devices"),
+    ("SWEPT", "swept_at"),
+    ("FOUND", "summary"),
 ];
 const SEGMENTS: &[Column] = &[
     ("SEGMENT", "segment"),

@@ -69,6 +69,7 @@ pub(super) async fn run(
                 running()?.post_text(&format!("control/scripts{query}"), source).await?;
             Ok(output::line(&reply.changes)?)
         }
+        ScriptCommand::Stop { name } => running()?.change(&format!("control/scripts/{name}/stop"), &()).await,
         ScriptCommand::Remove { name } => {
             running()?.change(&format!("control/scripts/{name}/remove"), &()).await
         }

@@ -11,7 +11,7 @@
 //! membership  add_learner  change_voters  remove
 //! leadership  transfer_leader  request_leader_transfer  hand_over
 //! health      watch_health  health  test_network  test_web_admin
-//! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part
+//! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part  fetch_log
 //! ```
 //!
 //! The folders:
@@ -382,6 +382,11 @@ impl Cluster {
         page: quire_proto::cluster::ShowRequest,
     ) -> Result<quire_proto::cluster::ShowReply, tonic::Status> {
         self.proposer().net.render_page(node.0, page).await
+    }
+
+    /// The last lines of another member's log.
+    pub(crate) async fn fetch_log(&self, node: NodeId) -> Result<Vec<String>, tonic::Status> {
+        self.proposer().net.recent_log(node.0).await
     }
 
     /// A part of a release's file from another member; empty if it does not have that part.

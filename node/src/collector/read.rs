@@ -293,7 +293,11 @@ fn lockout_refusal(device: &DeviceRow, user: &Credential, why: RequestMiss) -> R
     };
     let reason = format!("user {}: was let in before, and {now}", user.user().unwrap_or_default());
     tracing::warn!(peer = %device.address, %reason, "a known device lets its user in no more");
-    Refusal { reason, engine_id: last_facts(device).engine_id.clone().unwrap_or_default().into() }
+    Refusal {
+        reason,
+        engine_id: last_facts(device).engine_id.clone().unwrap_or_default().into(),
+        in_read: true,
+    }
 }
 
 /// Reads a device with one credential and plan, and reports the reading.

@@ -6,14 +6,15 @@
 use std::time::Duration;
 
 use quire_coordinator::profile;
+use quire_coordinator::raft::upgrade::VERSION_11;
 use quire_coordinator::store::rows;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{ReportScripts, ScriptRuns};
+use quire_proto::store::{ReportScripts, ScriptRuns, TrialMatches};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::cluster::{Cluster, DbView};
-use crate::device::script::{Profile, ProfileRegistry};
+use crate::device::script::{Profile, ProfileRegistry, matching_devices};
 
 /// How often the task checks whether the tables have changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between two reports while a version is on trial on any node, and otherwise. A report has 100 bytes.
 const TRIAL_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Time between two counts of the devices that match a version on trial, until its first run.
+const MATCH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time limit for a commit, after which the report is proposed again. A duplicate counts only once.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +39,7 @@ pub(crate) struct ProfileSync {
     unsent: Option<ReportScripts>,
     serial: u64,
     reported: std::time::Instant,
+    matched: std::time::Instant,
 }
 
 impl ProfileSync {
@@ -47,6 +52,7 @@ impl ProfileSync {
             unsent: None,
             serial: 0,
             reported: clock::monotonic(),
+            matched: clock::monotonic(),
         }
     }
 
@@ -109,7 +115,8 @@ impl ProfileSync {
         }
         self.reported = clock::monotonic();
         if self.unsent.is_none() {
-            self.unsent = self.next_report();
+            let trials = self.changed_matches().await?;
+            self.unsent = self.next_report(trials);
         }
         let Some(report) = &self.unsent else { return Ok(()) };
         match self.cluster.propose(Kind::ReportScripts(report.clone()), COMMIT_TIMEOUT).await {
@@ -120,7 +127,31 @@ impl ProfileSync {
         Ok(())
     }
 
-    fn next_report(&mut self) -> Option<ReportScripts> {
+    /// Counts the matching devices again for this node's trials without a run. Devices are found, and units move.
+    async fn changed_matches(&mut self) -> anyhow::Result<Vec<TrialMatches>> {
+        let mut changed = Vec::new();
+        let is_due = clock::monotonic().duration_since(self.matched) >= MATCH_INTERVAL;
+        if !is_due || rows::meta(&self.cluster.view())?.cluster_version < VERSION_11 {
+            return Ok(changed);
+        }
+        self.matched = clock::monotonic();
+        let profiles = rows::scripts(&self.cluster.view())?;
+        for row in profiles {
+            let Some(trial) = row.trial.filter(|trial| trial.node == self.cluster.me().id.0) else {
+                continue;
+            };
+            let Some(version) = trial.version.filter(|it| profile::total_runs(&it.counts).runs == 0) else {
+                continue;
+            };
+            let matches = matching_devices(self.cluster.view(), &version.source).await?;
+            if matches != trial.matches {
+                changed.push(TrialMatches { name: row.name, sha256: version.sha256, matches });
+            }
+        }
+        Ok(changed)
+    }
+
+    fn next_report(&mut self, trials: Vec<TrialMatches>) -> Option<ReportScripts> {
         let runs: Vec<ScriptRuns> = self
             .scripts
             .take_runs()
@@ -134,11 +165,11 @@ impl ProfileSync {
                 error: run.error,
             })
             .collect();
-        if runs.is_empty() {
+        if runs.is_empty() && trials.is_empty() {
             return None;
         }
         // The clock makes it rise over restarts, the count within one.
         self.serial = clock::now().0.max(self.serial + 1);
-        Some(ReportScripts { node: self.cluster.me().id.0, serial: self.serial, runs })
+        Some(ReportScripts { node: self.cluster.me().id.0, serial: self.serial, runs, trials })
     }
 }

@@ -12,6 +12,7 @@
 //! Invariant: an incomplete read is not a reading. It only makes an unknown device known (`facts_only`), and
 //! enters neither the history nor the outbox.
 
+mod occupants;
 mod passes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,28 +23,29 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::planner;
+use quire_coordinator::planner::ip_set;
 use quire_coordinator::planner::topology::ReachMap;
-use quire_coordinator::planner::{ip_set, unit_index};
 use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::sweep_result::UnitOutcomes;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::address::ScanTarget;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
-use quire_proto::reading::{Facts, Reading};
-use quire_proto::shared::Shared;
+use quire_proto::reading::Reading;
 use quire_proto::store::observation::What;
-use quire_proto::store::{DeviceRow, Meter, Observation, Refusal, SweepMark, UnitRow};
+use quire_proto::store::{AddressOutcome, Observation, Refusal, SweepMark, UnitRow};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::read::{self, DeviceAccess};
+use self::occupants::{KnownOccupant, known_occupants};
+use super::read::DeviceAccess;
 use super::usm_attempts::{UserAttempt, UsmAttempts};
 use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
-use super::{explore, follow, multi_device, without_snmp};
+use super::{explore, multi_device, without_snmp};
 use crate::clock;
 use crate::device::{self, DeviceClass, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
@@ -67,81 +69,13 @@ pub(super) struct UnitSweep {
     busy: BTreeSet<SocketAddr>,
     /// Addresses that this run has finished. `coverage` has no bits for those of a large IPv6 prefix.
     finished: BTreeSet<SocketAddr>,
+    /// What this run has found. The state machine adds what earlier runs of the sweep found.
+    outcomes: UnitOutcomes,
     attempts: UsmAttempts,
     work: JoinSet<SweepStep>,
     /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
     /// there.
     is_cross_sweep: bool,
-}
-
-/// What is known of the device at an address.
-#[derive(Clone, Debug)]
-struct KnownOccupant {
-    /// It was read lately, in this unit: a row that names another one gets right by being read.
-    fresh: bool,
-    metered_at_ms: u64,
-    /// The number of the credential that it let in last.
-    credential: u32,
-    pin: CertPin,
-    meters: Vec<Meter>,
-    /// What it said of itself last.
-    facts: Shared<Facts>,
-    /// Its last reading came by SNMP.
-    has_snmp: bool,
-    /// It answered its last read.
-    is_answering: bool,
-}
-
-impl KnownOccupant {
-    /// A device that was read within its period needs no second read because a sweep met it, unless it is met by a
-    /// credential that does not read it yet: its next read goes by its last one.
-    fn needs_no_read(&self, credential: u32) -> bool {
-        self.fresh && self.credential == credential
-    }
-
-    /// Whether a reading by IPP or HTTP may take the place of this device's. If it was read by SNMP after
-    /// `recent_ms`, that needs the same serial number: a lost SNMP answer must not make a second device of it.
-    fn yields_to(&self, reading: &Reading, recent_ms: u64) -> bool {
-        let is_same = self.facts.serial.is_some() && self.facts.serial == reading.facts.serial;
-        !self.has_snmp || self.metered_at_ms <= recent_ms || is_same
-    }
-}
-
-/// The known devices of a unit, by address, for a node in zone `here`. Those read after `fresh` count as
-/// fresh.
-fn known_occupants(
-    tables: &impl TableRead,
-    here: &str,
-    unit: &UnitId,
-    fresh: u64,
-) -> Result<BTreeMap<SocketAddr, KnownOccupant>, TableError> {
-    let mut known = BTreeMap::new();
-    let Some(prefix) = unit.prefix() else { return Ok(known) };
-    for device in follow::candidate_devices(tables, here, unit.zone(), prefix)? {
-        // Of several printers at an address a sweep meets the first: that of the others is no plain one.
-        let Ok(at) = device.address.parse() else { continue };
-        if unit_index::is_in_zone(tables, &device, here, unit.zone())? {
-            let fresh = device.metered_at_ms > fresh && device.unit == unit.as_str();
-            let (pin, facts) = (CertPin::from_stored(&device.certificate), read::last_facts(&device));
-            let has_snmp = !without_snmp::was_read_without_snmp(&device);
-            let is_answering = device.misses == 0 && device.expired_at_ms == 0 && device.metered_at_ms > 0;
-            let DeviceRow { metered_at_ms, credential, meters, .. } = device;
-            known.insert(
-                at,
-                KnownOccupant {
-                    fresh,
-                    metered_at_ms,
-                    credential,
-                    pin,
-                    meters,
-                    facts,
-                    has_snmp,
-                    is_answering,
-                },
-            );
-        }
-    }
-    Ok(known)
 }
 
 /// The prefixes inside a unit's own that have units of their own, or that the operator refused.
@@ -213,6 +147,7 @@ impl UnitSweep {
             known,
             busy,
             finished: BTreeSet::new(),
+            outcomes: UnitOutcomes::default(),
             attempts: trials,
             work,
             is_cross_sweep: false,
@@ -300,7 +235,7 @@ impl UnitSweep {
         let (asleep, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(is_asleep);
         for peer in asleep {
             self.mark.responders += 1;
-            self.mark_covered(peer);
+            self.finish_address(peer, AddressOutcome::Printer);
         }
         others
     }
@@ -400,16 +335,17 @@ impl UnitSweep {
             }
             SweepEvent::NeedsCredentials { peer, engine_id, .. } => {
                 self.mark.responders += 1;
+                self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
                 if self.is_cross_sweep {
                     // Its owner hears nobody there, and the unit comes to a node that may try users.
                     let reason = "needs credentials, and no user was tried yet".to_owned();
-                    self.report(tools, peer, What::Refusal(Refusal { reason, engine_id }));
+                    self.report(tools, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
                 } else if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
                     self.busy.insert(peer);
                 } else if !self.attempts.has_users() {
                     tracing::info!(%peer, "needs an SNMPv3 user, and the settings have none");
                     let reason = "needs credentials".to_owned();
-                    self.report(tools, peer, What::Refusal(Refusal { reason, engine_id }));
+                    self.report(tools, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
                 }
             }
             SweepEvent::Done(_) => {}
@@ -441,7 +377,10 @@ impl UnitSweep {
         if printer && !known {
             self.start_read(tools, peer, credential, Some(tools.scripts.first_read_plan(varbinds)), 1);
         } else {
-            self.mark_covered(peer);
+            self.finish_address(
+                peer,
+                if printer { AddressOutcome::Printer } else { AddressOutcome::OtherDevice },
+            );
         }
     }
 
@@ -487,6 +426,9 @@ impl UnitSweep {
     fn handle_no_snmp(&mut self, tools: &TaskContext, peer: SocketAddr) {
         let resident = self.known.get(&peer);
         if !tools.settings.discovery.without_snmp || resident.is_some_and(|resident| resident.fresh) {
+            if tools.settings.discovery.without_snmp && resident.is_some_and(|resident| !resident.has_snmp) {
+                self.note_printer_without_snmp(peer);
+            }
             return self.mark_covered(peer);
         }
         let known = |it: &KnownOccupant| (it.facts.clone(), it.meters.clone(), it.metered_at_ms, it.pin);
@@ -513,13 +455,29 @@ impl UnitSweep {
         }
         self.mark.responders += 1;
         self.mark.devices += 1;
+        self.note_printer_without_snmp(peer);
         let observation = self.observation(tools, peer, What::Reading(convert::encode(reading)));
         let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
         tools.reporter.report(Observation { certificate, web_problem, ..observation });
     }
 
-    /// Nothing of this address is left to do.
+    /// A rejected login stays the outcome, because SNMP would give more.
+    fn note_printer_without_snmp(&mut self, peer: SocketAddr) {
+        if self.outcomes.get(peer.ip()) != Some(AddressOutcome::Rejected) {
+            self.outcomes.set(peer.ip(), AddressOutcome::Printer, "");
+        }
+    }
+
+    fn finish_address(&mut self, peer: SocketAddr, outcome: AddressOutcome) {
+        self.outcomes.set(peer.ip(), outcome, "");
+        self.mark_covered(peer);
+    }
+
+    /// Nothing of this address is left to do. Without an outcome so far, it was silent.
     fn mark_covered(&mut self, peer: SocketAddr) {
+        if self.outcomes.get(peer.ip()).is_none() {
+            self.outcomes.set(peer.ip(), AddressOutcome::Silent, "");
+        }
         self.busy.remove(&peer);
         self.finished.insert(peer);
         self.coverage.cover(peer.ip());
@@ -533,8 +491,13 @@ impl UnitSweep {
                 if !finished.complete && tries < MAX_READ_ATTEMPTS {
                     self.start_read(tools, peer, credential, None, tries + 1);
                 } else {
+                    let outcome = match (finished.complete, &finished.reading) {
+                        (true, Some(_)) => AddressOutcome::Printer,
+                        (true, None) => AddressOutcome::OtherDevice,
+                        (false, _) => AddressOutcome::Incomplete,
+                    };
                     self.report_read(tools, peer, credential, finished, pin.newly_pinned());
-                    self.mark_covered(peer);
+                    self.finish_address(peer, outcome);
                 }
             }
             SweepStep::ReadWithoutSnmp(peer, read) => {
@@ -543,7 +506,7 @@ impl UnitSweep {
                 }
                 self.mark_covered(peer);
             }
-            SweepStep::Panicked(peer) => self.mark_covered(peer),
+            SweepStep::Panicked(peer) => self.finish_address(peer, AddressOutcome::Incomplete),
             SweepStep::Granted(None) => return false,
             SweepStep::Granted(Some(granted)) => {
                 for offer in granted {
@@ -572,7 +535,10 @@ impl UnitSweep {
                 }
                 offer.fail(reason);
                 if !self.attempts.enqueue_next(&offer) {
-                    let refusal = Refusal { reason: offer.reason(), engine_id: offer.engine_id };
+                    let (outcome, why) = offer.outcome();
+                    self.outcomes.set(peer.ip(), outcome, &why);
+                    let refusal =
+                        Refusal { reason: offer.reason(), engine_id: offer.engine_id, in_read: false };
                     let refusal = self.observation(tools, peer, What::Refusal(refusal));
                     tools
                         .reporter
@@ -637,7 +603,8 @@ impl UnitSweep {
         if self.is_cross_sweep {
             return;
         }
-        let what = What::Sweep(self.mark.clone());
+        let result = self.unit.prefix().map(|prefix| self.outcomes.encode(prefix));
+        let what = What::Sweep(SweepMark { result, ..self.mark.clone() });
         tools.reporter.report(tools.reporter.unit_observation(self.unit.as_str(), self.epoch, what));
     }
 }
@@ -647,47 +614,8 @@ mod tests {
     use super::*;
     use quire_coordinator::settings::Settings;
     use quire_coordinator::store::rows;
-    use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
-    use quire_proto::store::{Member, SegmentRow};
-
-    #[test]
-    fn a_device_met_by_a_credential_that_does_not_read_it_yet_is_read() {
-        let by = |credential: u32| KnownOccupant {
-            fresh: true,
-            metered_at_ms: 0,
-            credential,
-            pin: CertPin::default(),
-            meters: Vec::new(),
-            facts: Shared::default(),
-            has_snmp: true,
-            is_answering: true,
-        };
-        assert!(by(7).needs_no_read(7));
-        assert!(!by(7).needs_no_read(8), "the same user with another password");
-        assert!(!KnownOccupant { fresh: false, ..by(7) }.needs_no_read(7));
-    }
-
-    #[test]
-    fn a_device_that_lately_answered_snmp_yields_only_to_its_own_serial_number() {
-        let with = |serial: Option<&str>| Reading {
-            facts: Facts { serial: serial.map(str::to_owned), ..Facts::default() }.into(),
-            ..Reading::default()
-        };
-        let known = KnownOccupant {
-            fresh: false,
-            metered_at_ms: 100,
-            credential: 1,
-            pin: CertPin::default(),
-            meters: Vec::new(),
-            facts: with(Some("S1")).facts,
-            has_snmp: true,
-            is_answering: true,
-        };
-        let yields = [Some("S1"), Some("S2"), None].map(|serial| known.yields_to(&with(serial), 99));
-        assert_eq!(yields, [true, false, false]);
-        assert!(known.yields_to(&with(None), 100), "SNMP has been silent for long");
-        assert!(KnownOccupant { has_snmp: false, ..known }.yields_to(&with(None), 99));
-    }
+    use quire_coordinator::store::tables::{MemoryTables, Table};
+    use quire_proto::store::SegmentRow;
 
     #[test]
     fn what_was_refused_in_a_zone_is_left_out_of_a_unit_without_one() {
@@ -705,33 +633,5 @@ mod tests {
         for (unit, others) in [("any:fd00::/64", 1), ("hq:fd00::/64", 2), ("plant:fd00::/64", 0)] {
             assert_eq!(nested_prefixes(&tables, &discovery, &unit.parse().unwrap()).len(), others, "{unit}");
         }
-    }
-
-    /// A printer of a segment that was given a zone since; at an address of two zones it is the one of this site.
-    #[test]
-    fn who_lives_here_is_known_after_a_change_of_zone() {
-        let mut tables = MemoryTables::default();
-        let mut overlay = Overlay::new(&tables);
-        for (id, zone) in [(1, "hq"), (2, "branch")] {
-            let member = Member { id, zone: zone.into(), ..Member::default() };
-            overlay.put(Table::Members, &rows::number_key(id), &member);
-        }
-        for (id, zone, node, host, credential) in [
-            ("moved", "any", 1, 5, 1),
-            ("elsewhere", "any", 2, 6, 2),
-            ("old", "any", 1, 7, 3),
-            ("new", "hq", 1, 7, 4),
-        ] {
-            let address = format!("10.0.0.{host}:161");
-            overlay.put_bytes(Table::Places, &rows::address_index_key(zone, &address, id), id.into());
-            let (id, zone) = (id.to_owned(), zone.to_owned());
-            let device = DeviceRow { id, zone, credential, node, address, ..DeviceRow::default() };
-            overlay.put(Table::Devices, device.id.as_bytes(), &device);
-        }
-        let writes: Vec<_> = overlay.into_writes().collect();
-        tables.commit(writes.into_iter());
-        let known = known_occupants(&tables, "hq", &"hq:10.0.0.0/24".parse().unwrap(), 0).unwrap();
-        let by: Vec<_> = known.values().map(|resident| resident.credential).collect();
-        assert_eq!(by, [1, 4], "moved and new");
     }
 }

@@ -25,7 +25,7 @@ use quire_coordinator::schedule::usm_refusals;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
-use quire_proto::store::{DeviceRow, EngineRefusal, Trial, Tried, UnitRow};
+use quire_proto::store::{AddressOutcome, DeviceRow, EngineRefusal, Trial, Tried, UnitRow};
 
 use super::{TaskContext, explore, read};
 use crate::clock;
@@ -38,6 +38,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Time limit for a commit. An attempt whose commit is uncertain is not made.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a user is not tried at a device.
+const IGNORED_IN_READS: &str = "ignored in several reads";
 
 /// One attempt of an SNMPv3 user at an address.
 pub(super) struct UserAttempt {
@@ -59,7 +62,7 @@ impl UserAttempt {
             return Err(UsmRejection::Denied("refused in a read".to_owned()));
         }
         if tools.access.is_backing_off(self.peer, &self.user, clock::monotonic()) {
-            return Err(UsmRejection::NoAnswer("ignored in several reads".to_owned()));
+            return Err(UsmRejection::NoAnswer(IGNORED_IN_READS.to_owned()));
         }
         let (at, user) = ((self.peer, &self.engine_id), (self.number, &self.user));
         tools.engines.try_user(&tools.snmp, round, at, user).await
@@ -74,6 +77,25 @@ impl UserAttempt {
     /// Why nobody was let in so far, for people.
     pub(super) fn reason(&self) -> String {
         self.refused.as_ref().map(|(why, user)| format!("user {user}: {why}")).unwrap_or_default()
+    }
+
+    /// The sweep's outcome if no further user is tried, and its reason. That names no address, so that equal
+    /// reasons form one group.
+    pub(super) fn outcome(&self) -> (AddressOutcome, String) {
+        match &self.refused {
+            // Lost packets say nothing of the user.
+            Some((UsmRejection::NoAnswer(why), _)) if why != IGNORED_IN_READS => {
+                (AddressOutcome::Incomplete, String::new())
+            }
+            Some((UsmRejection::AtOtherAddress(why), user)) => {
+                let cause = why.splitn(3, ": ").last().unwrap_or(why);
+                (
+                    AddressOutcome::Rejected,
+                    format!("user {user}: {cause}, at another address with this engine ID"),
+                )
+            }
+            _ => (AddressOutcome::Rejected, self.reason()),
+        }
     }
 }
 
@@ -316,6 +338,11 @@ mod tests {
         let mut offer =
             UserAttempt { peer, engine_id, place: 5, number: 0, user: user("meter"), refused: None };
         offer.fail(UsmRejection::NoAnswer("no answer".to_owned()));
+        assert_eq!(offer.outcome(), (AddressOutcome::Incomplete, String::new()));
+        offer.fail(UsmRejection::AtOtherAddress(
+            "not tried: fd00::1 refuses the user: unknown user".to_owned(),
+        ));
+        assert_eq!(offer.outcome().1, "user meter: unknown user, at another address with this engine ID");
         offer.fail(UsmRejection::Denied("wrong authentication password".to_owned()));
         offer.user = user("reed");
         offer.fail(UsmRejection::UnknownUser("unknown user".to_owned()));

@@ -28,8 +28,8 @@ use utoipa_axum::routes;
 use super::control::{ApiError, JsonResult, bad_request};
 use super::listing::{TableListing, list_response, order};
 use super::objects::{
-    AlertObject, AuditEntryObject, DeviceObject, MemberObject, ReachabilityObject, ReadingObject,
-    StatusObject, UnitObject,
+    AlertObject, AuditEntryObject, DeviceObject, MemberObject, NetworkObject, ReachabilityObject,
+    ReadingObject, StatusObject, UnitObject,
 };
 use super::segments::{self, SegmentObject};
 use super::{ConsoleState, devices};
@@ -72,6 +72,7 @@ fn documented_listings() -> DocumentedRoutes {
     OpenApiRouter::new()
         .routes(routes!(status))
         .routes(routes!(members))
+        .routes(routes!(networks))
         .routes(routes!(units))
         .routes(routes!(plan))
         .routes(routes!(reachability))
@@ -151,6 +152,13 @@ async fn status(State(site): State<Arc<ConsoleState>>) -> JsonResult<StatusObjec
     responses((status = 200, description = "The nodes", body = [MemberObject])))]
 async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
     Ok(list_response(&headers, StatusObject::of(&site.cluster)?.members))
+}
+
+/// List the searched networks with what their last sweeps found.
+#[utoipa::path(get, path = "/api/v1/networks", tag = "networks", operation_id = "list_networks",
+    responses((status = 200, description = "Networks, those with failures first", body = [NetworkObject])))]
+async fn networks(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
+    Ok(list_response(&headers, NetworkObject::list(&site.cluster, usize::MAX)?.0))
 }
 
 /// List the address ranges with the progress of their sweeps.

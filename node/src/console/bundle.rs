@@ -6,8 +6,8 @@
 //!
 //! Invariant: a bundle contains no secret. No key, token or sealed text goes into it; sealed settings are
 //! opened only in memory. Settings pass through `mask`, and all text is searched for the settings' secrets
-//! before it is written. A bundle includes the log's last lines, which `telemetry` keeps in memory (1 MiB),
-//! so a secret must never be logged.
+//! before it is written. A bundle includes the last lines of each node's log, which `telemetry` keeps in
+//! memory (1 MiB), so a secret must never be logged.
 //!
 //! Data that identifies devices is included only if an operator on site asks for it. Hidden devices and
 //! addresses, and the values that `[privacy]` masks, are never in a bundle for the Web Admin.
@@ -25,6 +25,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use quire_coordinator::store::rows;
+use quire_proto::id::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,7 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::ConsoleState;
 use super::objects::StatusObject;
 use super::recovery::{MAX_QUEUED_CHUNKS, write_chunked};
-use crate::cluster::{ClusterKeys, DbView};
+use crate::cluster::{Cluster, ClusterKeys, DbView};
 use crate::doctor::DoctorFinding;
 use crate::privacy::SiteMasker;
 use crate::telemetry;
@@ -65,6 +66,8 @@ pub(crate) struct BundleInput {
     pub(crate) status: Option<StatusObject>,
     pub(crate) metrics: Option<String>,
     pub(crate) log: Vec<String>,
+    /// The other nodes by name, with the last lines of their logs or why those are missing.
+    pub(crate) other_logs: Vec<(String, Result<Vec<String>, String>)>,
 }
 
 /// Writes a bundle. Blocks on the disk, and on `out`.
@@ -90,7 +93,8 @@ pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::R
     let (pieces, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
     let site = Arc::clone(site);
     tokio::spawn(async move {
-        let doctor = site.doctor.run_checks().await;
+        let (doctor, other_logs) =
+            tokio::join!(site.doctor.run_checks_for_bundle(wanted.upstream), fetch_logs(&site.cluster));
         site.update_metrics();
         let known = BundleInput {
             wanted,
@@ -101,10 +105,23 @@ pub(crate) fn stream(site: &Arc<ConsoleState>, wanted: BundleOptions) -> mpsc::R
             status: StatusObject::of(&site.cluster).ok(),
             metrics: Some(site.metrics.render()),
             log: telemetry::last_lines(),
+            other_logs,
         };
         write_chunked(pieces, move |out| write(&known, out)).await;
     });
     taken
+}
+
+async fn fetch_logs(cluster: &Cluster) -> Vec<(String, Result<Vec<String>, String>)> {
+    let others = rows::members(&cluster.view()).unwrap_or_default().into_iter();
+    let fetches = others.filter(|member| member.id != cluster.me().id.0).map(|member| async move {
+        let log = cluster.fetch_log(NodeId(member.id)).await.map_err(|status| match status.code() {
+            tonic::Code::Unimplemented => "it runs an earlier release".to_owned(),
+            _ => format!("it does not answer ({})", status.message()),
+        });
+        (member.name, log)
+    });
+    futures::future::join_all(fetches).await
 }
 
 /// Over the control socket.

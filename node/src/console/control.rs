@@ -57,6 +57,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/bundle", post(bundle::serve))
         .route("/control/scripts", get(scripts::list).post(scripts::put))
         .route("/control/scripts/{name}/remove", post(scripts::remove))
+        .route("/control/scripts/{name}/stop", post(scripts::stop))
         .merge(devices::control_routes())
         .merge(super::settings_control::routes())
         .merge(tokens::routes())

@@ -1,4 +1,4 @@
-//! Control socket handlers that list, put and remove the cluster's profiles.
+//! Control socket handlers that list, put and remove the cluster's profiles, and stop trials.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use data_encoding::HEXLOWER;
 use quire_coordinator::profile::{self, ListedVersion};
+use quire_coordinator::raft::upgrade::VERSION_11;
 use quire_coordinator::store::rows;
 use quire_proto::store::RemoveScript;
 use quire_proto::store::command::Kind;
@@ -111,7 +112,8 @@ pub(super) async fn put(
     let committed = rows::scripts(&site.cluster.view())?;
     let accepted =
         script_runs::precheck_profile(&site.scripts, &committed, source, AUDIT_ACTOR, options.now).await;
-    let (command, tried) = accepted.map_err(|refused| bad_request(refused.to_string()))?;
+    let (mut command, tried) = accepted.map_err(|refused| bad_request(refused.to_string()))?;
+    command.matches = script_runs::matching_devices(site.cluster.view(), &command.source).await?;
     let Json(mut done) = propose_change(&site, Kind::PutScript(command)).await?;
     if tried > 0 {
         done.changes += &format!("; tried on {tried} recordings of this node before");
@@ -124,5 +126,17 @@ pub(super) async fn remove(State(site): State<Arc<ConsoleState>>, Path(name): Pa
     if !put && ProfileRegistry::shipped().iter().any(|profile| profile.name == name) {
         return Err(bad_request(format!("`{name}` is built in: put another of its name instead")));
     }
-    propose_change(&site, Kind::RemoveScript(RemoveScript { name, by: AUDIT_ACTOR.to_owned() })).await
+    let remove = RemoveScript { name, by: AUDIT_ACTOR.to_owned(), trial_only: false };
+    propose_change(&site, Kind::RemoveScript(remove)).await
+}
+
+pub(super) async fn stop(State(site): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
+    // An earlier release would remove the whole profile.
+    if rows::meta(&site.cluster.view())?.cluster_version < VERSION_11 {
+        return Err(bad_request(
+            "some nodes run an earlier release: upgrade them first, or put the active version again",
+        ));
+    }
+    let stop = RemoveScript { name, by: AUDIT_ACTOR.to_owned(), trial_only: true };
+    propose_change(&site, Kind::RemoveScript(stop)).await
 }

@@ -96,6 +96,7 @@ async fn the_api_wants_a_token_and_refuses_what_it_does_not_know() {
         "members",
         "units",
         "plan",
+        "networks",
         "reachability",
         "segments",
         "alerts",

@@ -20,6 +20,7 @@ mod segments;
 mod settings;
 mod silent_devices;
 mod stopped;
+mod sweeps;
 mod web_problems;
 
 use std::net::SocketAddr;
@@ -36,6 +37,7 @@ use crate::device::web::browser::Browser;
 pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;
 pub(crate) use stopped::check_stopped_node;
+pub(crate) use sweeps::check_sweeps;
 
 /// The result of a check, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -63,6 +65,9 @@ pub(crate) struct DoctorFinding {
     /// What to do about it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) fix: String,
+    /// The devices that it concerns. A support bundle has them only with `--with-devices`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) addresses: String,
 }
 
 impl DoctorFinding {
@@ -72,7 +77,14 @@ impl DoctorFinding {
         what: impl Into<String>,
         fix: impl Into<String>,
     ) -> DoctorFinding {
-        DoctorFinding { check, about: String::new(), state, what: what.into(), fix: fix.into() }
+        DoctorFinding {
+            check,
+            about: String::new(),
+            state,
+            what: what.into(),
+            fix: fix.into(),
+            addresses: String::new(),
+        }
     }
 
     fn of(check: &'static str, diagnosis: Diagnosis) -> DoctorFinding {
@@ -118,19 +130,24 @@ impl CheckContext {
     /// Runs all checks and sorts the findings worst first. Takes as long as the slowest peer or Chromium's
     /// start.
     pub(crate) async fn run_checks(&self) -> Vec<DoctorFinding> {
-        self.run(false).await
+        self.run(false, false).await
+    }
+
+    /// The checks for a support bundle. One that `leaves_site` shows nothing of hidden addresses.
+    pub(crate) async fn run_checks_for_bundle(&self, leaves_site: bool) -> Vec<DoctorFinding> {
+        self.run(false, leaves_site).await
     }
 
     /// The checks for the site report, which runs them unattended. They do not start Chromium, and name no
-    /// hidden device.
+    /// hidden device. The report adds [`check_sweeps`] itself, because these findings are cached.
     pub(crate) async fn run_checks_for_report(&self) -> Vec<DoctorFinding> {
-        let mut found = self.run(true).await;
+        let mut found = self.run(true, true).await;
         // The link's state in the tables lags behind, and a report that arrives shows that the link works.
         found.retain(|finding| finding.check != "upstream" || finding.state != FindingState::Problem);
         found
     }
 
-    async fn run(&self, for_report: bool) -> Vec<DoctorFinding> {
+    async fn run(&self, for_report: bool, leaves_site: bool) -> Vec<DoctorFinding> {
         let settings = self.cluster.settings();
         let known = settings.as_ref().ok().cloned().flatten();
         let (survey, looked, names, chromium) = tokio::join!(
@@ -176,6 +193,9 @@ impl CheckContext {
             if cluster.watch_status().borrow().quorum {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
+                if !for_report {
+                    found.extend(check_sweeps(&view, &known.unwrap_or_default().discovery, leaves_site));
+                }
                 found.extend(web_problems::check(&view, for_report));
                 found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));
             }

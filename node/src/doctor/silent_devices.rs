@@ -72,7 +72,10 @@ fn check_empty_sweeps(units: &[UnitRow]) -> DoctorFinding {
     let sweeps: Vec<_> = units.iter().filter_map(|unit| unit.sweep.as_ref()).collect();
     let asked: u64 = sweeps.iter().map(|sweep| u64::from(sweep.total)).sum();
     let answered: u64 = sweeps.iter().map(|sweep| u64::from(sweep.responders)).sum();
-    if asked == 0 || sweeps.len() < units.len() || sweeps.iter().any(|sweep| !sweep.finished) {
+    // The check of the sweeps says more of those.
+    let has_failures = units.iter().any(|unit| unit.last_sweep_has_failures);
+    if asked == 0 || has_failures || sweeps.len() < units.len() || sweeps.iter().any(|sweep| !sweep.finished)
+    {
         return DoctorFinding::ok(CHECK, "none is known yet");
     }
     let searched = pluralize(asked, "address was searched", "addresses were searched");

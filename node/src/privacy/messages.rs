@@ -64,6 +64,13 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         settings,
         update,
     } = report;
+    for outcome in networks.iter_mut().flat_map(|network| &mut network.last_sweep) {
+        outcome.reason = masker.text(&outcome.reason);
+        // A token would tell the reader nothing.
+        if outcome.addresses.iter().any(|address| masker.text(address) != *address) {
+            (outcome.addresses, outcome.unlisted) = (Vec::new(), outcome.count);
+        }
+    }
     let update_details = update
         .iter_mut()
         .flat_map(|it| it.nodes.iter_mut().map(|node| &mut node.detail).chain([&mut it.detail]));

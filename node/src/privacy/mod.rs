@@ -77,7 +77,16 @@ impl SiteMasker {
             })
         };
         site::map_strings(&meta.settings_toml, &mut note);
-        let units = rows::units(tables)?.into_iter().flat_map(|unit| [unit.prefix, unit.segment]);
+        // A range is named by the first address of one segment and the last of another.
+        let ends = |segment: &str| {
+            segment
+                .parse()
+                .map(|it: ipnet::IpNet| format!("{}-{}", it.network(), it.broadcast()))
+                .unwrap_or_default()
+        };
+        let units = rows::units(tables)?
+            .into_iter()
+            .flat_map(|unit| [ends(&unit.segment), unit.prefix, unit.segment]);
         let segments = rows::segments(tables)?.into_iter().map(|segment| segment.prefix);
         let cases = tables.all::<ReviewRow>(Table::Review, &[])?.into_iter().map(|case| case.id);
         for text in units.chain(segments).chain(cases) {

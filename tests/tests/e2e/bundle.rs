@@ -29,7 +29,7 @@ const TYPED: [&str; 6] = [
 const KEPT: [&str; 1] = ["comment-hidden"];
 
 /// Files of a bundle, and all of it unpacked.
-fn unpack(file: &Path) -> Result<(BTreeMap<String, String>, Vec<u8>)> {
+pub(crate) fn unpack(file: &Path) -> Result<(BTreeMap<String, String>, Vec<u8>)> {
     let mut raw = Vec::new();
     zstd::Decoder::new(std::fs::File::open(file)?)?.read_to_end(&mut raw)?;
     let mut files = BTreeMap::new();

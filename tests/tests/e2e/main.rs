@@ -59,6 +59,7 @@ mod settings;
 mod settings_forms;
 mod site_buttons;
 mod space;
+mod sweep_results;
 mod typed_input;
 mod upgrade;
 mod usm_attempts;

@@ -130,7 +130,6 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
     let _new = printer(port, (9, 4), "KX1200554", 60)?;
     sweep(&browser);
     upload_a_profile(&browser, &cluster)?;
-    fetch_a_bundle(&browser)?;
     browser.goto(&silent);
     browser.wait_for_text("Failed: Read Example Laser 4000 (KX5518842).");
     browser.wait_for_text("does not answer");
@@ -138,7 +137,9 @@ fn an_operator_runs_a_site_with_buttons() -> Result<()> {
 
     drop(first);
     let _first = printer(port, (5, 1), "KX7730291", 950)?;
+    let dead = cluster.leader()?;
     read_while_the_leader_dies(&browser, &mut cluster)?;
+    fetch_a_bundle(&browser, &cluster, &dead)?;
     drain_and_resume(&browser, &cluster)?;
     switch_service_mode(&browser);
     list_jobs(&browser);
@@ -254,17 +255,27 @@ fn upload_a_profile(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> 
         browser.wait_for_text(answer);
     }
     browser.within("Version 7").wait_for_text("On trial");
+    let devices = cluster.list(&["devices"])?;
+    let reader = devices[0]["node"].as_str().context("no node")?;
+    browser.within("Version 7").wait_for_text(&format!("On collector {reader} only"));
     browser.inspect("admin-profiles");
+    browser.click("Stop the trial");
+    browser.within("Version 7").wait_for_text("Stopped by");
+    browser.confirm("Remove");
+    browser.wait_for_text("No profiles uploaded.");
     Ok(())
 }
 
-fn fetch_a_bundle(browser: &TestBrowser) -> Result<()> {
+fn fetch_a_bundle(browser: &TestBrowser, cluster: &TestCluster, dead: &str) -> Result<()> {
     browser.click("Overview");
     browser.click("Get a support bundle");
     browser.click("Download the bundle");
     let (name, bundle) = browser.download();
-    assert!(name.ends_with(".tar.zst"), "{name}");
-    assert!(String::from_utf8_lossy(&zstd::decode_all(&bundle[..])?).contains("manifest.json"));
+    assert!(name.starts_with("quire-nielsen-as-20") && name.ends_with(".tar.zst"), "{name}");
+    std::fs::write(cluster.scratch(&name), bundle)?;
+    let (files, _) = crate::bundle::unpack(&cluster.scratch(&name))?;
+    assert_eq!(files.keys().filter(|name| name.starts_with("logs/")).count(), 1, "the follower's");
+    assert!(files["missing-logs.txt"].starts_with(&format!("{dead}: it does not answer")));
     Ok(())
 }
 

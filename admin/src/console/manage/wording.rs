@@ -15,6 +15,7 @@ const JOBS: &[(&str, &str)] = &[
     ("read", "Read devices"),
     ("settings", "Change settings"),
     ("script", "Add a profile"),
+    ("profile", "Stop or remove a profile"),
     ("bundle", "Make a support bundle"),
     ("service-mode", "Switch service mode"),
     ("segment", "Decide on a network"),

@@ -47,6 +47,8 @@ impl ButtonForm {
             "read" => JobKind::Read(target),
             "drain" => JobKind::Drain(target),
             "resume" => JobKind::Resume(target),
+            "stop-trial" => JobKind::StopTrial(target),
+            "remove-profile" => JobKind::RemoveProfile(target),
             "bundle" => JobKind::Bundle,
             "service-mode-on" => JobKind::ServiceMode(true),
             "service-mode-off" => JobKind::ServiceMode(false),

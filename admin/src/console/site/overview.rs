@@ -52,6 +52,7 @@ const NETWORK_CSV: &[Column] = &[
     ("HOPS", "hops"),
     ("DEVICES", "devices"),
     ("SWEPT", "swept_at"),
+    ("FOUND", "summary"),
 ];
 
 #[derive(Serialize)]
@@ -60,6 +61,8 @@ struct NetworkOnPage {
     line: ReportedNetwork,
     label: &'static str,
     tone: &'static str,
+    /// What the last sweep found, in one line.
+    summary: String,
     /// True where the site has several zones.
     shows_zone: bool,
 }
@@ -76,7 +79,9 @@ impl NetworkOnPage {
                 "automatic" => ("Found", "good"),
                 _ => ("Configured", "good"),
             };
-            NetworkOnPage { line: line.clone(), label, tone, shows_zone }
+            let (label, tone) = quire_web::sweep::state(&line.last_sweep).unwrap_or((label, tone));
+            let summary = quire_web::sweep::summary(&line.last_sweep);
+            NetworkOnPage { line: line.clone(), label, tone, summary, shows_zone }
         };
         networks.iter().map(on_page).collect()
     }
@@ -108,6 +113,11 @@ impl SiteHeader {
         checks.map(|checks| FindingOnPage::all(&checks.findings)).unwrap_or_default()
     }
 
+    /// Where the user can edit the SNMP credentials; empty for a viewer.
+    fn credentials_href(&self) -> String {
+        if self.can_operate { self.link("/settings#snmp") } else { String::new() }
+    }
+
     fn sweep(&self) -> Option<&ReportedSweep> {
         self.report()?.sweep.as_ref()
     }
@@ -125,6 +135,10 @@ impl SiteHeader {
     fn denied(&self) -> Vec<&str> {
         self.status.jobs.denied.iter().map(|kind| job_label(kind)).collect()
     }
+}
+
+fn problem_count(findings: &[FindingOnPage]) -> u64 {
+    findings.iter().filter(|finding| finding.is_problem).count() as u64
 }
 
 /// A collector's state, its CSS class, and a remark.

@@ -1,4 +1,4 @@
-//! The page of a site's uploaded profiles: the upload, and the rollout of each version.
+//! The page of a site's uploaded profiles: the upload, the rollout of each version, and their removal.
 
 use askama::Template;
 use axum::extract::{Multipart, Path, Query};
@@ -24,6 +24,7 @@ const PROFILE_COLUMNS: &[TableColumn] = &[
     ("runs", "Runs", "number extra"),
     ("failures", "Failures", "number extra"),
     ("put_at", "Uploaded", "extra"),
+    ("", "Actions", "buttons"),
 ];
 const PROFILE_CSV: &[Column] = &[
     ("NAME", "name"),
@@ -43,6 +44,14 @@ struct ProfilesPage {
     frame: PageFrame,
     head: SiteHeader,
     table: TableView<ReportedProfile>,
+}
+
+impl ProfilesPage {
+    /// Whether this is the first of a profile's versions, whose row has the button that removes all.
+    fn is_first_version(&self, version: &ReportedProfile) -> bool {
+        let mut all = self.head.report().into_iter().flat_map(|report| &report.profiles);
+        all.find(|other| other.name == version.name) == Some(version)
+    }
 }
 
 pub(super) async fn show(

@@ -17,6 +17,7 @@
 pub(super) mod fuzz;
 mod host;
 mod live;
+mod matching_devices;
 pub(crate) mod page_readers;
 mod pages;
 mod precheck;
@@ -41,6 +42,7 @@ use crate::read::answers::SnmpAnswers;
 use crate::{ReadOutcome, RequestMiss};
 
 pub use live::apply_profiles;
+pub use matching_devices::matching_devices;
 pub use precheck::{MAX_RECORDING_BYTES, PrecheckError, precheck_profile};
 pub use profile::{MatchSubject, Profile, ProfileParseError};
 pub use recording::{DryRunEntry, DryRunReport, Recording, dry_run};

@@ -66,6 +66,7 @@ pub async fn precheck_profile(
         sha256: profile.sha256.to_vec().into(),
         by: by.to_owned(),
         now,
+        matches: Vec::new(),
     };
     let Some(folder) = scripts.recordings() else { return Ok((command, 0)) };
     let sources: Vec<String> =

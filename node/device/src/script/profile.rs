@@ -218,6 +218,20 @@ impl Profile {
         self.rules.iter().any(|terms| terms.iter().all(|term| term.holds(subject)))
     }
 
+    /// Whether the profile is probably for a known device. A reading lacks hrDeviceDescr, so its model stands for that.
+    pub fn matches_facts(&self, facts: &Facts) -> bool {
+        let mut subject = MatchSubject::of_facts(facts);
+        subject.device_descr.clone_from(&subject.descr);
+        subject.object_id.clone_from(&facts.sys_object_id);
+        if let Some(descr) = &facts.sys_descr {
+            subject.descr = descr.to_lowercase();
+        }
+        let enterprise = facts.sys_object_id.as_ref().and_then(crate::mib::oids::enterprise);
+        subject.families.extend(enterprise.and_then(|number| crate::mib::vendor::VENDORS.family_of(number)));
+        self.matches(&subject)
+            || facts.vendor.as_deref().is_some_and(|vendor| super::page_readers::is_for(self, vendor))
+    }
+
     /// The rank of this profile among the device's families; the family of its enterprise number comes first.
     pub(super) fn family_rank(&self, subject: &MatchSubject) -> usize {
         let named = |id: &&'static str| {

@@ -8,6 +8,7 @@
 mod connect;
 mod health;
 mod probe;
+mod recent_log;
 mod release;
 
 use std::collections::HashMap;

@@ -456,6 +456,14 @@ impl Service for RaftService {
         Ok(Response::new(proto::ReleasePartReply { data: data.map_err(unavailable)?.into() }))
     }
 
+    async fn recent_log(
+        &self,
+        request: Request<proto::RecentLogRequest>,
+    ) -> Result<Response<proto::RecentLogReply>, Status> {
+        self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
+        Ok(Response::new(proto::RecentLogReply { lines: crate::telemetry::last_lines() }))
+    }
+
     async fn show(&self, request: Request<proto::ShowRequest>) -> Result<Response<proto::ShowReply>, Status> {
         self.authorize(&request, request.get_ref().envelope.as_ref())?;
         self.render_queue.render(request.into_inner()).await.map(Response::new)

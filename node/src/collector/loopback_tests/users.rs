@@ -1,6 +1,6 @@
 //! Tests of which SNMPv3 users are sent to a known device, which locks a user after a few wrong passwords.
 
-use quire_proto::store::{Ask, Tried, ask};
+use quire_proto::store::{AddressOutcome, Ask, Tried, ask};
 
 use super::*;
 
@@ -87,7 +87,14 @@ async fn a_password_that_was_mistyped_in_the_settings_is_heard_once_a_sweep() {
     world.until("swept", swept).await;
     read_again(&world).await;
     assert_eq!(device.lock().unwrap().refused(), 1);
+    assert_eq!(rejections(&world), ["user meter: wrong authentication password"]);
     world.end().await;
+}
+
+/// The reasons of the rejected logins in the unit's last sweep.
+fn rejections(world: &Fixture) -> Vec<String> {
+    let groups = world.row().last_sweep.unwrap_or_default().groups.into_iter();
+    groups.filter(|group| group.outcome() == AddressOutcome::Rejected).map(|group| group.reason).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,6 +112,9 @@ async fn a_password_that_was_changed_at_the_device_is_heard_once_and_the_next_us
             (device.attempts(), device.refused())
         };
         assert_eq!((refused, heard > refused), (1, users.len() == 2), "{users:?}");
+        assert!(
+            users.len() == 2 || rejections(&world) == ["user meter: was let in before, and is refused now"]
+        );
         let tried = Tried { address: 1, users: u32::try_from(users.len()).unwrap() };
         assert_eq!(world.row().tried, [tried]);
         let events: Vec<EventRow> = world.cluster.view().all(Table::Events, &[]).unwrap();

@@ -20,6 +20,7 @@ use crate::console::objects::{
     UnitObject, decode,
 };
 use crate::console::segments;
+use crate::doctor::DoctorFinding;
 use crate::{clock, cluster};
 
 /// Rows in one listing: at 1 KB each, 20 MB before compression. The manifest says how many were left out.
@@ -38,7 +39,11 @@ pub(super) fn write<W: Write>(
     let mut bundle =
         BundleWriter { known, scrubber, out: BundleArchive::new(out, now.0)?, left_out: Vec::new() };
     bundle.object("version.json", "program, kernel and machine", version())?;
-    bundle.lines("doctor.jsonl", "what `quire doctor` says", &known.doctor)?;
+    let findings = known.doctor.iter().cloned().map(|finding| match known.wanted.with_devices {
+        true => finding,
+        false => DoctorFinding { addresses: String::new(), ..finding },
+    });
+    bundle.lines("doctor.jsonl", "what `quire doctor` says", findings)?;
     if let Some(status) = &known.status {
         bundle.object("status.json", "`quire status` on this node", status)?;
     }
@@ -46,6 +51,7 @@ pub(super) fn write<W: Write>(
         bundle.text("metrics.txt", "the counters of /metrics", metrics)?;
     }
     bundle.text("log.txt", "the last lines of this process' log", &(known.log.join("\n") + "\n"))?;
+    bundle.other_logs()?;
     let settings = mask::settings(&meta.settings_toml);
     bundle.text("settings.toml", "the settings, without comments and secrets", &settings)?;
     if let Some(view) = &known.view {
@@ -98,6 +104,25 @@ impl<W: Write> BundleWriter<'_, W> {
             text.push(b'\n');
         }
         self.out.add(name, what, &text)
+    }
+
+    fn other_logs(&mut self) -> io::Result<()> {
+        let mut missing = Vec::new();
+        for (node, log) in &self.known.other_logs {
+            match log {
+                Ok(lines) => {
+                    let what = format!("the last lines of node {node}'s log");
+                    self.text(&format!("logs/{node}.txt"), &what, &(lines.join("\n") + "\n"))?;
+                }
+                Err(why) => missing.push((node.as_str(), why)),
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<&str> = missing.iter().map(|(node, _)| *node).collect();
+        let text: String = missing.iter().map(|(node, why)| format!("{node}: {why}\n")).collect();
+        self.text("missing-logs.txt", &format!("why there is no log of {}", names.join(", ")), &text)
     }
 
     /// A listing of a table: of too many rows the last ones, by key.

@@ -6,6 +6,7 @@
 mod alerts;
 mod devices;
 mod networks;
+mod searched;
 mod status;
 mod update;
 
@@ -26,6 +27,7 @@ pub(super) use devices::{
     DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, events_of,
 };
 pub(super) use networks::{ReachabilityObject, UnitObject, lost_percent, rtt_ms};
+pub(crate) use searched::NetworkObject;
 pub(super) use status::MemberObject;
 pub(crate) use status::{StatusObject, SweepsObject, UpstreamObject};
 

@@ -1,6 +1,6 @@
 //! The pages about networks: those that are searched and those that were found, their units, and reachability.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use askama::Template;
@@ -10,11 +10,10 @@ use axum::http::uri::PathAndQuery;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use quire_coordinator::schedule::progress;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
-use quire_proto::store::{Member, UnitRow};
+use quire_proto::store::Member;
 use quire_web::JsonRow;
 use serde::Deserialize;
 
@@ -28,7 +27,7 @@ use crate::console::control::messages::SegmentDecisionRequest;
 use crate::console::control::{self, bad_request};
 use crate::console::guard::Caller;
 use crate::console::listing::order;
-use crate::console::objects::{self, UnitObject};
+use crate::console::objects::{self, NetworkObject, UnitObject};
 use crate::console::reachability::ReachMatrix;
 use crate::console::segments;
 
@@ -50,44 +49,16 @@ pub(super) fn has_networks(site: &ConsoleState) -> bool {
         .is_some_and(|settings| !settings.discovery.segments.is_empty() || settings.discovery.hops.is_some())
 }
 
+impl PageHeader {
+    /// Where the caller can edit the SNMP credentials; empty for a viewer.
+    pub(super) fn credentials_href(&self) -> &'static str {
+        if self.operator { "/settings#snmp" } else { "" }
+    }
+}
+
 /// Whether rows in these zones need their zone to be told apart.
 fn has_several_zones<'z>(zones: impl Iterator<Item = &'z str>) -> bool {
     zones.collect::<BTreeSet<_>>().len() > 1
-}
-
-/// A network that is searched: the sum of its units.
-#[derive(Default)]
-struct SearchedNetwork {
-    prefix: String,
-    zone: String,
-    devices: u64,
-    sweeping: bool,
-    unassigned: bool,
-    /// When the least recently swept unit was swept. Empty if one never was.
-    swept_at: String,
-}
-
-/// The networks of these units, by zone and address.
-fn searched_networks(units: &[UnitRow]) -> Vec<SearchedNetwork> {
-    let mut groups: BTreeMap<Vec<u8>, Vec<&UnitRow>> = BTreeMap::new();
-    for unit in units {
-        groups.entry(order::prefix_order(&unit.zone, &unit.segment)).or_default().push(unit);
-    }
-    let network = |units: Vec<&UnitRow>| SearchedNetwork {
-        prefix: units[0].segment.clone(),
-        zone: units[0].zone.clone(),
-        devices: units.iter().map(|unit| u64::from(unit.devices)).sum(),
-        sweeping: units.iter().any(|unit| unit.node > 0 && !progress::is_done(unit)),
-        unassigned: units.iter().any(|unit| unit.node == 0),
-        swept_at: units
-            .iter()
-            .map(|unit| unit.swept_at_ms)
-            .min()
-            .filter(|at_ms| *at_ms > 0)
-            .map(|at_ms| Millis(at_ms).rfc3339())
-            .unwrap_or_default(),
-    };
-    groups.into_values().map(network).collect()
 }
 
 #[derive(Default, Template)]
@@ -95,7 +66,7 @@ fn searched_networks(units: &[UnitRow]) -> Vec<SearchedNetwork> {
 struct NetworksPage {
     head: PageHeader,
     now: Millis,
-    searched: Vec<SearchedNetwork>,
+    searched: Vec<NetworkObject>,
     /// Searched networks that do not fit on the page.
     more_searched: usize,
     has_networks: bool,
@@ -118,9 +89,8 @@ async fn list(
     let (settings, tables, from) =
         (site.cluster.settings().ok().flatten(), site.cluster.view(), search.from());
     let (segments, next) = segments::page(&tables, settings.as_deref(), &from, PAGE_ROWS)?;
-    let mut searched = searched_networks(&rows::units(&tables)?);
-    let more_searched = searched.len().saturating_sub(PAGE_ROWS);
-    searched.truncate(PAGE_ROWS);
+    let (searched, all_searched) = NetworkObject::list(&site.cluster, PAGE_ROWS)?;
+    let more_searched = all_searched - searched.len();
     let members = rows::members(&tables)?;
     let zones = members.iter().map(|member| member.zone.as_str());
     let zones =

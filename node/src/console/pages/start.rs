@@ -21,12 +21,13 @@ use zeroize::Zeroizing;
 use super::{Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
 use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin};
 use crate::console::control::COMMAND_TIMEOUT;
-use crate::console::objects::StatusObject;
+use crate::console::objects::{NetworkObject, StatusObject};
 use crate::console::{ConsoleState, devices};
 use crate::{clock, routes};
 
-/// Devices shown on "Get started".
+/// Devices, and networks with rejected logins, shown on "Get started".
 const MAX_DEVICES: usize = 10;
+const MAX_NETWORKS: usize = 3;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/start", get(show).post(add)).route("/segments/add", get(show).post(add))
@@ -63,6 +64,8 @@ struct StartPage {
     has_credentials: bool,
     status: JsonRow,
     devices: Vec<JsonRow>,
+    /// The first networks in which logins were rejected.
+    rejecting: Vec<NetworkObject>,
 }
 
 /// The IPv4 networks among `links` that can hold printers, in numeric order. IPv6 links are too large to sweep.
@@ -80,6 +83,8 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
     let (devices, _) = devices::search_devices(&site.cluster.view(), &[], MAX_DEVICES, ("", |_: &_| true))?;
     let settings = site.cluster.settings().ok().flatten();
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    let (mut rejecting, _) = NetworkObject::list(&site.cluster, MAX_NETWORKS)?;
+    rejecting.retain(|network| network.last_sweep.iter().any(|it| it.outcome == "rejected"));
     let page = StartPage {
         head,
         now: clock::now(),
@@ -91,6 +96,7 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
         has_credentials: settings.is_some(),
         status: JsonRow::of(&StatusObject::of(&site.cluster)?),
         devices: devices.iter().map(JsonRow::of).collect(),
+        rejecting,
     };
     Ok((status, render_page(&page)).into_response())
 }

@@ -9,6 +9,7 @@ use axum::extract::{Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use quire_coordinator::store::rows;
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -39,7 +40,7 @@ fn check_title(finding: &DoctorFinding) -> &str {
         "upstream" => "Web Admin connection",
         "size" => "cluster size",
         "user" => "service account",
-        "segment" | "segments" => "network",
+        "segment" | "segments" | "sweep" => "network",
         "unit" | "units" => "address ranges",
         other => other,
     }
@@ -64,9 +65,8 @@ async fn download(
     Query(BundleQuery { with_devices }): Query<BundleQuery>,
 ) -> Response {
     tracing::info!(by = caller.by, with_devices, "support bundle downloaded");
-    let today = clock::now().rfc3339();
-    // A node's name has only letters, digits, `-`, `_` and `.`.
-    let name = format!("quire-{}-{}.tar.zst", site.cluster.me().name, today.get(..10).unwrap_or_default());
+    let cluster = rows::meta(&site.cluster.view()).unwrap_or_default().cluster_name;
+    let name = quire_web::bundle_download_name(&cluster, clock::now());
     let headers = [
         (header::CONTENT_TYPE, "application/zstd".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
-use quire_coordinator::raft::upgrade::{VERSION_9, VERSION_10};
+use quire_coordinator::profile::PROFILE_JOB;
+use quire_coordinator::raft::upgrade::{VERSION_9, VERSION_10, VERSION_11};
 use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
@@ -28,7 +29,7 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Ask, DecideIdentity, DecideSegment, JobRow, SelfUpdate, SetDevice, SetUpstreamMode, Typed,
+    Ask, DecideIdentity, DecideSegment, JobRow, RemoveScript, SelfUpdate, SetDevice, SetUpstreamMode, Typed,
     UpdateUpstream, update_upstream,
 };
 use quire_proto::text::sanitize;
@@ -59,8 +60,12 @@ pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
     let kinds = JOB_KINDS.into_iter().filter(|kind| is_upgraded || !VERSION_9_KINDS.contains(kind));
     let kinds =
         kinds.filter(|kind| !matches!(*kind, UPDATE_JOB | "node") || meta.cluster_version >= VERSION_10);
+    let kinds = kinds.chain(resume::is_supported(&meta).then_some(ADDRESS_JOB));
     Ok(JobSupport {
-        kinds: kinds.chain(resume::is_supported(&meta).then_some(ADDRESS_JOB)).map(str::to_owned).collect(),
+        kinds: kinds
+            .chain((meta.cluster_version >= VERSION_11).then_some(PROFILE_JOB))
+            .map(str::to_owned)
+            .collect(),
         denied: denied_kinds(cluster)?,
         settings_options: is_upgraded,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
@@ -87,6 +92,7 @@ fn kind_of(what: &JobWhat) -> &'static str {
         JobWhat::ReadDevice(_) => "read",
         JobWhat::SettingsToml(_) | JobWhat::Settings(_) => "settings",
         JobWhat::ScriptSource(_) => "script",
+        JobWhat::Profile(_) => PROFILE_JOB,
         JobWhat::Bundle(_) => "bundle",
         JobWhat::ServiceMode(_) => "service-mode",
         JobWhat::Segment(_) => "segment",
@@ -243,7 +249,11 @@ impl JobRunner {
             None => {}
         }
         let support = support(&self.cluster)?;
-        let denied_as = if kind == ADDRESS_JOB { "settings" } else { kind };
+        let denied_as = match kind {
+            ADDRESS_JOB => "settings",
+            PROFILE_JOB => "script",
+            other => other,
+        };
         let cancels_update = matches!(&what, JobWhat::Update(job) if job.cancel);
         if !cancels_update && support.denied.iter().any(|denied| denied == denied_as) {
             let why = format!("the site denies `{denied_as}` jobs in [remote] deny of its settings");
@@ -283,10 +293,17 @@ impl JobRunner {
                 let committed = rows::scripts(&self.cluster.view())?;
                 let accepted =
                     script::precheck_profile(&self.tools.scripts, &committed, source, &by, false).await;
-                return self
-                    .commit(id, Kind::PutScript(accepted.map_err(refusal)?.0))
-                    .await
-                    .map(Accepted::Done);
+                let (mut put, _) = accepted.map_err(refusal)?;
+                put.matches = script::matching_devices(self.cluster.view(), &put.source).await?;
+                return self.commit(id, Kind::PutScript(put)).await.map(Accepted::Done);
+            }
+            JobWhat::Profile(job) => {
+                let remove = RemoveScript {
+                    name: checked_name(&job.name)?.to_owned(),
+                    by,
+                    trial_only: job.trial_only,
+                };
+                return self.commit(id, Kind::RemoveScript(remove)).await.map(Accepted::Done);
             }
             JobWhat::Address(url) => {
                 enroll::check_url(checked_name(&url)?).map_err(refusal)?;

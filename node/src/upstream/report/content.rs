@@ -1,7 +1,8 @@
 //! The site report, built from the tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
 use quire_coordinator::health;
@@ -20,11 +21,12 @@ use ring::hmac;
 
 use super::{HiddenAddresses, are_visible, settings, visible_devices_of_decision};
 use crate::cluster::{Cluster, SettingsError};
-use crate::doctor::{DoctorFinding, FindingState};
+use crate::doctor::{DoctorFinding, FindingState, check_sweeps};
 use crate::upstream::session;
 use crate::{clock, privacy};
 
-/// Size limits of each of the six lists and of the settings. They keep a report below 1 MiB.
+/// Size limits of the networks, of each of the five other lists, and of the settings. They keep a report below 1 MiB.
+const MAX_NETWORKS_BYTES: usize = 160 << 10;
 const MAX_LIST_BYTES: usize = 64 << 10;
 const MAX_SETTINGS_BYTES: usize = 512 << 10;
 
@@ -40,32 +42,37 @@ pub(super) fn build(
     findings: Option<&[DoctorFinding]>,
 ) -> Result<SiteReport, SettingsError> {
     let (tables, secret) = (cluster.view(), cluster.alias_key()?);
-    let (meta, members, mut units) = (rows::meta(&tables)?, rows::members(&tables)?, rows::units(&tables)?);
+    let (meta, members, units) = (rows::meta(&tables)?, rows::members(&tables)?, rows::units(&tables)?);
     let (hidden, in_force) = (HiddenAddresses::of(&meta), session::settings(cluster));
     let discovery = &in_force.discovery;
-    units.retain(|unit| !hidden.covers_network(&unit.prefix));
     let now = clock::now();
-    let is_due = |unit: &UnitRow| unit.node > 0 && progress::is_due(unit, &discovery.schedule, now);
+    let is_due = |unit: &UnitRow| {
+        unit.node > 0
+            && progress::is_due(unit, &discovery.schedule, now)
+            && !hidden.covers_network(&unit.prefix)
+    };
     let sweep = progress::summarize(units.iter().filter(|unit| is_due(unit)), discovery);
     let toml = settings::for_report(&meta, &secret).0;
     let mut truncated = Vec::new();
     if toml.len() > MAX_SETTINGS_BYTES {
         truncated.push("settings".to_owned());
     }
-    let configured = searched_networks(&tables, &hidden, &units, is_due)?;
-    let networks = networks(&tables, (&hidden, discovery), &members, configured)?;
+    let configured = searched_networks(&tables, (&hidden, discovery), &units, is_due)?;
+    let networks = all_networks(&tables, (&hidden, discovery), &members, configured)?;
     let mut report = SiteReport {
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_version: meta.cluster_version,
         nodes: bounded("nodes", nodes(cluster, &meta, &members), &mut truncated),
-        networks: bounded("networks", networks, &mut truncated),
+        networks: bounded_networks(networks, &mut truncated),
         sweep: (sweep.units > 0).then_some(ReportedSweep {
             addresses: sweep.addresses,
             done: sweep.done,
             seconds_left: sweep.seconds_left,
         }),
-        doctor: findings.map(|findings| {
+        doctor: findings.map(|cached| {
+            let findings = &mut [cached, &check_sweeps(&tables, discovery, true)].concat();
+            findings.sort_by_key(|finding| finding.state);
             let passed = findings.iter().filter(|finding| finding.state == FindingState::Ok).count();
             let findings = bounded("doctor", problems_and_notes(findings, &hidden), &mut truncated);
             ReportedChecks { passed: u32::try_from(passed).unwrap_or(u32::MAX), findings }
@@ -83,12 +90,31 @@ pub(super) fn build(
     Ok(report)
 }
 
-/// The leading items that fit into [`MAX_LIST_BYTES`]. Adds `name` to `truncated` if that is not all.
-fn bounded<M: prost::Message>(name: &str, mut items: Vec<M>, truncated: &mut Vec<String>) -> Vec<M> {
+/// If the networks do not fit, the outcomes that need no remedy first lose their addresses.
+fn bounded_networks(mut networks: Vec<ReportedNetwork>, truncated: &mut Vec<String>) -> Vec<ReportedNetwork> {
+    if networks.iter().map(prost::Message::encoded_len).sum::<usize>() > MAX_NETWORKS_BYTES {
+        for outcome in networks.iter_mut().flat_map(|it| &mut it.last_sweep).filter(|it| it.fix.is_empty()) {
+            (outcome.addresses, outcome.unlisted) = (Vec::new(), outcome.count);
+        }
+    }
+    bounded_by(MAX_NETWORKS_BYTES, "networks", networks, truncated)
+}
+
+fn bounded<M: prost::Message>(name: &str, items: Vec<M>, truncated: &mut Vec<String>) -> Vec<M> {
+    bounded_by(MAX_LIST_BYTES, name, items, truncated)
+}
+
+/// The leading items that fit into `max_bytes`. Adds `name` to `truncated` if that is not all.
+fn bounded_by<M: prost::Message>(
+    max_bytes: usize,
+    name: &str,
+    mut items: Vec<M>,
+    truncated: &mut Vec<String>,
+) -> Vec<M> {
     let mut bytes = 0;
     let is_over = |item: &M| {
         bytes += item.encoded_len();
-        bytes > MAX_LIST_BYTES
+        bytes > max_bytes
     };
     if let Some(fitting) = items.iter().position(is_over) {
         items.truncate(fitting);
@@ -125,7 +151,7 @@ fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode
     members.iter().map(node).collect()
 }
 
-/// Networks by prefix and zone.
+/// Networks by name and zone.
 type NetworkMap = BTreeMap<(String, String), ReportedNetwork>;
 
 fn network(prefix: &str, zone: &str) -> ReportedNetwork {
@@ -139,10 +165,10 @@ fn network(prefix: &str, zone: &str) -> ReportedNetwork {
     }
 }
 
-/// The segments that have units, with the sums of those.
+/// The networks that have units, with the sums of those.
 fn searched_networks(
     tables: &impl TableRead,
-    hidden: &HiddenAddresses,
+    (hidden, discovery): (&HiddenAddresses, &DiscoverySettings),
     units: &[UnitRow],
     is_due: impl Fn(&UnitRow) -> bool,
 ) -> Result<NetworkMap, TableError> {
@@ -155,14 +181,11 @@ fn searched_networks(
             })?;
         }
     }
-    let mut by_segment: BTreeMap<(&str, &str), Vec<&UnitRow>> = BTreeMap::new();
-    for unit in units {
-        by_segment.entry((&unit.segment, &unit.zone)).or_default().push(unit);
-    }
     let visible = |unit: &&UnitRow| {
         u64::from(unit.devices.saturating_sub(hidden_devices.get(&unit.unit).copied().unwrap_or(0)))
     };
-    let summed = by_segment.into_iter().map(|((prefix, zone), units)| {
+    let summed = networks::searched(units, discovery, &hidden.0).into_iter().map(|searched| {
+        let (name, zone, units) = (&searched.name, searched.zone, &searched.units);
         let swept = units.iter().map(|unit| unit.swept_at_ms);
         let is_complete = swept.clone().all(|at_ms| at_ms > 0);
         let summed = ReportedNetwork {
@@ -170,15 +193,16 @@ fn searched_networks(
             devices: units.iter().map(visible).sum(),
             swept_at: timestamp(swept.max().filter(|_| is_complete).unwrap_or(0)),
             sweeping: units.iter().any(|unit| is_due(unit)),
-            ..network(prefix, zone)
+            last_sweep: searched.outcomes(&discovery.exclude, AddressScope::Without(&hidden.0)),
+            ..network(name, zone)
         };
-        ((prefix.to_owned(), zone.to_owned()), summed)
+        ((name.clone(), zone.to_owned()), summed)
     });
     Ok(summed.collect())
 }
 
-/// All networks. Those that wait for a decision come first, so that a long list keeps them.
-fn networks(
+/// All networks. Those with rejected logins or that wait for a decision come first, so that a long list keeps them.
+fn all_networks(
     tables: &impl TableRead,
     (hidden, discovery): (&HiddenAddresses, &DiscoverySettings),
     members: &[Member],
@@ -187,8 +211,10 @@ fn networks(
     let mut take = |prefix: &str, zone: &str| {
         searched.remove(&(prefix.to_owned(), zone.to_owned())).unwrap_or_else(|| network(prefix, zone))
     };
+    let named =
+        discovery.segments.iter().map(|segment| (networks::network_name(segment, &hidden.0), &segment.zone));
     let mut all: Vec<ReportedNetwork> =
-        discovery.segments.iter().map(|segment| take(&segment.prefix.to_string(), &segment.zone)).collect();
+        named.collect::<BTreeSet<_>>().into_iter().map(|(name, zone)| take(&name, zone)).collect();
     let (found, (reach, _)) = (rows::segments(tables)?, rows::reach_map(tables)?);
     for (row, evaluated) in segments::evaluate(&found, discovery, &reach, &segments::zones(members)) {
         if evaluated.verdict == SegmentVerdict::Named && row.decision.is_empty() {
@@ -203,7 +229,12 @@ fn networks(
     }
     all.retain(|network| !hidden.covers_network(&network.network));
     let waits = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
-    all.sort_by_cached_key(|network| (!waits(network), network.network.parse::<ipnet::IpNet>().ok()));
+    all.sort_by_cached_key(|network| {
+        let is_rejected = network.last_sweep.iter().any(|it| it.outcome == "rejected");
+        let first =
+            network.network.split(['/', '-']).next().and_then(|ip| ip.parse::<std::net::IpAddr>().ok());
+        (!is_rejected, !waits(network), first, network.network.parse::<ipnet::IpNet>().ok())
+    });
     Ok(all)
 }
 

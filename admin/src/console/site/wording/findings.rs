@@ -350,6 +350,31 @@ const FINDINGS: &[FindingWords] = &[
         (DEALER, "Resume a drained collector, or ask the customer's IT to start one that reaches them."),
     ),
     (
+        ("sweep", "* rejected the login of *"),
+        "{1} in {0} rejected the login",
+        "They are not read. The reason for {2}.",
+        (DEALER, "Correct the SNMPv3 user in the site's settings. Networks has the addresses."),
+    ),
+    (
+        ("sweep", "* accepted no credential"),
+        "{1} in {0} accepted no credential",
+        "If they are printers, they are not read.",
+        (DEALER, "Ask the customer's IT about the addresses under Networks."),
+    ),
+    (
+        ("sweep", "* could not be read completely"),
+        "{1} in {0} could not be read completely",
+        "They stopped answering during the read, and are tried again.",
+        (CUSTOMER, "If this stays, check the network for packet loss. Networks has the addresses."),
+    ),
+    (
+        ("sweep", "no answer from *"),
+        "Nothing answers in {0}",
+        "The last sweep asked {1}.",
+        (DEALER, "Ask the customer's IT for the network's addresses and credentials, and about firewalls."),
+    ),
+    (("sweep", "*"), "More networks need attention", "Networks lists all.", ("", "")),
+    (
         ("devices", "* of * devices no longer answer; the last answer came at *"),
         "{1} of {2} devices in {0} are silent",
         "The last one answered on {3:time}. They probably have one cause.",

@@ -158,12 +158,14 @@ pub(super) const MESSAGES: &[(&str, &str)] = &[
         "Collector {2} tries the profile “{0}” first. If it works, all collectors use it.",
     ),
     ("put script `*` version *", "The site has the profile “{0}” now."),
+    ("took back script `*` version *", "The trial of the profile “{0}” has stopped."),
+    ("the trial was stopped by *", "Stopped by {0}."),
+    ("script `*` is not on trial", "The profile “{0}” is no longer on trial."),
+    ("removed script `*`", "The site no longer has the profile “{0}”."),
+    ("no script `*` was put", "The site does not have the profile “{0}”."),
     ("script `*` is in force already", "The profile “{0}” is in use already."),
     ("script `*` is on trial already", "The profile “{0}” is on trial already."),
-    (
-        "there are * scripts already*",
-        "The site has {0} profiles, which is the limit. The customer's IT must remove one first.",
-    ),
+    ("there are * scripts already*", "The site has {0} profiles, which is the limit. Remove one first."),
     (
         "* of * runs failed, of the one before * of *",
         "{0} of {1} runs failed. With the version before, it was {2} of {3}.",

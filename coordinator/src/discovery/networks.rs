@@ -1,0 +1,191 @@
+//! The searched networks as users know them, with the sum of what their units' last sweeps found.
+//!
+//! The planner cuts a range of the settings into several segments, and a segment into units. Here they are one
+//! network again. Pages, the API, `doctor`, alerts and the site report all take their figures from here.
+
+mod wording;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use quire_proto::id::ANY_ZONE;
+use quire_proto::store::{AddressOutcome, UnitRow};
+use quire_proto::upstream::ReportedOutcome;
+
+use crate::schedule::sweep_result::{self, OutcomeRun, address_at};
+use crate::settings::{DiscoverySettings, Segment};
+
+pub use wording::{describe_addresses, outcome_word};
+
+/// Addresses and ranges that are listed for one outcome. The others are only counted.
+const MAX_LISTED_RANGES: usize = 20;
+
+/// A network that is searched, and its units in the order of their addresses.
+#[derive(Clone, Debug)]
+pub struct SearchedNetwork<'a> {
+    /// A prefix, or a range as `FIRST-LAST`.
+    pub name: String,
+    /// Its zone.
+    pub zone: &'a str,
+    /// Never empty.
+    pub units: Vec<&'a UnitRow>,
+}
+
+/// Which addresses a summary shows.
+#[derive(Clone, Copy, Debug)]
+pub enum AddressScope<'a> {
+    /// For the site itself.
+    All,
+    /// For the Web Admin. An address in these prefixes counts as silent, so that no gap reveals it.
+    Without(&'a [IpNet]),
+    /// Only the addresses in these prefixes.
+    Only(&'a [IpNet]),
+}
+
+/// The name of the network that a segment of the settings belongs to. A range whose name would show a hidden
+/// address stays in its prefixes.
+pub fn network_name(segment: &Segment, hide: &[IpNet]) -> String {
+    let is_hidden = |(first, last)| [first, last].into_iter().any(|ip| contains(hide, IpAddr::V4(ip)));
+    if segment.range.is_some_and(is_hidden) { segment.prefix.to_string() } else { segment.name() }
+}
+
+/// The networks of these units, by zone and address.
+pub fn searched<'a>(
+    units: &'a [UnitRow],
+    discovery: &DiscoverySettings,
+    hide: &[IpNet],
+) -> Vec<SearchedNetwork<'a>> {
+    let ranges = discovery.segments.iter().filter(|segment| segment.range.is_some());
+    let names: BTreeMap<(&str, String), String> = ranges
+        .map(|part| ((part.zone.as_str(), part.prefix.to_string()), network_name(part, hide)))
+        .collect();
+    let mut sorted: Vec<&UnitRow> = units.iter().collect();
+    sorted.sort_by_cached_key(|unit| (unit.zone.clone(), unit.prefix.parse::<IpNet>().ok()));
+    let (mut networks, mut positions) = (Vec::<SearchedNetwork<'a>>::new(), BTreeMap::new());
+    for unit in sorted {
+        let name = names.get(&(unit.zone.as_str(), unit.segment.clone())).unwrap_or(&unit.segment);
+        let position = *positions.entry((&unit.zone, name)).or_insert(networks.len());
+        if position == networks.len() {
+            networks.push(SearchedNetwork { name: name.clone(), zone: &unit.zone, units: Vec::new() });
+        }
+        networks[position].units.push(unit);
+    }
+    networks
+}
+
+fn contains(prefixes: &[IpNet], ip: IpAddr) -> bool {
+    prefixes.iter().any(|prefix| prefix.contains(&ip))
+}
+
+/// The addresses with one outcome.
+#[derive(Default)]
+struct OutcomeAddresses {
+    count: u64,
+    /// First and last address.
+    ranges: Vec<(IpAddr, IpAddr)>,
+    unlisted: u64,
+}
+
+impl OutcomeAddresses {
+    /// Adds addresses that follow all earlier ones.
+    fn add(&mut self, first: IpAddr, count: u64) {
+        let Some(last) = count.checked_sub(1).and_then(|more| address_at(first, more)) else { return };
+        self.count += count;
+        let has_room = self.ranges.len() < MAX_LISTED_RANGES;
+        match self.ranges.last_mut() {
+            Some((_, end)) if address_at(*end, 1) == Some(first) => *end = last,
+            _ if has_room => self.ranges.push((first, last)),
+            _ => self.unlisted += count,
+        }
+    }
+
+    fn texts(&self) -> Vec<String> {
+        let text = |(first, last): &(IpAddr, IpAddr)| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        };
+        self.ranges.iter().map(text).collect()
+    }
+}
+
+impl SearchedNetwork<'_> {
+    /// Its name, with the zone where it has one.
+    pub fn label(&self) -> String {
+        if self.zone == ANY_ZONE { self.name.clone() } else { format!("{} in zone {}", self.name, self.zone) }
+    }
+
+    /// Whether a printer here may go unread. Cheaper than [`Self::outcomes`], and ignores exclusions.
+    pub fn may_have_failures(&self) -> bool {
+        self.units.iter().any(|unit| unit.last_sweep_has_failures)
+    }
+
+    /// Whether all of it lies in these prefixes.
+    pub fn is_inside(&self, prefixes: &[IpNet]) -> bool {
+        let covers = |unit: IpNet| prefixes.iter().any(|prefix| prefix.contains(&unit));
+        !prefixes.is_empty() && self.units.iter().all(|unit| unit.prefix.parse().is_ok_and(covers))
+    }
+
+    /// When the least recently swept unit was swept; 0 if one never was.
+    pub fn swept_at_ms(&self) -> u64 {
+        self.units.iter().map(|unit| unit.swept_at_ms).min().unwrap_or(0)
+    }
+
+    /// What the last sweeps found, failures first. Addresses that were excluded since are left out.
+    pub fn outcomes(&self, exclude: &[IpNet], scope: AddressScope<'_>) -> Vec<ReportedOutcome> {
+        let mut found: BTreeMap<(std::cmp::Reverse<AddressOutcome>, &str), OutcomeAddresses> =
+            BTreeMap::new();
+        for run in self.units.iter().flat_map(|unit| shown_runs(unit, exclude, scope)) {
+            found.entry((std::cmp::Reverse(run.outcome), run.reason)).or_default().add(run.first, run.count);
+        }
+        let is_swept = self.units.iter().all(|unit| unit.last_sweep.is_some());
+        let is_all_silent = is_swept && found.len() == 1;
+        let reported =
+            found.into_iter().map(|((std::cmp::Reverse(outcome), reason), addresses)| ReportedOutcome {
+                outcome: outcome_word(outcome).to_owned(),
+                reason: reason.to_owned(),
+                count: addresses.count,
+                addresses: addresses.texts(),
+                unlisted: addresses.unlisted,
+                fix: wording::fix(outcome, reason, is_all_silent).to_owned(),
+            });
+        reported.collect()
+    }
+
+    /// The rejected logins in words, for an alert; empty if there are none.
+    pub fn describe_rejections(&self, exclude: &[IpNet], scope: AddressScope<'_>) -> String {
+        let outcomes = if self.may_have_failures() { self.outcomes(exclude, scope) } else { Vec::new() };
+        wording::rejections(&outcomes)
+    }
+}
+
+/// The runs of a unit's last sweep as `scope` shows them, in the order of their addresses.
+fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>) -> Vec<OutcomeRun<'a>> {
+    let (Some(result), Ok(prefix)) = (&unit.last_sweep, unit.prefix.parse::<IpNet>()) else {
+        return Vec::new();
+    };
+    let mut runs: Vec<OutcomeRun<'a>> = sweep_result::runs(result, prefix).collect();
+    runs.sort_by_key(|run| run.first);
+    let overlaps =
+        |list: &[IpNet]| list.iter().any(|other| other.contains(&prefix) || prefix.contains(other));
+    match scope {
+        AddressScope::Only(hide) if !overlaps(hide) => return Vec::new(),
+        AddressScope::Without(hide) if !overlaps(hide) && !overlaps(exclude) => return runs,
+        AddressScope::All if !overlaps(exclude) => return runs,
+        _ => {}
+    }
+    let single =
+        |run: OutcomeRun<'a>| run.addresses().map(move |first| OutcomeRun { first, count: 1, ..run });
+    let shown = |run: OutcomeRun<'a>| match scope {
+        _ if contains(exclude, run.first) => None,
+        AddressScope::Without(hide) if contains(hide, run.first) => {
+            Some(OutcomeRun { outcome: AddressOutcome::Silent, reason: "", ..run })
+        }
+        AddressScope::Only(hide) => contains(hide, run.first).then_some(run),
+        _ => Some(run),
+    };
+    runs.into_iter().flat_map(single).filter_map(shown).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,101 @@
+//! Tests of the networks' names and summaries.
+
+use super::*;
+use crate::schedule::sweep_result::{UnitOutcomes, is_failure};
+use crate::settings::Settings;
+
+const WRONG: &str = "user meter: wrong authentication password";
+
+/// The settings with the range 10.0.0.1-10, and its five units. Hosts that `found` does not name are silent.
+fn swept(found: &[(u8, AddressOutcome)]) -> (DiscoverySettings, Vec<UnitRow>) {
+    let discovery = Settings::parse("[discovery]\nsegments = [\"10.0.0.1-10\"]").unwrap().discovery;
+    let mut outcomes = UnitOutcomes::default();
+    let silent = (1..=10).map(|host| (host, AddressOutcome::Silent));
+    for (host, outcome) in silent.chain(found.iter().copied()) {
+        outcomes.set(
+            [10, 0, 0, host].into(),
+            outcome,
+            if outcome == AddressOutcome::Rejected { WRONG } else { "" },
+        );
+    }
+    let unit = |part: &Segment| {
+        let result = outcomes.encode(part.prefix);
+        UnitRow {
+            zone: part.zone.clone(),
+            prefix: part.prefix.to_string(),
+            segment: part.prefix.to_string(),
+            last_sweep_has_failures: result.groups.iter().any(|group| is_failure(group.outcome())),
+            last_sweep: Some(result),
+            ..UnitRow::default()
+        }
+    };
+    let units = discovery.segments.iter().rev().map(unit).collect();
+    (discovery, units)
+}
+
+fn lines(outcomes: &[ReportedOutcome]) -> Vec<String> {
+    outcomes.iter().map(|it| format!("{} {} {}", it.count, it.outcome, it.addresses.join(" "))).collect()
+}
+
+fn prefixes(texts: &[&str]) -> Vec<IpNet> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
+}
+
+#[test]
+fn a_range_is_one_network_with_the_sum_of_its_units() {
+    use AddressOutcome::{Incomplete, OtherDevice, Printer, Rejected};
+    let (discovery, units) =
+        swept(&[(1, Printer), (3, Rejected), (4, Rejected), (5, OtherDevice), (9, Incomplete)]);
+    let networks = searched(&units, &discovery, &[]);
+    assert_eq!((units.len(), networks.len(), networks[0].name.as_str()), (5, 1, "10.0.0.1-10.0.0.10"));
+    let outcomes = networks[0].outcomes(&[], AddressScope::All);
+    let wanted = [
+        "2 rejected 10.0.0.3-10.0.0.4",
+        "1 incomplete 10.0.0.9",
+        "1 printer 10.0.0.1",
+        "1 other-device 10.0.0.5",
+        "5 silent 10.0.0.2 10.0.0.6-10.0.0.8 10.0.0.10",
+    ];
+    assert_eq!(lines(&outcomes), wanted);
+    assert_eq!(
+        outcomes.iter().map(|it| it.fix.is_empty()).collect::<Vec<_>>(),
+        [false, false, true, true, true]
+    );
+    assert_eq!(
+        networks[0].describe_rejections(&[], AddressScope::All),
+        "2 devices reject user meter: wrong authentication password (10.0.0.3-10.0.0.4). Correct the user's \
+         authentication password or its protocol in the settings."
+    );
+}
+
+#[test]
+fn silence_has_a_remedy_only_if_the_whole_network_was_swept_and_is_silent() {
+    let (discovery, mut units) = swept(&[]);
+    let fix = |units: &[UnitRow]| {
+        searched(units, &discovery, &[])[0].outcomes(&[], AddressScope::All).remove(0).fix
+    };
+    assert!(fix(&units).contains("UDP port 161"));
+    units[0].last_sweep = None;
+    assert_eq!(fix(&units), "");
+}
+
+#[test]
+fn hidden_addresses_look_silent_and_excluded_ones_are_left_out() {
+    let (discovery, units) = swept(&[(3, AddressOutcome::Rejected), (5, AddressOutcome::Printer)]);
+    let (hide, network) = (prefixes(&["10.0.0.3/32", "10.0.0.5/32"]), &searched(&units, &discovery, &[])[0]);
+    assert_eq!(lines(&network.outcomes(&[], AddressScope::Without(&hide))), ["10 silent 10.0.0.1-10.0.0.10"]);
+    assert_eq!(
+        lines(&network.outcomes(&[], AddressScope::Only(&hide))),
+        ["1 rejected 10.0.0.3", "1 printer 10.0.0.5"]
+    );
+    assert_eq!(network.describe_rejections(&hide, AddressScope::All), "");
+    let names = |hide: &[&str]| searched(&units, &discovery, &prefixes(hide)).len();
+    assert_eq!([names(&["10.0.0.5/32"]), names(&["10.0.0.10/32"])], [1, 5], "a name shows no hidden address");
+}
+
+#[test]
+fn a_long_list_is_cut_and_counted() {
+    let mut addresses = OutcomeAddresses::default();
+    (0..100).for_each(|n| addresses.add([10, 0, 0, 2 * n].into(), 1));
+    assert_eq!((addresses.count, addresses.texts().len(), addresses.unlisted), (100, MAX_LISTED_RANGES, 80));
+}

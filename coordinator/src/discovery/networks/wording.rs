@@ -1,0 +1,81 @@
+//! The words for sweep outcomes, and the remedy for each.
+
+use quire_proto::store::AddressOutcome;
+use quire_proto::upstream::ReportedOutcome;
+
+/// Reasons, and addresses or ranges for each, that an alert names.
+const MAX_IN_ALERT: usize = 3;
+
+/// The value of `ReportedOutcome.outcome`.
+pub fn outcome_word(outcome: AddressOutcome) -> &'static str {
+    match outcome {
+        AddressOutcome::Silent => "silent",
+        AddressOutcome::OtherDevice => "other-device",
+        AddressOutcome::Printer => "printer",
+        AddressOutcome::Incomplete => "incomplete",
+        AddressOutcome::NeedsCredentials => "needs-credentials",
+        AddressOutcome::Rejected => "rejected",
+    }
+}
+
+/// A part of the reason for a rejected login, and its remedy. The first match counts.
+const LOGIN_FIXES: [(&str, &str); 5] = [
+    (
+        "wrong authentication password",
+        "Correct the user's authentication password or its protocol in the settings.",
+    ),
+    ("wrong privacy password", "Correct the user's encryption password or its protocol in the settings."),
+    (
+        "unknown user",
+        "Correct the user's name in the settings, or create the user on the device. If it is no printer, exclude its address.",
+    ),
+    (
+        "security level",
+        "Give the user in the settings the same authentication and encryption as on the device.",
+    ),
+    (
+        "access denied",
+        "Give the user in the settings the passwords that the device requires, and read access there.",
+    ),
+];
+
+/// What to do about an outcome; empty if nothing. `is_only` says that all addresses of the network have it.
+pub(super) fn fix(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'static str {
+    // The reason begins with the user's name.
+    let cause = reason.split_once(": ").map_or(reason, |(_, cause)| cause);
+    match outcome {
+        AddressOutcome::Rejected => LOGIN_FIXES.iter().find(|(part, _)| cause.contains(part)).map_or(
+            "Compare the user's name, passwords and protocols in the settings with those on the device.",
+            |(_, fix)| *fix,
+        ),
+        AddressOutcome::NeedsCredentials => {
+            "If these are printers, add their community or SNMPv3 user to the settings."
+        }
+        AddressOutcome::Incomplete => {
+            "They stopped answering during the read. If this stays, check for packet loss, or lower the packet rate."
+        }
+        AddressOutcome::Silent if is_only => {
+            "Check the network's addresses, the community, that SNMP is on in the printers, and firewalls (UDP port 161)."
+        }
+        AddressOutcome::Silent | AddressOutcome::OtherDevice | AddressOutcome::Printer => "",
+    }
+}
+
+/// The first `most` addresses or ranges of an outcome, and whether there are more.
+pub fn describe_addresses(outcome: &ReportedOutcome, most: usize) -> String {
+    let listed = outcome.addresses[..outcome.addresses.len().min(most)].join(", ");
+    if outcome.unlisted > 0 || outcome.addresses.len() > most { format!("{listed} and more") } else { listed }
+}
+
+pub(super) fn rejections(outcomes: &[ReportedOutcome]) -> String {
+    let rejected = outcomes.iter().filter(|it| it.outcome == outcome_word(AddressOutcome::Rejected));
+    let describe = |it: &ReportedOutcome| {
+        let devices = if it.count == 1 {
+            "1 device rejects".to_owned()
+        } else {
+            format!("{} devices reject", it.count)
+        };
+        format!("{devices} {} ({}). {}", it.reason, describe_addresses(it, MAX_IN_ALERT), it.fix)
+    };
+    rejected.take(MAX_IN_ALERT).map(describe).collect::<Vec<_>>().join(" ")
+}

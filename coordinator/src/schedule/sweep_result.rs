@@ -1,0 +1,211 @@
+//! What a unit's last sweep found at each address.
+//!
+//! Every progress mark carries the outcomes of its node's run. Marks of one sweep are merged here, so the result is
+//! whole also after a second pass or a change of owner. The finished sweep replaces the unit's `last_sweep`.
+//!
+//! Sweeps are days apart. Between them, reads of known devices correct the result: a rejected login is added, and a
+//! reading ends a failure. Nothing is sent to a device only to find an outcome.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use quire_proto::address;
+use quire_proto::store::{AddressOutcome, Observation, OutcomeGroup, SweepMark, SweepResult, UnitRow};
+
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+
+/// Addresses of one unit that have an outcome; further ones have none. Only a large IPv6 prefix can have more.
+const MAX_ADDRESSES: usize = 4_096;
+
+/// The outcome at each address of a unit, with the reason of a rejected login.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnitOutcomes(BTreeMap<IpAddr, (AddressOutcome, String)>);
+
+/// Consecutive addresses with one outcome.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OutcomeRun<'a> {
+    pub(crate) first: IpAddr,
+    pub(crate) count: u64,
+    pub(crate) outcome: AddressOutcome,
+    pub(crate) reason: &'a str,
+}
+
+impl OutcomeRun<'_> {
+    pub(crate) fn addresses(self) -> impl Iterator<Item = IpAddr> {
+        (0..self.count).filter_map(move |offset| address_at(self.first, offset))
+    }
+}
+
+/// The address that is `offset` after `base`.
+pub(crate) fn address_at(base: IpAddr, offset: u64) -> Option<IpAddr> {
+    let number = number_of(base).checked_add(offset.into())?;
+    Some(match base {
+        IpAddr::V4(_) => Ipv4Addr::from(u32::try_from(number).ok()?).into(),
+        IpAddr::V6(_) => Ipv6Addr::from(number).into(),
+    })
+}
+
+fn number_of(ip: IpAddr) -> u128 {
+    match ip {
+        IpAddr::V4(ip) => u32::from(ip).into(),
+        IpAddr::V6(ip) => ip.into(),
+    }
+}
+
+/// The runs of a stored result, in no order.
+pub(crate) fn runs(result: &SweepResult, prefix: IpNet) -> impl Iterator<Item = OutcomeRun<'_>> {
+    result.groups.iter().flat_map(move |group| {
+        group.runs.as_chunks().0.iter().filter_map(move |&[offset, count]| {
+            let (first, count) = (address_at(prefix.network(), offset)?, count.min(MAX_ADDRESSES as u64));
+            Some(OutcomeRun { first, count, outcome: group.outcome(), reason: &group.reason })
+        })
+    })
+}
+
+/// Whether a printer at such an address may go unread.
+pub fn is_failure(outcome: AddressOutcome) -> bool {
+    matches!(
+        outcome,
+        AddressOutcome::Rejected | AddressOutcome::NeedsCredentials | AddressOutcome::Incomplete
+    )
+}
+
+impl UnitOutcomes {
+    /// Sets the outcome of an address.
+    pub fn set(&mut self, ip: IpAddr, outcome: AddressOutcome, reason: &str) {
+        if self.0.len() < MAX_ADDRESSES || self.0.contains_key(&ip) {
+            self.0.insert(ip, (outcome, reason.to_owned()));
+        }
+    }
+
+    /// The outcome of an address, if it has one.
+    pub fn get(&self, ip: IpAddr) -> Option<AddressOutcome> {
+        self.0.get(&ip).map(|(outcome, _)| *outcome)
+    }
+
+    fn add_stored(&mut self, result: &SweepResult, prefix: IpNet) {
+        for run in runs(result, prefix) {
+            run.addresses().for_each(|ip| self.set(ip, run.outcome, run.reason));
+        }
+    }
+
+    /// The stored form for the unit with this prefix.
+    pub fn encode(&self, prefix: IpNet) -> SweepResult {
+        let mut groups: BTreeMap<&(AddressOutcome, String), Vec<u64>> = BTreeMap::new();
+        for (ip, outcome) in self.0.iter().filter(|(ip, _)| prefix.contains(*ip)) {
+            let Ok(offset) = u64::try_from(number_of(*ip) - number_of(prefix.network())) else { continue };
+            let runs = groups.entry(outcome).or_default();
+            match runs.last_chunk_mut::<2>() {
+                Some([first, count]) if offset - *first == *count => *count += 1,
+                _ => runs.extend([offset, 1]),
+            }
+        }
+        let group = |((outcome, reason), runs): (&(AddressOutcome, String), Vec<u64>)| OutcomeGroup {
+            outcome: (*outcome).into(),
+            reason: reason.clone(),
+            runs,
+        };
+        SweepResult { groups: groups.into_iter().map(group).collect() }
+    }
+}
+
+/// Adds the earlier outcomes of the same sweep to a new mark. Moves those of a finished sweep to the unit.
+pub(crate) fn merge_mark(unit: &mut UnitRow, mark: &mut SweepMark) {
+    let (Some(new), Ok(prefix)) = (mark.result.take(), unit.prefix.parse()) else { return };
+    let is_same_sweep = |before: &&SweepMark| {
+        (before.started_at_ms, before.settings_index) == (mark.started_at_ms, mark.settings_index)
+    };
+    let mut outcomes = UnitOutcomes::default();
+    if let Some(before) = unit.sweep.as_ref().filter(is_same_sweep) {
+        // A node that has not seen its own last mark commit may finish the sweep again.
+        let earlier = if before.finished { &unit.last_sweep } else { &before.result };
+        earlier.iter().for_each(|result| outcomes.add_stored(result, prefix));
+    }
+    outcomes.add_stored(&new, prefix);
+    match mark.finished {
+        true => set_last_sweep(unit, outcomes.encode(prefix)),
+        false => mark.result = Some(outcomes.encode(prefix)),
+    }
+}
+
+fn set_last_sweep(unit: &mut UnitRow, result: SweepResult) {
+    unit.last_sweep_has_failures = result.groups.iter().any(|group| is_failure(group.outcome()));
+    unit.last_sweep = Some(result);
+}
+
+/// Records that a read at the observation's address was rejected.
+pub(crate) fn record_rejection(
+    tables: &mut Overlay<'_>,
+    observation: &Observation,
+    reason: &str,
+) -> Result<(), TableError> {
+    correct(tables, observation, |_| true, (AddressOutcome::Rejected, reason))
+}
+
+/// Records a complete reading at the observation's address. One without SNMP says nothing of the login.
+pub(crate) fn record_reading(tables: &mut Overlay<'_>, observation: &Observation) -> Result<(), TableError> {
+    let is_ended = |before: Option<AddressOutcome>| match before {
+        Some(AddressOutcome::Incomplete) => true,
+        other => other.is_some_and(is_failure) && observation.credential != 0,
+    };
+    correct(tables, observation, is_ended, (AddressOutcome::Printer, ""))
+}
+
+/// Replaces the outcome at the observation's address if `applies` to the present one.
+fn correct(
+    tables: &mut Overlay<'_>,
+    observation: &Observation,
+    applies: impl Fn(Option<AddressOutcome>) -> bool,
+    (outcome, reason): (AddressOutcome, &str),
+) -> Result<(), TableError> {
+    let Some(mut unit) = tables.row::<UnitRow>(Table::Units, observation.unit.as_bytes())? else {
+        return Ok(());
+    };
+    let (Some(at), Ok(prefix)) = (address::socket(&observation.address), unit.prefix.parse()) else {
+        return Ok(());
+    };
+    let before = unit.last_sweep.take().unwrap_or_default();
+    let has_address = |run: &OutcomeRun<'_>| {
+        number_of(at.ip()).checked_sub(number_of(run.first)).is_some_and(|offset| offset < run.count.into())
+    };
+    if applies(runs(&before, prefix).find(has_address).map(|run| run.outcome)) {
+        let mut outcomes = UnitOutcomes::default();
+        outcomes.add_stored(&before, prefix);
+        outcomes.set(at.ip(), outcome, reason);
+        set_last_sweep(&mut unit, outcomes.encode(prefix));
+        tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn a_silent_unit_takes_a_few_bytes() {
+        let (prefix, mut outcomes) = ("10.0.0.0/24".parse::<IpNet>().unwrap(), UnitOutcomes::default());
+        prefix.hosts().for_each(|ip| outcomes.set(ip, AddressOutcome::Silent, ""));
+        assert_eq!(outcomes.encode(prefix).encoded_len(), 7);
+    }
+
+    proptest! {
+        #[test]
+        fn outcomes_survive_their_stored_form(
+            prefix in prop::sample::select(vec!["10.0.0.0/24", "255.255.255.0/24", "fd00::/64"]),
+            found in prop::collection::vec((0u64..256, 0i32..6, "[ab]?"), 0..300),
+        ) {
+            let (prefix, mut outcomes) = (prefix.parse::<IpNet>().unwrap(), UnitOutcomes::default());
+            for (offset, outcome, reason) in found {
+                outcomes.set(address_at(prefix.network(), offset).unwrap(), outcome.try_into().unwrap(), &reason);
+            }
+            let mut decoded = UnitOutcomes::default();
+            decoded.add_stored(&outcomes.encode(prefix), prefix);
+            prop_assert_eq!(decoded, outcomes);
+        }
+    }
+}

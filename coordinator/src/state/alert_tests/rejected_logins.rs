@@ -1,0 +1,102 @@
+//! Tests of sweep results in the state machine, and of the alert for rejected logins.
+
+use quire_proto::store::{AddressOutcome, Refusal, SweepMark};
+
+use super::*;
+use crate::discovery::networks::{self, AddressScope};
+use crate::raft::upgrade::{VERSION_10, VERSION_11};
+use crate::schedule::sweep_result::UnitOutcomes;
+
+const WRONG: &str = "user meter: wrong authentication password";
+
+fn mark(seq: u64, (started_at_ms, finished): (u64, bool), found: &[(u8, AddressOutcome)]) -> Observation {
+    let mut outcomes = UnitOutcomes::default();
+    for (host, outcome) in found {
+        let reason = if *outcome == AddressOutcome::Rejected { WRONG } else { "" };
+        outcomes.set([10, 0, 0, *host].into(), *outcome, reason);
+    }
+    let result = Some(outcomes.encode("10.0.0.0/24".parse().unwrap()));
+    let what = Some(What::Sweep(SweepMark { started_at_ms, finished, result, ..SweepMark::default() }));
+    Observation { what, ..read(seq, 0, &[]) }
+}
+
+impl StateFixture {
+    fn last_sweep(&self) -> Vec<String> {
+        let units = [self.unit()];
+        let network = networks::searched(&units, &Settings::default().discovery, &[]).remove(0);
+        let outcomes = network.outcomes(&[], AddressScope::All).into_iter();
+        outcomes.map(|it| format!("{} {}", it.outcome, it.addresses.join(" "))).collect()
+    }
+
+    /// Evaluates the built-in rules, and returns the open alerts.
+    fn open_alerts(&mut self) -> Vec<AlertRow> {
+        let rules = alert::rules_in_force(&Settings::default(), VERSION_11);
+        let judge = RuleEvaluator::new(&rules, &self.tables).unwrap();
+        let mut debouncer = AlertDebouncer::default();
+        let results = judge.evaluate(alert::NETWORKS).unwrap().into_iter();
+        let changes = results.filter_map(|result| debouncer.handle_result(result, Millis(20_000))).collect();
+        self.propose(20_000, changes);
+        self.alerts().into_iter().filter(|row| row.open).collect()
+    }
+
+    fn change_meta(&mut self, change: impl FnOnce(&mut quire_proto::store::Meta)) {
+        let mut meta = rows::meta(&self.tables).unwrap();
+        change(&mut meta);
+        self.tables.change(|tables| rows::put_meta(tables, &meta));
+    }
+}
+
+#[test]
+fn the_marks_of_one_sweep_add_up_and_the_next_sweep_replaces_them() {
+    let mut world = StateFixture::new();
+    world.record(1, &[mark(1, (7, false), &[(5, AddressOutcome::Rejected)])]);
+    assert!(world.last_sweep().is_empty() && world.open_alerts().is_empty(), "it has not ended");
+    world.record(1, &[mark(2, (7, true), &[(6, AddressOutcome::Printer)])]);
+    assert_eq!(world.last_sweep(), ["rejected 10.0.0.5", "printer 10.0.0.6"]);
+    let open = world.open_alerts();
+    assert_eq!((open.len(), open[0].rule.as_str(), open[0].upstream), (1, "login rejected", true));
+    let text = format!("network 10.0.0.0/24 in zone hq: 1 device rejects {WRONG} (10.0.0.5). Correct");
+    assert!(open[0].what.starts_with(&text), "{}", open[0].what);
+
+    world.record(1, &[mark(3, (8, false), &[(5, AddressOutcome::Printer)])]);
+    assert_eq!(world.open_alerts().len(), 1, "the last whole sweep counts");
+    world.record(1, &[mark(4, (8, true), &[])]);
+    assert_eq!(world.last_sweep(), ["printer 10.0.0.5"]);
+    assert!(world.open_alerts().is_empty());
+}
+
+#[test]
+fn reads_correct_the_result_between_sweeps() {
+    let mut world = StateFixture::new();
+    world.record(1, &[mark(1, (7, true), &[(5, AddressOutcome::Printer), (6, AddressOutcome::Incomplete)])]);
+    let refusal = |seq, in_read| {
+        let refusal = Refusal { reason: WRONG.into(), in_read, ..Refusal::default() };
+        Observation { what: Some(What::Refusal(refusal)), ..read(seq, 5, &[]) }
+    };
+    world.record(1, &[refusal(2, false), read(3, 6, &[])]);
+    assert_eq!(world.last_sweep(), ["printer 10.0.0.5-10.0.0.6"]);
+    world.record(1, &[refusal(4, true), read(5, 5, &[])]);
+    assert_eq!(world.open_alerts().len(), 1, "a reading without SNMP is no login");
+    world.record(1, &[Observation { credential: 1, ..read(6, 5, &[]) }]);
+    assert!(world.open_alerts().is_empty());
+}
+
+#[test]
+fn the_web_admin_hears_of_no_rejection_at_a_hidden_address() {
+    let mut world = StateFixture::new();
+    world.change_meta(|meta| meta.hide = vec!["10.0.0.5/32".into()]);
+    world.record(1, &[mark(1, (7, true), &[(5, AddressOutcome::Rejected), (9, AddressOutcome::Rejected)])]);
+    let open = world.open_alerts();
+    let shown: Vec<_> = open.iter().map(|row| (row.hidden, row.what.contains("10.0.0.5"))).collect();
+    assert_eq!((shown, world.news().len()), (vec![(false, false), (true, true)], 1));
+}
+
+#[test]
+fn nothing_is_stored_before_every_node_knows_results() {
+    let mut world = StateFixture::new();
+    world.change_meta(|meta| meta.cluster_version = VERSION_10);
+    world.record(1, &[mark(1, (7, false), &[(5, AddressOutcome::Rejected)])]);
+    assert_eq!(world.unit().sweep.unwrap().result, None);
+    world.record(1, &[mark(2, (7, true), &[(5, AddressOutcome::Rejected)])]);
+    assert_eq!(world.unit().last_sweep, None);
+}

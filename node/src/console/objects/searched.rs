@@ -1,0 +1,66 @@
+//! The searched networks, with what their last sweeps found.
+
+use quire_coordinator::discovery::networks::{self, AddressScope};
+use quire_coordinator::schedule::progress;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::TableError;
+use quire_proto::upstream::ReportedOutcome;
+use quire_web::api::ApiTime;
+use serde::Serialize;
+use serde_with::skip_serializing_none;
+use utoipa::ToSchema;
+
+use crate::cluster::Cluster;
+
+/// A network that is searched for printers.
+#[skip_serializing_none]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Network)]
+pub(crate) struct NetworkObject {
+    /// A prefix, or a range of the settings as `FIRST-LAST`.
+    pub(crate) network: String,
+    pub(crate) zone: String,
+    /// `unassigned` (no node has a part of it), `sweeping` or `swept`.
+    pub(crate) state: &'static str,
+    /// The known devices.
+    pub(crate) devices: u64,
+    /// Of the address range that was swept least recently.
+    pub(crate) swept_at: Option<ApiTime>,
+    /// `last_sweep` in one line.
+    summary: String,
+    /// What the last sweep found, failures first.
+    pub(crate) last_sweep: Vec<ReportedOutcome>,
+}
+
+impl NetworkObject {
+    /// The first `most` networks by zone and address, those with failures before the others. Also the number of all.
+    pub(crate) fn list(cluster: &Cluster, most: usize) -> Result<(Vec<Self>, usize), TableError> {
+        let (units, settings) =
+            (rows::units(&cluster.view())?, cluster.settings().ok().flatten().unwrap_or_default());
+        let mut searched = networks::searched(&units, &settings.discovery, &[]);
+        searched.sort_by_cached_key(|network| !network.may_have_failures());
+        let objects = searched.iter().take(most).map(|network| {
+            let last_sweep = network.outcomes(&settings.discovery.exclude, AddressScope::All);
+            let state = match () {
+                () if network.units.iter().any(|unit| unit.node == 0) => "unassigned",
+                () if network.units.iter().all(|unit| progress::is_done(unit)) => "swept",
+                () => "sweeping",
+            };
+            NetworkObject {
+                network: network.name.clone(),
+                zone: network.zone.to_owned(),
+                state,
+                devices: network.units.iter().map(|unit| u64::from(unit.devices)).sum(),
+                swept_at: ApiTime::known(network.swept_at_ms()),
+                summary: quire_web::sweep::summary(&last_sweep),
+                last_sweep,
+            }
+        });
+        Ok((objects.collect(), searched.len()))
+    }
+
+    /// Empty if a part of it was never swept.
+    pub(crate) fn swept_at_text(&self) -> String {
+        self.swept_at.as_ref().map(|at| quire_proto::id::Millis(at.0).rfc3339()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,117 @@
+//! Checks of what each network's last sweep found: rejected logins, incomplete reads, and no answer at all.
+
+use ipnet::IpNet;
+use quire_coordinator::discovery::networks::{self, AddressScope};
+use quire_coordinator::settings::DiscoverySettings;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_proto::store::UnitRow;
+use quire_proto::upstream::ReportedOutcome;
+
+use super::cluster::unreadable_tables;
+use super::{DoctorFinding, pluralize};
+
+const CHECK: &str = "sweep";
+
+/// Findings beyond these are only counted. A wrong password concerns every network of a site.
+const MAX_FINDINGS: usize = 20;
+
+/// With `leaves_site`, the findings show nothing of hidden addresses.
+pub(crate) fn check_sweeps(
+    tables: &impl TableRead,
+    discovery: &DiscoverySettings,
+    leaves_site: bool,
+) -> Vec<DoctorFinding> {
+    let found = || -> Result<_, TableError> {
+        let hide = if leaves_site { rows::meta(tables)?.hide } else { Vec::new() };
+        let hide: Vec<IpNet> = hide.iter().filter_map(|prefix| prefix.parse().ok()).collect();
+        Ok(evaluate(&rows::units(tables)?, discovery, &hide))
+    };
+    found().unwrap_or_else(|fault| vec![unreadable_tables(&fault)])
+}
+
+fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) -> Vec<DoctorFinding> {
+    // Without any answer, the check of the devices says so. Networks that nodes found are often empty.
+    let has_answers = units.iter().any(|unit| unit.devices > 0 || unit.last_sweep_has_failures);
+    let is_named = |unit: &UnitRow| {
+        unit.segment
+            .parse()
+            .is_ok_and(|prefix: IpNet| discovery.segments.iter().any(|it| it.prefix == prefix))
+    };
+    let mut found = Vec::new();
+    for network in networks::searched(units, discovery, hide).iter().filter(|it| !it.is_inside(hide)) {
+        let outcomes = network.outcomes(&discovery.exclude, AddressScope::Without(hide));
+        let matters = |it: &&ReportedOutcome| {
+            !it.fix.is_empty() && (it.outcome != "silent" || has_answers && is_named(network.units[0]))
+        };
+        found.extend(outcomes.iter().filter(matters).map(|outcome| finding(outcome).about(network.label())));
+    }
+    found.sort_by_key(|finding| finding.state);
+    let more = found.len().saturating_sub(MAX_FINDINGS) as u64;
+    found.truncate(MAX_FINDINGS);
+    if more > 0 {
+        let what = pluralize(more, "more finding is left out", "more findings are left out");
+        found.push(DoctorFinding::note(CHECK, what, "`quire networks` lists all"));
+    } else if found.is_empty() && units.iter().any(|unit| unit.last_sweep.is_some()) {
+        found.push(DoctorFinding::ok(CHECK, "no login was rejected, and no read was incomplete"));
+    }
+    found
+}
+
+fn finding(outcome: &ReportedOutcome) -> DoctorFinding {
+    let (count, fix) = (outcome.count, &outcome.fix);
+    let devices = pluralize(count, "device", "devices");
+    let finding = match outcome.outcome.as_str() {
+        "rejected" => {
+            DoctorFinding::problem(CHECK, format!("{devices} rejected the login of {}", outcome.reason), fix)
+        }
+        "needs-credentials" => DoctorFinding::note(CHECK, format!("{devices} accepted no credential"), fix),
+        "incomplete" => DoctorFinding::note(CHECK, format!("{devices} could not be read completely"), fix),
+        _ => {
+            let what = format!("no answer from {}", pluralize(count, "address", "addresses"));
+            return DoctorFinding::note(CHECK, what, fix);
+        }
+    };
+    DoctorFinding { addresses: networks::describe_addresses(outcome, usize::MAX), ..finding }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_coordinator::schedule::sweep_result::{UnitOutcomes, is_failure};
+    use quire_coordinator::settings::Settings;
+    use quire_proto::store::AddressOutcome;
+
+    use super::*;
+    use crate::doctor::FindingState;
+
+    fn unit(third: u8, outcome: AddressOutcome, reason: &str) -> UnitRow {
+        let (prefix, mut outcomes) = (format!("10.0.{third}.0/24"), UnitOutcomes::default());
+        outcomes.set([10, 0, third, 5].into(), outcome, reason);
+        UnitRow {
+            zone: quire_proto::id::ANY_ZONE.into(),
+            last_sweep: Some(outcomes.encode(prefix.parse().unwrap())),
+            last_sweep_has_failures: is_failure(outcome),
+            segment: prefix.clone(),
+            prefix,
+            ..UnitRow::default()
+        }
+    }
+
+    #[test]
+    fn a_rejected_login_is_a_problem_and_a_silent_network_of_the_settings_a_note() {
+        let discovery = Settings::parse("[discovery]\nsegments = [\"10.0.1.0/24\"]").unwrap().discovery;
+        let silent = |third| unit(third, AddressOutcome::Silent, "");
+        let units = [silent(1), silent(2), unit(3, AddressOutcome::Rejected, "user meter: unknown user")];
+        let found = evaluate(&units, &discovery, &[]);
+        let shown: Vec<_> =
+            found.iter().map(|it| (it.state, &*it.about, &*it.what, &*it.addresses)).collect();
+        let rejected = "1 device rejected the login of user meter: unknown user";
+        let wanted = [
+            (FindingState::Problem, "10.0.3.0/24", rejected, "10.0.3.5"),
+            (FindingState::Note, "10.0.1.0/24", "no answer from 1 address", ""),
+        ];
+        assert_eq!(shown, wanted);
+        let hidden = evaluate(&units, &discovery, &["10.0.3.5/32".parse().unwrap()]);
+        assert!(hidden.iter().all(|it| it.state != FindingState::Problem), "{hidden:?}");
+    }
+}

@@ -1,0 +1,80 @@
+//! The words for what a network's last sweep found. `templates/sweep.html` shows them.
+
+use quire_proto::upstream::ReportedOutcome;
+
+use crate::{counted, grouped};
+
+/// `3 printers`, `1 rejected login`.
+pub fn heading(outcome: &ReportedOutcome) -> String {
+    words(&outcome.outcome, outcome.count)
+}
+
+fn words(outcome: &str, count: u64) -> String {
+    match outcome {
+        "printer" => counted(&count, "printer"),
+        "other-device" => counted(&count, "other device"),
+        "rejected" => counted(&count, "rejected login"),
+        "incomplete" => counted(&count, "incomplete read"),
+        "needs-credentials" => format!("{} without credentials", counted(&count, "device")),
+        "silent" => format!("{} without an answer", grouped(&count)),
+        // Of a later release.
+        other => format!("{} {other}", grouped(&count)),
+    }
+}
+
+/// All outcomes in one line, without their reasons.
+pub fn summary(outcomes: &[ReportedOutcome]) -> String {
+    let alike = outcomes.chunk_by(|one, other| one.outcome == other.outcome);
+    let parts = alike.map(|alike| words(&alike[0].outcome, alike.iter().map(|it| it.count).sum()));
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+/// The state that a network's worst outcome gives it, and its CSS class. `None` if nothing needs attention.
+pub fn state(outcomes: &[ReportedOutcome]) -> Option<(&'static str, &'static str)> {
+    let has_printers = outcomes.iter().any(|it| it.outcome == "printer");
+    outcomes.iter().filter(|it| !it.fix.is_empty()).find_map(|it| match it.outcome.as_str() {
+        "rejected" => Some(("Login rejected", "bad")),
+        "incomplete" => Some(("Incomplete reads", "warn")),
+        // Beside printers, these are usually switches.
+        "needs-credentials" if !has_printers => Some(("Needs credentials", "warn")),
+        "silent" => Some(("No answer", "warn")),
+        _ => None,
+    })
+}
+
+/// The listed addresses, and how many more there are.
+pub fn addresses(outcome: &ReportedOutcome) -> String {
+    match (outcome.addresses.join(", "), outcome.unlisted) {
+        (listed, 0) => listed,
+        (listed, _) if listed.is_empty() => "The addresses are in the collector's console".to_owned(),
+        (listed, more) => format!("{listed} and {} more", grouped(&more)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_outcome_with_a_remedy_names_the_state() {
+        let outcome = |outcome: &str, count, fix: &str| ReportedOutcome {
+            outcome: outcome.into(),
+            count,
+            fix: fix.into(),
+            ..ReportedOutcome::default()
+        };
+        let all = [
+            outcome("rejected", 1, "a"),
+            outcome("rejected", 2, "b"),
+            outcome("needs-credentials", 1, "c"),
+            outcome("printer", 1, ""),
+            outcome("silent", 9, ""),
+        ];
+        assert_eq!(
+            summary(&all),
+            "3 rejected logins, 1 device without credentials, 1 printer, 9 without an answer"
+        );
+        let states = [&all[..], &all[2..], &all[2..3]].map(|some| state(some).map(|(words, _)| words));
+        assert_eq!(states, [Some("Login rejected"), None, Some("Needs credentials")]);
+    }
+}
