@@ -28,7 +28,7 @@ pub(super) struct ImportArgs {
     /// What to read from a column, such as "Cust. Name=customer" or "Total=unused"; can be repeated
     #[arg(long, value_name = "HEADING=COLUMN", value_parser = parse_assignment)]
     column: Vec<(String, SheetColumn)>,
-    /// How to read a date such as 01/06/2026
+    /// How to read a date such as 01/06/2026; by default, the other dates of its column decide
     #[arg(long, value_enum, value_name = "ORDER")]
     date_order: Option<ImportDateOrder>,
     /// How to print the rows that change something or are not used

@@ -171,10 +171,8 @@ impl<'a> DeviceIndex<'a> {
             return Err(problem.to_owned());
         }
         let at = self.find(row)?;
-        let checked = |id: &str| {
-            check_identifier("equipment ID", id, self.lines[at].equipment_id.as_deref())
-                .and_then(|()| checked_id(id))
-        };
+        let stored = self.lines[at].equipment_id.as_deref();
+        let checked = |id: &str| check_identifier("equipment ID", id, stored).and_then(checked_id);
         let managed = row.value(SheetColumn::Managed)?.map(parse_managed).transpose()?;
         Ok((
             at,

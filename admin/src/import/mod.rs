@@ -1,6 +1,6 @@
 //! The import of customers, sites, machines and their opening meters from another tool's spreadsheet.
 //!
-//! `known` loads what is stored, and `rows` parses the file's rows. `places` and `plan` decide what changes, without I/O, and
+//! `known` loads what is stored, and `rows` and `dates` parse the file. `places` and `plan` decide what changes, without I/O, and
 //! `write` stores that. `report` compares the imported machines with what sites find, and `networks` proposes where to search.
 //!
 //! A machine that its site does not report yet becomes a manual device. Its meter is a typed meter that is marked as the
@@ -9,6 +9,7 @@
 //! Invariant: every row is counted once, as changed, unchanged or not used. The rows of one machine are used together or not
 //! at all, an empty cell changes nothing, and importing a file again changes nothing.
 
+mod dates;
 mod known;
 pub mod networks;
 mod places;
@@ -47,7 +48,7 @@ pub(crate) const ROW_COLUMNS: &[Column] = &[
     ("NOT USED BECAUSE", "problem"),
 ];
 
-/// How to read a date such as 01/06/2026.
+/// How to read a date such as 01/06/2026. Without it, the other dates of the column decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportDateOrder {

@@ -59,11 +59,10 @@ impl PlaceDraft {
     /// Takes the values that a row gives. Contacts are added; other values must agree with those of earlier rows.
     fn merge(&mut self, account: Option<&str>, given: AccountDetails, row: &str) -> Result<(), String> {
         let (ImportPlace { name, details, given_in, .. }, before) = (&mut self.place, self.changes.len());
-        if let Some(account) = account {
-            check_identifier("account number", account, details.account_number.as_deref())?;
-        }
+        let stored = details.account_number.as_deref();
+        let account = account.map(|it| check_identifier("account number", it, stored).map(str::to_owned));
         let fields = [
-            ("account number", &mut details.account_number, account.map(str::to_owned)),
+            ("account number", &mut details.account_number, account.transpose()?),
             ("address", &mut details.address, given.address),
             ("notes", &mut details.notes, given.notes),
         ];

@@ -10,9 +10,10 @@ use quire_web::counted;
 
 use crate::equipment::EquipmentEdit;
 use crate::equipment::id_claims::EquipmentIdClaims;
+use crate::import::dates::{DateFormats, MeterDates};
 use crate::import::known::{KnownDevice, KnownMachines};
 use crate::import::places::ImportPlaces;
-use crate::import::rows::{MeterDates, OpeningMeter, RowGroup};
+use crate::import::rows::{OpeningMeter, RowGroup};
 use crate::import::{FleetImport, FleetImportRow, ImportDateOrder};
 use crate::sheet::values::{as_number, check_identifier, serial_key};
 use crate::sheet::{SheetColumn, SheetRow, Spreadsheet};
@@ -64,7 +65,7 @@ struct Planner<'a> {
     claims: EquipmentIdClaims<'a>,
     /// The stored serial numbers that begin with a zero, without their zeros.
     padded: HashMap<&'a str, &'a str>,
-    date_order: Option<ImportDateOrder>,
+    dates: DateFormats,
     now: Millis,
     machines: Vec<PlannedMachine>,
     /// What needs a look in rows that are used: their number, and the first ones.
@@ -169,11 +170,8 @@ impl<'a> Planner<'a> {
         let title = rows
             .title()?
             .filter(|title| device.is_none_or(|it| it.is_manual() && it.model.as_ref() != Some(title)));
-        let (given, has_earlier) = rows.meter(&MeterDates {
-            order: self.date_order,
-            zone: self.places.zone(&place),
-            now: self.now,
-        })?;
+        let (given, has_earlier) =
+            rows.meter(&MeterDates { formats: &self.dates, zone: self.places.zone(&place), now: self.now })?;
         let meter = given
             .filter(|meter| !same.iter().any(|it| it.opening.is_some_and(|stored| stored.is_same(meter))));
         if let Some((meter, device)) = meter.as_ref().zip(device) {
@@ -268,7 +266,9 @@ pub(super) fn plan(
     date_order: Option<ImportDateOrder>,
     now: Millis,
 ) -> ImportPlan {
-    let Spreadsheet { rows, headings, mut notes } = sheet;
+    let Spreadsheet { rows, headings, mut notes, has_1904_epoch } = sheet;
+    let dates = DateFormats::of(&rows, date_order, has_1904_epoch, now);
+    notes.extend(dates.notes());
     let keys: Vec<String> = rows
         .iter()
         .map(|row| row.value(SheetColumn::Serial).ok().flatten().map(serial_key).unwrap_or_default())
@@ -298,7 +298,7 @@ pub(super) fn plan(
         known,
         claims,
         padded,
-        date_order,
+        dates,
         now,
         machines: Vec::with_capacity(rows.len()),
         texts: SharedTexts::default(),

@@ -3,26 +3,21 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use jiff::civil::{Date, Time};
-use jiff::tz::TimeZone;
+use jiff::civil::Date;
 use quire_coordinator::identity::evidence::is_placeholder;
-use quire_proto::id::Millis;
-use quire_proto::input::{DateInput, parse_date, same_name};
+use quire_proto::input::same_name;
 use quire_web::grouped_signed;
 
 use crate::billing::typed_meters::parse_count;
 use crate::equipment::checked_id;
-use crate::import::ImportDateOrder;
+use crate::import::dates::MeterDates;
 use crate::model::choice::parse_managed;
-use crate::model::period::{self, DAY_MS};
-use crate::sheet::values::{check_identifier, without_zero_decimals};
+use crate::sheet::values::{check_identifier, is_scientific, without_zero_decimals};
 use crate::sheet::{SheetColumn, SheetRow, column_of};
 use crate::store::details::{AccountDetails, ContactPerson};
 
 /// No device has counted this much.
 const MAX_COUNT: i64 = 999_999_999_999;
-/// Tools write an earlier date, such as 1970, for a machine that they never read.
-const FIRST_YEAR: i16 = 2000;
 
 /// The last meter that the old tool billed.
 #[derive(Clone, Copy, Debug)]
@@ -124,7 +119,7 @@ impl<'a> RowGroup<'a> {
     }
 
     pub(super) fn equipment_id(self, stored: Option<&str>) -> Result<Option<String>, String> {
-        let checked = |id: &str| check_identifier("equipment ID", id, stored).and_then(|()| checked_id(id));
+        let checked = |id: &str| check_identifier("equipment ID", id, stored).and_then(checked_id);
         self.value(SheetColumn::EquipmentId)?.map(checked).transpose()
     }
 
@@ -175,54 +170,15 @@ impl<'a> RowGroup<'a> {
     }
 }
 
-/// What a meter's date depends on.
-pub(super) struct MeterDates<'a> {
-    pub(super) order: Option<ImportDateOrder>,
-    pub(super) zone: &'a TimeZone,
-    pub(super) now: Millis,
-}
-
-impl MeterDates<'_> {
-    /// A date that ends with its year as year-month-day, if the user has chosen an order.
-    fn reordered(&self, text: &str) -> Option<String> {
-        let (order, (day, time)) = (self.order?, text.split_once(' ').unwrap_or((text, "")));
-        let parts: Vec<u16> = day
-            .trim_end_matches(',')
-            .split(['/', '-', '.'])
-            .map(|part| part.parse().ok())
-            .collect::<Option<_>>()?;
-        let [first @ ..=31, second, year] = parts[..] else { return None };
-        let (month, day) =
-            if order == ImportDateOrder::MonthFirst { (first, second) } else { (second, first) };
-        Some(format!("{}-{month:02}-{day:02} {time}", if year < 100 { year + 2000 } else { year }))
-    }
-
-    /// The day and the time. A day alone means its noon, as for typed meters.
-    fn parse(&self, text: &str) -> Result<(Date, Millis), String> {
-        let at = match parse_date(self.reordered(text).as_deref().unwrap_or(text)) {
-            Ok(DateInput::Local(local)) if local.time() == Time::midnight() => {
-                Millis(period::midnight(local.date(), self.zone).0 + DAY_MS / 2)
-            }
-            Ok(exact @ (DateInput::Local(_) | DateInput::Instant(_))) => exact.start(self.zone, self.now),
-            _ => {
-                return Err(format!(
-                    "the meter date `{text}` is not a clear day: write it as in 2026-06-01, or choose the date order"
-                ));
-            }
-        };
-        let day = period::local(at, self.zone).date();
-        if day > period::local(self.now, self.zone).date() || day.year() < FIRST_YEAR {
-            return Err(format!(
-                "the meter date `{text}` is in the future or before {FIRST_YEAR}: correct it"
-            ));
-        }
-        Ok((day, at.min(self.now)))
-    }
-}
-
 fn meter_of(row: &SheetRow, dates: &MeterDates<'_>) -> Result<Option<OpeningMeter>, String> {
     let count = |column| -> Result<Option<i64>, String> {
         let Some(text) = row.value(column)? else { return Ok(None) };
+        if is_scientific(text) {
+            return Err(format!(
+                "the {} {text} may have lost digits: format the column as a number without decimals, and save the file again",
+                column.noun()
+            ));
+        }
         let count = i64::try_from(parse_count(without_zero_decimals(text).unwrap_or(text))?);
         Ok(Some(count.ok().filter(|count| *count <= MAX_COUNT).ok_or("a meter has at most 12 digits")?))
     };
@@ -236,6 +192,7 @@ fn meter_of(row: &SheetRow, dates: &MeterDates<'_>) -> Result<Option<OpeningMete
         }
     };
     let (day, at) = dates.parse(
+        row.sheet(),
         row.value(SheetColumn::MeterDate)?
             .ok_or("the meter has no date: enter it in a column `Meter Date`")?,
     )?;

@@ -7,6 +7,7 @@ use quire_proto::input::{fold_word, normalize_name};
 use quire_web::grouped;
 
 use crate::sheet::headings::is_second_choice;
+use crate::sheet::values::unformatted;
 use crate::sheet::{
     MAX_SHEET_BYTES, SheetColumn, SheetHeading, SheetRefusal, SheetRow, SheetRules, SheetTable, Spreadsheet,
     mark, of_sheet, place,
@@ -351,6 +352,9 @@ impl OpenTable {
             if cell.len() > if *column == SheetColumn::Notes { MAX_NOTES_BYTES } else { MAX_CELL_BYTES } {
                 packed.push(mark::DAMAGED);
                 packed.push_str("too much text");
+            } else if let Some(text) = cell.strip_prefix(mark::TEXT) {
+                packed.push(mark::TEXT);
+                packed.push_str(&unformatted(*column, text));
             } else {
                 packed.push_str(cell);
             }

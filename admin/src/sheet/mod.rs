@@ -1,7 +1,7 @@
 //! The reader of CSV and xlsx files, which both imports share.
 //!
 //! `delimited` and `workbook` read cells, and `archive` checks a workbook's size first. `collector` finds the tables in a
-//! sheet, `headings` knows how people name columns, and `values` recognises what a spreadsheet has damaged.
+//! sheet, `headings` knows how people name columns, and `values` recognises what a spreadsheet has reformatted or damaged.
 //!
 //! Invariant: every cell with a value is in a row of the result, or a note names its column, rows or sheet.
 //!
@@ -58,6 +58,8 @@ pub struct Spreadsheet {
     pub(crate) headings: Vec<SheetHeading>,
     /// The columns, rows and sheets that are not read.
     pub(crate) notes: Vec<String>,
+    /// The workbook counts its days from 1904, as old Excel for Mac did.
+    pub(crate) has_1904_epoch: bool,
 }
 
 /// Why a file cannot be used.
@@ -125,7 +127,7 @@ impl SheetRow {
         Some((cell.next()?, cell.as_str()))
     }
 
-    /// A cell as the file has it; empty if its value is lost.
+    /// A cell's text; empty if its value is lost.
     pub(crate) fn shown(&self, column: SheetColumn) -> &str {
         self.cell(column).filter(|cell| cell.0 != mark::DAMAGED).map_or("", |cell| cell.1)
     }

@@ -1,10 +1,17 @@
-//! Recognition of empty cells, and of values that a spreadsheet has damaged.
+//! Recognition of empty cells, of values that a spreadsheet has only reformatted, and of those that it has damaged.
+
+use std::borrow::Cow;
 
 use quire_coordinator::identity::evidence::normalize_serial;
 use quire_proto::input::fold_word;
 
+use crate::sheet::SheetColumn;
+
 /// The fix for a damaged value.
 pub(crate) const AS_TEXT: &str = "format the column as text and enter it again";
+
+/// Spreadsheets keep this many digits of a number.
+const EXACT_DIGITS: usize = 15;
 
 /// Short month names in English, German, French, Spanish, Italian and Dutch, without accents.
 const MONTHS: &str = "jan feb mar apr may jun jul aug sep sept oct nov dec mrz marz mai juni juli okt dez janv fevr mars avr \
@@ -35,6 +42,46 @@ pub(crate) fn as_number(text: &str) -> Option<&str> {
 /// A number without the decimals that a format adds to a whole one; `None` if it has none.
 pub(crate) fn without_zero_decimals(text: &str) -> Option<&str> {
     [".0", ",0", ".00", ",00"].iter().find_map(|zeros| text.strip_suffix(zeros))
+}
+
+/// The digits of a whole number that is written with decimals or an exponent: `10042.0`, `4.8210E+04`. `None` for any other
+/// text, and if digits may be lost: `4.821E+04` is also how a spreadsheet shows 48213.
+fn whole_number(text: &str) -> Option<String> {
+    let (mantissa, exponent) = text.split_once(['E', 'e']).map_or((text, None), |(it, end)| (it, Some(end)));
+    let (whole, decimals) = mantissa.split_once(['.', ','])?;
+    let shift: usize = exponent.map_or(Some(0), |exponent| exponent.parse().ok())?;
+    // `48.000` has a thousands separator.
+    let is_plausible = if exponent.is_some() { whole.len() == 1 } else { !is_grouped(text) };
+    if !(is_plausible && is_digits(whole) && is_digits(decimals)) {
+        return None;
+    }
+    let (shifted, rest) = decimals.split_at_checked(shift)?;
+    let digits = [whole, shifted].concat();
+    let is_number = digits == "0" || !digits.starts_with('0');
+    (is_number && digits.len() <= EXACT_DIGITS && rest.bytes().all(|byte| byte == b'0')).then_some(digits)
+}
+
+/// A cell's text without the formatting that does not belong to a value of its column: the line breaks of a name, and the
+/// decimals or the exponent of a whole number.
+pub(super) fn unformatted(column: SheetColumn, text: &str) -> Cow<'_, str> {
+    use SheetColumn::{
+        AccountNumber, Color, Contact, Customer, EquipmentId, MeterDate, Mono, Phone, PostalCode, Serial,
+        Site, SiteAccountNumber, Total,
+    };
+    let is_break = |c: char| c.is_whitespace() && c != ' ';
+    match column {
+        Customer | Site | Contact | Phone | MeterDate if text.contains(is_break) => {
+            text.split_whitespace().collect::<Vec<_>>().join(" ").into()
+        }
+        AccountNumber | SiteAccountNumber | EquipmentId | Serial | PostalCode | Phone | MeterDate | Total
+        | Mono | Color => whole_number(text).map_or(text.into(), Cow::Owned),
+        _ => text.into(),
+    }
+}
+
+/// Whether a text is a number with an exponent, as spreadsheets write it.
+pub(crate) fn is_scientific(text: &str) -> bool {
+    (text.contains("E+") || text.contains("e+")) && text.replace(',', ".").parse::<f64>().is_ok()
 }
 
 /// Whether a text is a number with thousands separators, such as `10 042`.
@@ -68,25 +115,69 @@ fn is_date(text: &str) -> bool {
     }
 }
 
-/// Refuses an identifier that a spreadsheet has turned into a number or a date, unless it is the `stored` one.
-pub(crate) fn check_identifier(what: &str, text: &str, stored: Option<&str>) -> Result<(), String> {
+/// The identifier that a cell means. One that a spreadsheet has damaged as a number or a date is refused, unless it is the
+/// `stored` one.
+pub(crate) fn check_identifier<'a>(
+    what: &str,
+    text: &'a str,
+    stored: Option<&'a str>,
+) -> Result<&'a str, String> {
     let stored = stored.unwrap_or_default();
-    let is_scientific =
-        (text.contains("E+") || text.contains("e+")) && text.replace(',', ".").parse::<f64>().is_ok();
-    if text == stored {
-        Ok(())
-    } else if is_scientific || without_zero_decimals(text).is_some_and(is_digits) {
+    if text == stored || whole_number(stored).is_some_and(|number| number == text) {
+        Ok(stored)
+    } else if is_scientific(text) || without_zero_decimals(text).is_some_and(is_digits) {
         Err(format!("the spreadsheet turned the {what} into the number {text}: {AS_TEXT}"))
     } else if is_date(text) {
         Err(format!("the spreadsheet turned the {what} into the date {text}: {AS_TEXT}"))
     } else if is_digits(text) && as_number(text) == as_number(stored) && text.len() < stored.len() {
         Err(format!("the {what} seems to be `{stored}` without its leading zeros: {AS_TEXT}"))
     } else {
-        Ok(())
+        Ok(text)
     }
 }
 
 /// A serial number without case, spaces and punctuation.
 pub(crate) fn serial_key(serial: &str) -> String {
     fold_word(normalize_serial(serial, None).as_deref().unwrap_or(serial))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_is_restored_only_if_all_its_digits_are_there() {
+        for (text, digits) in [
+            ("10042.0", "10042"),
+            ("10042,000", "10042"),
+            ("0.00", "0"),
+            ("4.8210E+04", "48210"),
+            ("4,821000e+004", "48210"),
+            ("4.8213E4", "48213"),
+            ("0.00E+00", "0"),
+        ] {
+            assert_eq!(unformatted(SheetColumn::Total, text), digits);
+        }
+        let lossy = ["4.821E+04", "1.23E+11", "5E+04", "1.234567890123456E+15", "1234567890123456.0"];
+        let others =
+            ["4.82105E+04", "4.8E-04", "48.000", "007.0", "00123E4", "10042.", "1.5", "1.éE+1", "1.0E"];
+        for text in lossy.into_iter().chain(others) {
+            assert_eq!(unformatted(SheetColumn::Serial, text), text);
+        }
+    }
+
+    #[test]
+    fn an_identifier_that_is_stored_with_decimals_keeps_them() {
+        let cell = unformatted(SheetColumn::EquipmentId, "12.0");
+        assert_eq!(check_identifier("ID", &cell, Some("12.0")), Ok("12.0"));
+        assert_eq!(check_identifier("ID", &cell, Some("13")), Ok("12"));
+    }
+
+    #[test]
+    fn only_names_lose_their_line_breaks() {
+        assert_eq!(unformatted(SheetColumn::Site, "Head office \r\n\tNorth"), "Head office North");
+        for column in [SheetColumn::Address, SheetColumn::Notes, SheetColumn::Serial] {
+            assert_eq!(unformatted(column, "A1\nB2"), "A1\nB2");
+        }
+    }
 }

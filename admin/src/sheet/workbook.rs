@@ -26,6 +26,7 @@ pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), 
     if workbook.sheets_metadata().len() > MAX_SHEETS {
         return Err(format!("the workbook has more than {MAX_SHEETS} sheets: save the devices as one sheet"));
     }
+    collector.file.has_1904_epoch = workbook.has_1904_epoch();
     let sheets = workbook.sheets_metadata().to_vec();
     for sheet in sheets {
         let name = excerpt(&text_cell(&sheet.name).unwrap_or_default());

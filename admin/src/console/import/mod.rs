@@ -23,8 +23,11 @@ use crate::model::href::{device_href, site_href};
 use crate::sheet::{SheetColumn, SheetHeading};
 
 const IMPORT_PATH: &str = "/import";
-const DATE_ORDERS: [(&str, &str); 3] =
-    [("", "Not chosen"), ("day-first", "01/06/2026 is 1 June"), ("month-first", "01/06/2026 is January 6")];
+const DATE_ORDERS: [(&str, &str); 3] = [
+    ("", "As the other dates show"),
+    ("day-first", "01/06/2026 is 1 June"),
+    ("month-first", "01/06/2026 is January 6"),
+];
 const REPORT_HEADS: &[TableColumn] = &[
     ("serial", "Machine", ""),
     ("customer", "Customer", ""),

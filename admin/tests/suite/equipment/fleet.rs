@@ -88,6 +88,54 @@ async fn both_imports_refuse_damaged_ids_an_id_given_twice_and_a_site_that_disag
     admin.stop().await;
 }
 
+#[apply(test_on_sqlite)]
+async fn both_imports_read_ordinary_cells_and_refuse_an_exponent_that_may_have_lost_digits() {
+    let dir = tempfile::tempdir().unwrap();
+    let admin = AdminFixture::start(dir.path()).await;
+    let root = client(&admin, AdminRole::Admin, &[]).await;
+    let rows = [
+        ["Customer", "Account Number", "Site", "Serial", "Equipment ID", "Meter Date", "Total"],
+        ["Acme", "10042.0", "Head\r\noffice", "7700101.0", "501.0", "45260", "4.8210E+04"],
+        ["Acme", "10042", "Head office", "CNB72", "5.02E+02", "03/11/2023", "900.0"],
+        ["Acme", "", "Head office", "CNB73", "", "30/11/2023", "1,000"],
+        ["Acme", "", "Head office", "CNB74", "", "30/11/2023", "4.821E+04"],
+    ];
+    let csv = rows.map(|row| format!("\"{}\"\r\n", row.join("\",\""))).concat().into_bytes();
+    let mut workbook = Workbook::new();
+    workbook.add_worksheet().write_row_matrix(0, 0, rows).unwrap().write(1, 5, 45_260.5).unwrap();
+    // The workbook says the same, so it changes nothing.
+    for (file, changed) in [(csv, 3), (workbook.save_to_buffer().unwrap(), 0)] {
+        let result = send(&root, "import", &file, json!({})).await;
+        assert_refused(&result, &[(5, "4.821E+04 may have lost digits")]);
+        assert_eq!(result["changed"], changed, "{result}");
+        assert!(
+            result["notes"].to_string().contains("day first, because of `30/11/2023` in row 4"),
+            "{result}"
+        );
+        let result = send(&root, "equipment/import", &file, json!({})).await;
+        assert_refused(&result, &[(5, "no device has this serial number")]);
+        assert_eq!(result["unchanged"], 3, "{result}");
+    }
+    let report = root.expect(200, "GET /api/v1/import/report", "").await;
+    let keys = ["site", "serial", "imported_date", "imported_total"];
+    let lines: Vec<_> = report.as_array().unwrap().iter().map(|line| keys.map(|key| &line[key])).collect();
+    assert_eq!(
+        json!(lines),
+        json!([
+            ["Head office", "7700101", "2023-11-30", 48210],
+            ["Head office", "CNB72", "2023-11-03", 900],
+            ["Head office", "CNB73", "2023-11-30", 1000]
+        ])
+    );
+    let mut ids: Vec<_> =
+        records(&admin.store).await.iter().map(|it| it.rsplit(' ').next().unwrap().to_owned()).collect();
+    ids.retain(|id| !id.is_empty());
+    ids.sort();
+    assert_eq!(ids, ["501", "502"]);
+    assert_eq!(root.expect(200, "GET /api/v1/customers/Acme/details", "").await["account_number"], "10042");
+    admin.stop().await;
+}
+
 #[apply(test_on_both)]
 async fn a_fleet_is_imported_before_any_site_is_enrolled_and_again_without_a_change() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,0 +1,239 @@
+//! Parsing of meter dates. The order of day and month is the user's choice, or else what the column's other dates show. No I/O.
+
+use std::collections::BTreeMap;
+
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, Time, date};
+use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
+use quire_proto::input::{DateInput, parse_date};
+
+use crate::import::ImportDateOrder::{self, DayFirst, MonthFirst};
+use crate::model::period::{self, DAY_MS};
+use crate::sheet::{SheetColumn, SheetRow};
+
+/// Tools write an earlier date, such as 1970, for a machine that they never read.
+const FIRST_YEAR: i16 = 2000;
+
+/// A date of three numbers that ends with its year, such as `03/11/2026 14:00`.
+struct NumericDate<'a> {
+    numbers: [i16; 3],
+    separator: char,
+    time: &'a str,
+}
+
+impl<'a> NumericDate<'a> {
+    fn of(text: &'a str) -> Option<Self> {
+        let (day, time) = text.split_once(' ').unwrap_or((text, ""));
+        let separator = day.chars().find(|c| ['/', '-', '.'].contains(c))?;
+        let parts = day.trim_end_matches(',').split(['/', '-', '.']).map(|part| part.parse().ok());
+        let numbers: [i16; 3] = parts.collect::<Option<Vec<_>>>()?.try_into().ok()?;
+        (numbers[0] <= 31).then_some(NumericDate { numbers, separator, time })
+    }
+
+    fn day(&self, order: ImportDateOrder) -> Option<Date> {
+        let [first, second, year] = self.numbers;
+        let (month, day) = if order == MonthFirst { (first, second) } else { (second, first) };
+        Date::new(if year < 100 { year + 2000 } else { year }, month.try_into().ok()?, day.try_into().ok()?)
+            .ok()
+    }
+
+    /// The order, if only one gives a day. A short year may also come first, as in `26/11/03`.
+    fn only_order(&self, this_year: i16) -> Option<ImportDateOrder> {
+        let may_begin_with_year = self.numbers[2] < 100 && 2000 + self.numbers[0] <= this_year;
+        match (self.day(DayFirst), self.day(MonthFirst)) {
+            (Some(_), None) if !may_begin_with_year => Some(DayFirst),
+            (None, Some(_)) => Some(MonthFirst),
+            _ => None,
+        }
+    }
+
+    /// Whether the two orders give two days.
+    fn is_ambiguous(&self) -> bool {
+        self.day(DayFirst).zip(self.day(MonthFirst)).is_some_and(|(one, other)| one != other)
+    }
+}
+
+/// The first date of a column that can only have the day first, and the first that can only have the month first, each with
+/// its row.
+#[derive(Default)]
+struct OrderEvidence {
+    day_first: Option<String>,
+    month_first: Option<String>,
+    has_ambiguous: bool,
+}
+
+/// How the dates of a file are written.
+pub(super) struct DateFormats {
+    chosen: Option<ImportDateOrder>,
+    /// By sheet and separator: `30.11.2026` says nothing about `03/11/2026`.
+    evidence: BTreeMap<(String, char), OrderEvidence>,
+    /// The day that has the serial number 0.
+    epoch: Date,
+    this_year: i16,
+}
+
+impl DateFormats {
+    pub(super) fn of(
+        rows: &[SheetRow],
+        chosen: Option<ImportDateOrder>,
+        has_1904_epoch: bool,
+        now: Millis,
+    ) -> Self {
+        let this_year = period::local(now, &TimeZone::UTC).year();
+        let mut evidence = BTreeMap::<_, OrderEvidence>::new();
+        for row in rows.iter().filter(|row| chosen.is_none() && row.problem.is_none()) {
+            let text = row.shown(SheetColumn::MeterDate);
+            let Some(numeric) = NumericDate::of(text) else { continue };
+            let column = evidence.entry((row.sheet().to_owned(), numeric.separator)).or_default();
+            column.has_ambiguous |= numeric.is_ambiguous();
+            let first = match numeric.only_order(this_year) {
+                Some(DayFirst) => &mut column.day_first,
+                Some(MonthFirst) => &mut column.month_first,
+                None => continue,
+            };
+            first.get_or_insert_with(|| format!("`{text}` in {}", row.place()));
+        }
+        let epoch = if has_1904_epoch { date(1904, 1, 1) } else { date(1899, 12, 30) };
+        DateFormats { chosen, evidence, epoch, this_year }
+    }
+
+    /// A note for each column whose order was inferred.
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+        self.evidence.values().filter(|column| column.has_ambiguous).filter_map(|column| {
+            let (first, example) = match (&column.day_first, &column.month_first) {
+                (Some(example), None) => ("day", example),
+                (None, Some(example)) => ("month", example),
+                _ => return None,
+            };
+            Some(format!("the meter dates are read with the {first} first, because of {example}"))
+        })
+    }
+
+    /// The order of a date. The error names two dates of its column that contradict each other.
+    fn order(&self, sheet: &str, numeric: &NumericDate<'_>) -> Result<Option<ImportDateOrder>, String> {
+        let known = self.chosen.or(numeric.only_order(self.this_year));
+        let column = self.evidence.get(&(sheet.to_owned(), numeric.separator)).filter(|_| known.is_none());
+        match column.map(|column| (&column.day_first, &column.month_first)) {
+            Some((Some(one), Some(other))) if numeric.is_ambiguous() => {
+                Err(format!("its column has both {one} and {other}"))
+            }
+            Some((Some(_), None)) => Ok(Some(DayFirst)),
+            Some((None, Some(_))) => Ok(Some(MonthFirst)),
+            _ => Ok(known),
+        }
+    }
+
+    /// The time that a spreadsheet stores as a number of days, such as `46356` or `46356.75`.
+    fn serial_time(&self, text: &str) -> Option<DateTime> {
+        let (days, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
+        if days.len() != 5 || !days.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
+        let seconds = (format!("0.{fraction}").parse::<f64>().ok()? * 86_400.0).round().min(86_399.0);
+        let since = SignedDuration::from_hours(24 * days.parse::<i64>().ok()?)
+            + SignedDuration::from_secs_f64(seconds);
+        DateTime::from(self.epoch).checked_add(since).ok()
+    }
+}
+
+/// What a meter's date depends on.
+pub(super) struct MeterDates<'a> {
+    pub(super) formats: &'a DateFormats,
+    pub(super) zone: &'a TimeZone,
+    pub(super) now: Millis,
+}
+
+impl MeterDates<'_> {
+    fn read(&self, sheet: &str, text: &str) -> Result<Option<DateInput>, String> {
+        if let Some(time) = self.formats.serial_time(text) {
+            return Ok(Some(DateInput::Local(time)));
+        }
+        if let Some(numeric) = NumericDate::of(text)
+            && let Some(order) = self.formats.order(sheet, &numeric)?
+        {
+            return Ok(numeric
+                .day(order)
+                .and_then(|day| parse_date(&format!("{day} {}", numeric.time)).ok()));
+        }
+        Ok(parse_date(text).ok())
+    }
+
+    /// The day and the time of a cell in a sheet. A day alone means its noon, as for typed meters.
+    pub(super) fn parse(&self, sheet: &str, text: &str) -> Result<(Date, Millis), String> {
+        let unclear = |why: &str| {
+            format!(
+                "the meter date `{text}` is not a clear day{why}: write it as in 2026-06-01, or choose the date order"
+            )
+        };
+        let at = match self.read(sheet, text).map_err(|why| unclear(&format!(", because {why}")))? {
+            Some(DateInput::Local(local)) if local.time() == Time::midnight() => {
+                Millis(period::midnight(local.date(), self.zone).0 + DAY_MS / 2)
+            }
+            Some(exact @ (DateInput::Local(_) | DateInput::Instant(_))) => exact.start(self.zone, self.now),
+            _ => return Err(unclear("")),
+        };
+        let day = period::local(at, self.zone).date();
+        if day > period::local(self.now, self.zone).date() || day.year() < FIRST_YEAR {
+            return Err(format!(
+                "the meter date `{text}` is in the future or before {FIRST_YEAR}: correct it"
+            ));
+        }
+        Ok((day, at.min(self.now)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::import::read_fleet;
+
+    /// The time of each cell of a column, or its problem.
+    fn times(cells: &[&str], chosen: Option<ImportDateOrder>, has_1904_epoch: bool) -> Vec<String> {
+        let file = format!("Serial;Meter Date\nA;{}", cells.join("\nA;"));
+        let rows = read_fleet(file.as_bytes(), &BTreeMap::new()).unwrap().rows;
+        let now = "2026-12-28T12:00:00Z".parse().unwrap();
+        let formats = DateFormats::of(&rows, chosen, has_1904_epoch, now);
+        let dates = MeterDates { formats: &formats, zone: &TimeZone::UTC, now };
+        let time = |row: &SheetRow| dates.parse(row.sheet(), row.shown(SheetColumn::MeterDate));
+        rows.iter()
+            .map(|row| time(row).map_or_else(|why| why, |it| it.1.rfc3339()[..16].to_owned()))
+            .collect()
+    }
+
+    #[test]
+    fn a_serial_day_counts_from_the_epoch_of_its_workbook() {
+        let noon = "2026-11-30T12:00";
+        assert_eq!(
+            times(&["46356", "46356.0", "4.6356E+04", "46356,75", "20261130"], None, false),
+            [noon, noon, noon, "2026-11-30T18:00", noon]
+        );
+        assert_eq!(times(&["44894"], None, true), [noon]);
+        for why in times(&["25569", "48210"], None, false) {
+            assert!(why.contains("in the future or before 2000"), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_column_shows_its_order() {
+        for (cells, wanted) in [
+            (&["03/11/2026", "30/11/2026"][..], "2026-11-03T12:00"),
+            (&["03/11/2026 2:30 PM", "11/30/2026"], "2026-03-11T14:30"),
+            (&["3-11-26", "30-11-26"], "2026-11-03T12:00"),
+            (&["03.11.2026"], "2026-11-03T12:00"),
+            (&["03.11.2026", "11.30.2026"], "2026-03-11T12:00"),
+            (&["03/03/2026", "30/11/2026", "11/30/2026"], "2026-03-03T12:00"),
+            (&["03/11/2026", "04/11/2026", "11/11/2026"], "is not a clear day: write"),
+            (&["03/11/2026", "30.11.2026", "31/11/2026", "2026/11/30"], "is not a clear day: write"),
+            (&["26/11/03", "26/11/30"], "is not a clear day: write"),
+            (
+                &["03/11/2026", "30/11/2026", "11/30/2026"],
+                "both `30/11/2026` in row 3 and `11/30/2026` in row 4",
+            ),
+        ] {
+            let first = &times(cells, None, false)[0];
+            assert!(first.contains(wanted), "{cells:?}: {first}");
+        }
+        assert_eq!(times(&["03/11/2026", "30/11/2026"], Some(MonthFirst), false)[0], "2026-03-11T12:00");
+    }
+}
