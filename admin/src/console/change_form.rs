@@ -101,6 +101,8 @@ pub(super) struct ChangeForm {
     pub(super) done: String,
     /// Where the confirmed form goes, if not to its own address.
     pub(super) action: Option<String>,
+    /// Why the effect cannot be shown.
+    pub(super) unknown_effect: Option<&'static str>,
 }
 
 #[derive(Template)]

@@ -15,18 +15,15 @@ use quire_proto::reading::Status;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::merges;
-use crate::billing::typed_meters::metered_device;
 use crate::database::{int, search_text, uint};
 use crate::intake::device::{SiteReading, put_device};
 use crate::intake::tallies;
 use crate::model::device::host_and_sort_key;
 use crate::model::error::malformed;
 use crate::model::packed_reading::unpack;
-use crate::model::{ActionError, LinkError, tally};
+use crate::model::{LinkError, tally};
 use crate::privacy::faces;
-use crate::store::AdminStore;
 use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, REASSIGN_FACE_SQL, registrations};
 use crate::{equipment, supplies};
 
@@ -134,7 +131,7 @@ pub(crate) async fn apply_news(
 
 /// Moves the readings of a device's faces from `others` to it, and rebuilds the rows of all of them.
 /// Returns the change in how many of `others` are listed.
-async fn reassign_faces(
+pub(super) async fn reassign_faces(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     news: &DeviceNews,
@@ -173,35 +170,6 @@ async fn reassign_faces(
         .execute(&mut **tx)
         .await?;
     Ok(more)
-}
-
-/// The effect on the bills that a merge of two devices would have. As on site, the older one keeps its id.
-pub(crate) async fn preview_merge(
-    store: &AdminStore,
-    site: &str,
-    devices: [&str; 2],
-    now: Millis,
-) -> Result<Vec<BillEffect>, ActionError> {
-    let mut both =
-        [metered_device(store, site, devices[0]).await?, metered_device(store, site, devices[1]).await?];
-    both.sort_by_key(|device| device.first_seen_ms);
-    let [kept, gone] = both;
-    if kept.id == gone.id || kept.first_seen_ms.is_none() || kept.site.key != gone.site.key {
-        return Err(ActionError::Invalid("choose two devices that the site reports".to_owned()));
-    }
-    let mut bills = BillChange::begin(store, &|site| site.folded == kept.site.folded, now).await?;
-    let faces = sqlx::query_scalar(concat!(
-        "SELECT DISTINCT face FROM readings WHERE device = $1 AND site IN (",
-        registrations!(),
-        ")"
-    ));
-    let faces = faces.bind(&gone.id).bind(kept.site.key).fetch_all(&mut *bills.tx).await?;
-    let news = DeviceNews { device: kept.id, faces, ..DeviceNews::default() };
-    match reassign_faces(&mut bills.tx, kept.site.key, &news, &[gone.id].into()).await {
-        Ok(_) => Ok(bills.finish(true).await?),
-        Err(LinkError::Store(error)) => Err(error.into()),
-        Err(LinkError::Refused(why)) => Err(ActionError::Invalid(why.to_string())),
-    }
 }
 
 /// Whether only one of a device's `last` reading and its next one comes from a print controller.
@@ -339,6 +307,7 @@ async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) 
 mod tests {
     use super::*;
     use crate::sites::add_site;
+    use crate::store::AdminStore;
 
     #[tokio::test]
     async fn a_device_lives_where_the_site_says_or_nowhere() {

@@ -2,7 +2,7 @@
 //!
 //! `admission` admits a stream and takes its check-ins. `entry` decodes a batch, `delta` loads the bases of a delta batch, and
 //! `batch` stores it. `reading` stores one reading and `bulk` a group, with their `tallies`, `month_ends` and the `device` row.
-//! `identity` moves readings between devices, `alerts` stores alerts, and `history` thins out old readings.
+//! `identity` moves readings between devices, which `preview` tries out. `alerts` stores alerts, and `history` thins out old readings.
 //! `resume` gets readings again after a restore, and `copies` handles a node that runs twice.
 //!
 //! Invariant: an acknowledged outbox number is on disk, and the high-water mark moves in the same transaction
@@ -20,6 +20,7 @@ mod entry;
 mod history;
 mod identity;
 mod month_ends;
+mod preview;
 mod reading;
 mod resume;
 pub(crate) mod tallies;
@@ -29,5 +30,5 @@ pub(crate) use self::alerts::reconcile_alerts;
 pub(crate) use self::batch::store_batch;
 pub(crate) use self::delta::delta_bases;
 pub use self::history::compact;
-pub(crate) use self::identity::preview_merge;
+pub(crate) use self::preview::{DecisionEffect, preview_merge, preview_split, preview_undo};
 pub(crate) use self::resume::store_history;

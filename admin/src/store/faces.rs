@@ -26,9 +26,12 @@ pub(crate) const OTHER_OWNERS_SQL: &str = concat!(
     " UNION SELECT device FROM readings WHERE device > $1 AND ",
     of_face!()
 );
-/// Moves these readings to device `$1`.
-pub(crate) const REASSIGN_FACE_SQL: &str =
-    concat!("UPDATE readings SET device = $1 WHERE device <> $1 AND ", of_face!());
+/// Moves these readings to device `$1`. Each remembers its last 20 devices or so.
+pub(crate) const REASSIGN_FACE_SQL: &str = concat!(
+    "UPDATE readings SET device = $1, former_devices = substr(device || ' ' || coalesce(former_devices, ''), 1, 280)
+     WHERE device <> $1 AND ",
+    of_face!()
+);
 /// Gives these readings the face `$1`.
 pub(crate) const RENAME_FACE_SQL: &str = concat!("UPDATE readings SET face = $1 WHERE ", of_face!());
 /// The device that holds these readings; `$1` if there are none.

@@ -1,6 +1,8 @@
 //! Tests of a site's merges, splits and operator overrides: the device list follows them, and every reading
 //! is stored exactly once.
 
+mod previews;
+
 use prost::Message as _;
 use quire_admin::alerts::count_open_alerts;
 use quire_admin::model::DeviceLine;

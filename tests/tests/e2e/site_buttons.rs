@@ -187,6 +187,8 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click("Keep as it is");
     browser.wait_for_text("Nothing to review");
     browser.click("Undo");
+    browser.click("Confirm");
+    browser.wait_for_text("Done: Undo a decision");
     browser.wait_for_text("The devices are listed for review again.");
     assert_plain_words(browser);
     browser.click("Merge");
@@ -200,6 +202,9 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click("Merge or split");
     browser.inspect("admin-device-identity");
     browser.within("Serial KX2860435, MAC").click("Split off");
+    browser.wait_for_text("Effect on the open bills");
+    browser.inspect("admin-split-preview");
+    browser.click("Confirm");
     browser.wait_for_text("Done: Split device");
     expect_devices(browser, 4);
 
@@ -215,6 +220,11 @@ fn correct_identities(browser: &TestBrowser) {
     browser.click("Duplicates");
     // The newest decision comes first.
     browser.click("Undo");
+    browser.wait_for_text("Undo a merge");
+    assert!(!browser.html().contains("cannot be shown"), "{}", browser.html());
+    browser.inspect("admin-undo-preview");
+    browser.click("Confirm");
+    browser.wait_for_text("The merge is undone");
     expect_devices(browser, 4);
 }
 

@@ -1,15 +1,14 @@
-//! The forms that move a site to another customer, end a customer's contract, and confirm a merge.
+//! The forms that move a site to another customer, and end a customer's contract.
 
 use axum::extract::Path;
 
 use crate::billing::contracts::{ContractEnd, end_contract};
 use crate::clock;
 use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
-use crate::console::pages::{FormResult, find_site, refuse_at};
+use crate::console::pages::{FormResult, find_site};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
-use crate::intake::preview_merge;
 use crate::model::href::{percent_encode, site_href};
-use crate::model::{ActionError, period};
+use crate::model::period;
 use crate::sites::change_site_on;
 
 pub(super) fn routes() -> RouteTable {
@@ -18,7 +17,6 @@ pub(super) fn routes() -> RouteTable {
         .post("/sites/{site}/move", RouteAccess::Admin, move_site)
         .get("/customers/{customer}/contract", RouteAccess::Admin, end)
         .post("/customers/{customer}/contract", RouteAccess::Admin, end)
-        .post("/sites/{site}/merge", RouteAccess::Operator, merge)
 }
 
 async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
@@ -49,7 +47,7 @@ async fn move_site(caller: AdminCaller, Path(name): Path<String>, mut input: Cha
         ],
         back: format!("{}/manage", site_href(&site.name)),
         done: format!("Saved. {} belongs to {}.", site.name, customer.unwrap_or_default()),
-        action: None,
+        ..ChangeForm::default()
     };
     form.respond(caller.frame(), input, outcome)
 }
@@ -77,29 +75,7 @@ async fn end(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInp
             .collect(),
         back: format!("/customers/{}", percent_encode(&customer.name)),
         done: format!("Saved. {about}"),
-        action: None,
-    };
-    form.respond(caller.frame(), input, outcome)
-}
-
-/// Takes the form of a merge job, and passes it on once the user has seen its effect.
-async fn merge(caller: AdminCaller, Path(name): Path<String>, mut input: ChangeInput) -> FormResult {
-    let href = site_href(&find_site(&caller, &name).await?.name);
-    let (back, devices) = (format!("{href}/duplicates"), input.all("target").collect::<Vec<_>>());
-    let effects = match devices[..] {
-        [one, other] => preview_merge(&caller.store, &name, [one, other], clock::now()).await,
-        _ => Err(ActionError::Invalid("choose exactly two devices to merge".to_owned())),
-    };
-    if let Err(error) = effects {
-        return refuse_at(&back, error);
-    }
-    input.is_preview = true;
-    let form = ChangeForm {
-        title: "Merge two devices".to_owned(),
-        about: "They are one printer from their first readings on. Pages that final bills had twice are credited.".to_owned(),
-        action: Some(format!("{href}/jobs")),
-        back,
         ..ChangeForm::default()
     };
-    form.respond(caller.frame(), input, Some(effects))
+    form.respond(caller.frame(), input, outcome)
 }

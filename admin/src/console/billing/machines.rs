@@ -128,7 +128,7 @@ fn form_of(device: &MeteredDevice, title: &str, about: &str, fields: Vec<ChangeF
         fields,
         back: machine_href(&device.site.name, &device.id),
         done: "Saved. The open bills include the change.".to_owned(),
-        action: None,
+        ..ChangeForm::default()
     }
 }
 

@@ -1,12 +1,13 @@
 //! The pages and the API of billing.
 //!
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
-//! devices, and `periods` each customer's schedule. `machines` and `contracts` have the forms that change bills, and `month_end`
-//! and `statement` summarise them. `api` and `machines_api` have the same in JSON.
+//! devices, and `periods` each customer's schedule. `machines`, `contracts` and `identity` have the forms that change bills, and
+//! `month_end` and `statement` summarise them. `api` and `machines_api` have the same in JSON.
 
 mod api;
 mod checks;
 mod contracts;
+mod identity;
 mod machines;
 mod machines_api;
 mod meters;
@@ -50,6 +51,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(meters::routes())
         .merge(periods::routes())
         .merge(contracts::routes())
+        .merge(identity::routes())
         .merge(machines::routes())
         .merge(month_end::routes())
         .merge(statement::routes())

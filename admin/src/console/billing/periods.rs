@@ -101,5 +101,9 @@ async fn change(caller: AdminCaller, Path(customer): Path<String>, mut input: Ch
     let done = format!("The open period of {} is {days}. It becomes final on {final_on}.", line.customer);
     let about = format!("{done} A period begins on the billing day, or on the last day of a shorter month.");
     let (title, back) = (format!("Billing of {}", line.customer), "/usage/periods".to_owned());
-    ChangeForm { title, about, fields, back, done, action: None }.respond(caller.frame(), input, outcome)
+    ChangeForm { title, about, fields, back, done, ..ChangeForm::default() }.respond(
+        caller.frame(),
+        input,
+        outcome,
+    )
 }

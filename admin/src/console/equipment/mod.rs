@@ -150,7 +150,7 @@ async fn mark_selected(
         fields: vec![ChangeField::text("date", "From", "")],
         back,
         done: format!("Marked {what}."),
-        action: None,
+        ..ChangeForm::default()
     };
     form.respond(caller.frame(), input, Some(outcome))
 }

@@ -269,6 +269,8 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Operator, "GET /sites/{site}/devices/{device}/adjust"),
     probe(Operator, "POST /sites/{site}/devices/{device}/adjust").body("mono=1&reason=Test"),
     probe(Operator, "POST /sites/{site}/merge"),
+    probe(Operator, "POST /sites/{site}/split").body("target={device}"),
+    probe(Operator, "POST /sites/{site}/undo").body("target=1"),
     probe(Admin, "GET /sites/{site}/move"),
     probe(Admin, "POST /sites/{site}/move").body("customer=Ours"),
     probe(Admin, "GET /customers/{customer}/contract"),

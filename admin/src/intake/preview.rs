@@ -1,0 +1,204 @@
+//! The effect on the bills of a merge, a split or an undo, before the site is asked for it.
+//!
+//! A preview predicts which faces the site will move to which device, moves their readings as the site's update would, and
+//! rolls that back. As on site, the device with the oldest face keeps its id.
+
+use quire_proto::id::Millis;
+use quire_proto::store::DeviceNews;
+use quire_proto::upstream::ReportedDecision;
+
+use crate::billing::effect::{BillChange, BillEffect};
+use crate::billing::typed_meters::{MeteredDevice, metered_device};
+use crate::database::uint;
+use crate::intake::identity::reassign_faces;
+use crate::jobs::{DevicePart, device_parts};
+use crate::model::{ActionError, LinkError};
+use crate::store::AdminStore;
+use crate::store::faces::registrations;
+
+/// Stands for the id that the site will give a new device.
+const NEW_DEVICE: &str = "(new device)";
+
+const LATER_DECISION: &str =
+    "a later decision concerns the same device. Undo that one first to see the effect";
+const UNKNOWN_READINGS: &str = "the Web Admin does not know which readings will move";
+
+/// What a decision on identity would do to the bills.
+pub(crate) enum DecisionEffect {
+    Known(Vec<BillEffect>),
+    /// Only the site can tell, for this reason.
+    Unknown(&'static str),
+}
+
+/// A face of a device, as its first reading shows it.
+#[derive(sqlx::FromRow)]
+struct StoredFace {
+    face: String,
+    first_ms: i64,
+    /// See the column `readings.former_devices`.
+    former_devices: String,
+}
+
+/// The faces of a device, the oldest first.
+async fn faces_of(store: &AdminStore, device: &MeteredDevice) -> Result<Vec<StoredFace>, sqlx::Error> {
+    let rows = sqlx::query_as::<_, StoredFace>(concat!(
+        "SELECT face, min(at_ms) AS first_ms, coalesce(former_devices, '') AS former_devices FROM readings
+         WHERE device = $1 AND face <> '' AND site IN (",
+        registrations!(),
+        ") GROUP BY 1, 3 ORDER BY 2, 1"
+    ));
+    let mut faces: Vec<StoredFace> = Vec::new();
+    for row in rows.bind(&device.id).bind(device.site.key).fetch_all(&store.read).await? {
+        if faces.iter().all(|known| known.face != row.face) {
+            faces.push(row);
+        }
+    }
+    Ok(faces)
+}
+
+/// The reported device with this id, if the site has it.
+async fn existing(store: &AdminStore, site: &str, id: &str) -> Result<Option<MeteredDevice>, ActionError> {
+    match metered_device(store, site, id).await {
+        Err(ActionError::NotFound(_)) => Ok(None),
+        device => Ok(Some(device?).filter(|device| device.id == id)),
+    }
+}
+
+/// The effect of moving some faces of a device to the device with the id `to`.
+async fn preview_move(
+    store: &AdminStore,
+    from: &MeteredDevice,
+    (faces, to): (Vec<StoredFace>, &str),
+    now: Millis,
+) -> Result<DecisionEffect, ActionError> {
+    let mut bills = BillChange::begin(store, &|site| site.folded == from.site.folded, now).await?;
+    let faces = faces.into_iter().map(|it| it.face).collect();
+    let news = DeviceNews { device: to.to_owned(), faces, ..DeviceNews::default() };
+    match Box::pin(reassign_faces(&mut bills.tx, from.site.key, &news, &[from.id.clone()].into())).await {
+        Ok(_) => Ok(DecisionEffect::Known(bills.finish(true).await?)),
+        Err(LinkError::Store(error)) => Err(error.into()),
+        Err(LinkError::Refused(why)) => Err(ActionError::Invalid(why.to_string())),
+    }
+}
+
+/// The effect of a merge of two devices.
+pub(crate) async fn preview_merge(
+    store: &AdminStore,
+    site: &str,
+    devices: [&str; 2],
+    now: Millis,
+) -> Result<DecisionEffect, ActionError> {
+    let mut both =
+        [metered_device(store, site, devices[0]).await?, metered_device(store, site, devices[1]).await?];
+    both.sort_by_key(|device| device.first_seen_ms);
+    let [kept, gone] = both;
+    if kept.id == gone.id || kept.first_seen_ms.is_none() || kept.site.key != gone.site.key {
+        return Err(ActionError::Invalid("choose two devices that the site reports".to_owned()));
+    }
+    preview_move(store, &gone, (faces_of(store, &gone).await?, &kept.id), now).await
+}
+
+/// The effect of splitting the `chosen` faces off a device.
+pub(crate) async fn preview_split(
+    store: &AdminStore,
+    site: &str,
+    (device, chosen): (&str, &[&str]),
+    now: Millis,
+) -> Result<DecisionEffect, ActionError> {
+    let device = metered_device(store, site, device).await?;
+    let mut faces = faces_of(store, &device).await?;
+    let is_chosen = |it: &StoredFace| chosen.contains(&it.face.as_str());
+    let oldest_is_chosen = faces.first().is_some_and(is_chosen);
+    faces.retain(|it| is_chosen(it) != oldest_is_chosen);
+    let Some(oldest) = faces.first() else {
+        return Err(ActionError::Invalid(
+            "these readings cannot be split off any more: open the device and choose again".to_owned(),
+        ));
+    };
+    // A face that began as a device of its own gets that id back, and with it the contract.
+    let mut id = NEW_DEVICE.to_owned();
+    for former in oldest.former_devices.split_whitespace().rev() {
+        if existing(store, site, former).await?.is_none() {
+            former.clone_into(&mut id);
+            break;
+        }
+    }
+    preview_move(store, &device, (faces, &id), now).await
+}
+
+/// The effect of undoing one of the `decisions` in a site's report. Only its text says what kind a decision is; every release
+/// words it alike.
+pub(crate) async fn preview_undo(
+    store: &AdminStore,
+    site: &str,
+    (decision, decisions): (&ReportedDecision, &[ReportedDecision]),
+    now: Millis,
+) -> Result<DecisionEffect, ActionError> {
+    let is_settled = |it: &ReportedDecision| it.what.starts_with("settled ");
+    if is_settled(decision) {
+        return Ok(DecisionEffect::Known(Vec::new()));
+    }
+    let merged = decision.what.strip_prefix("merged devices ").and_then(|ids| ids.split_once(" and "));
+    let mut devices = decision.devices.clone();
+    if let Some((_, id)) = decision.what.rsplit_once(" from device ") {
+        // The report may name only one part.
+        for id in [Some(id.to_owned()), store.merged_into(site, id).await?].into_iter().flatten() {
+            if devices.len() < 2 && !devices.contains(&id) {
+                devices.push(id);
+            }
+        }
+    }
+    let is_later = |it: &&ReportedDecision| it.id > decision.id && !is_settled(it);
+    if decisions.iter().filter(is_later).any(|it| it.devices.iter().any(|id| devices.contains(id))) {
+        return Ok(DecisionEffect::Unknown(LATER_DECISION));
+    }
+    let mut found = Vec::new();
+    for id in &devices {
+        found.push(existing(store, site, id).await?);
+    }
+    match (merged, &found[..]) {
+        (Some(ids), [Some(device)]) => preview_unmerge(store, device, (ids.into(), &decision.at), now).await,
+        (None, [Some(one), Some(other)]) => preview_merge(store, site, [&one.id, &other.id], now).await,
+        _ => Ok(DecisionEffect::Unknown(UNKNOWN_READINGS)),
+    }
+}
+
+/// The effect of parting a device that was merged from two `ids` at a time.
+async fn preview_unmerge(
+    store: &AdminStore,
+    device: &MeteredDevice,
+    (ids, at): ([&str; 2], &str),
+    now: Millis,
+) -> Result<DecisionEffect, ActionError> {
+    let (Ok(at), true) = (at.parse::<Millis>(), ids.contains(&device.id.as_str())) else {
+        return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS));
+    };
+    let gone = if ids[0] == device.id { ids[1] } else { ids[0] };
+    let (earlier, later): (Vec<_>, Vec<_>) =
+        faces_of(store, device).await?.into_iter().partition(|it| uint(it.first_ms) <= at.0);
+    let (mut moved, mut kept): (Vec<_>, Vec<_>) =
+        earlier.into_iter().partition(|it| it.former_devices.split(' ').any(|id| id == gone));
+    // Releases before migration 0023 did not record what they moved.
+    if moved.is_empty() && kept.len() == 2 {
+        moved.extend(kept.pop());
+    }
+    if moved.is_empty() || kept.is_empty() {
+        return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS));
+    }
+    // A face that appeared since goes with the side that alone shows its serial number or MAC address.
+    let parts = device_parts(store, device.site.key, &device.id).await?;
+    let part = |face: &StoredFace| parts.iter().find(|part| part.evidence == face.face);
+    for face in later {
+        let fits = |side: &[StoredFace], key: fn(&DevicePart) -> &Option<String>| {
+            let own = part(&face).map(key).filter(|own| own.is_some());
+            own.is_some() && side.iter().any(|it| part(it).map(key) == own)
+        };
+        let keys: [fn(&DevicePart) -> &Option<String>; 2] = [|part| &part.serial, |part| &part.mac];
+        match keys.into_iter().find(|key| fits(&moved, *key) != fits(&kept, *key)) {
+            Some(key) if fits(&moved, key) => moved.push(face),
+            Some(_) => kept.push(face),
+            None => return Ok(DecisionEffect::Unknown(UNKNOWN_READINGS)),
+        }
+    }
+    preview_move(store, device, (moved, gone), now).await
+}

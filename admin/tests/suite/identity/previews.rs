@@ -1,0 +1,171 @@
+//! Tests that the preview of a split or an undo shows what the site's update then does to the bill.
+
+use prost::Message as _;
+use quire_admin::equipment::{EquipmentEdit, set_equipment};
+use quire_admin::store::accounts::AdminRole;
+use quire_proto::convert;
+use quire_proto::reading::{Counters, Facts, Reading};
+use quire_proto::store::{OutboxEntry, ReadingRow};
+use quire_proto::upstream::{JobSupport, ReportedDecision, SiteReport, StatusUpdate, from_site};
+
+use super::news;
+use crate::site::http::ConsoleClient;
+use crate::site::{AdminFixture, MockSiteLink, database, enrolled, entry, now, received};
+use crate::suite::site_jobs::connect;
+
+const SITE: &str = "/sites/acme-berlin";
+
+/// A connected site and an operator.
+struct Desk {
+    dir: tempfile::TempDir,
+    admin: AdminFixture,
+    link: MockSiteLink,
+    client: ConsoleClient,
+    seq: u64,
+    start_ms: u64,
+    decisions: Vec<ReportedDecision>,
+}
+
+impl Desk {
+    async fn new() -> Self {
+        let (dir, admin, cluster) = enrolled().await;
+        let (link, _) = connect(&admin, &cluster, 5).await;
+        let token = admin.add_token("ann", AdminRole::Operator, &[]).await;
+        let client = ConsoleClient::new(&admin).with_token(&token);
+        Desk { dir, admin, link, client, seq: 0, start_ms: now().0, decisions: Vec::new() }
+    }
+
+    async fn send(&mut self, entry: OutboxEntry) {
+        self.seq += 1;
+        let entry = OutboxEntry { seq: self.seq, ..entry }.encode_to_vec();
+        assert_eq!(received(self.link.batch(5, self.seq, vec![entry]).await), self.seq);
+    }
+
+    /// Reports totals of a face, whose first letter stands for its serial number.
+    async fn read(&mut self, device: &str, face: &str, totals: [u64; 2]) {
+        for total in totals {
+            let facts = Facts { serial: Some(format!("SN-{}", &face[..1])), ..Facts::default() };
+            let counters = Counters { total: Some(total), ..Counters::default() };
+            let reading = convert::encode(&Reading { facts: facts.into(), counters, ..Reading::default() });
+            let read = OutboxEntry::decode(&entry(self.seq + 1)[..]).unwrap();
+            let (device, face, at_ms) = (device.to_owned(), face.to_owned(), self.start_ms + self.seq);
+            let row = read.row.map(|row| ReadingRow { device, face, at_ms, reading, ..row });
+            self.send(OutboxEntry { row, ..read }).await;
+        }
+    }
+
+    /// Reports the decisions in force, and that a device now has these faces.
+    async fn assign(&mut self, device: &str, faces: &[&str]) {
+        let report = SiteReport { decisions: self.decisions.clone(), ..SiteReport::default() };
+        let jobs = Some(JobSupport { kinds: vec!["identity".into()], ..JobSupport::default() });
+        self.link.send(5, from_site::What::Status(StatusUpdate { jobs, report: Some(report) })).await;
+        self.send(OutboxEntry { news: Some(news(1, device, faces)), ..OutboxEntry::default() }).await;
+    }
+
+    fn decide(&mut self, id: u64, what: &str, devices: &[&str]) {
+        let at = quire_proto::id::Millis(self.start_ms + self.seq).rfc3339();
+        let devices = devices.iter().map(|id| (*id).to_owned()).collect();
+        self.decisions.push(ReportedDecision { id, at, by: "ann".into(), what: what.into(), devices });
+    }
+
+    /// The managed pages of this month.
+    async fn billed(&self) -> i64 {
+        let query = format!("GET /api/v1/usage?managed=yes&month={}", &now().rfc3339()[..7]);
+        let lines = self.client.expect(200, &query, "").await;
+        lines.as_array().unwrap().iter().map(|line| line["used"]["total"].as_i64().unwrap()).sum()
+    }
+
+    /// The page of a preview, which must change nothing.
+    async fn preview(&self, action: &str, fields: &str) -> String {
+        let before = self.billed().await;
+        let page =
+            self.client.send(&format!("POST {SITE}/{action}"), &format!("action={action}&{fields}")).await;
+        assert!(page.status == 200 && page.text.contains(&format!("action=\"{SITE}/jobs\"")), "{page:?}");
+        assert_eq!(self.billed().await, before);
+        assert_eq!(self.client.expect(200, "GET /api/v1/jobs", "").await, serde_json::json!([]));
+        page.text
+    }
+
+    /// The pages now and afterwards, as a preview shows them.
+    async fn effect(&self, action: &str, fields: &str) -> Vec<i64> {
+        let page = self.preview(action, fields).await;
+        let cells = page.split("<td class=\"number\">").skip(1);
+        cells.map(|cell| cell.split('<').next().unwrap().parse().unwrap()).collect()
+    }
+}
+
+#[apply(test_on_both)]
+async fn a_split_and_its_undo_show_their_effect_first() {
+    let mut desk = Desk::new().await;
+    desk.read("a", "a1", [1_000, 1_100]).await;
+    desk.read("a", "b1", [1_500, 1_520]).await;
+    let page = desk.client.send(&format!("GET {SITE}/devices/a/identity"), "").await.text;
+    assert_eq!(page.matches(&format!("action=\"{SITE}/split\"")).count(), 2, "{page}");
+    for face in ["a1", "b1"] {
+        assert_eq!(desk.effect("split", &format!("target=a&detail={face}")).await, [520, 120]);
+    }
+    desk.client.expect(303, &format!("POST {SITE}/split"), "target=a&detail=unknown").await;
+
+    desk.decide(7, "split `b1` from device a", &["b"]);
+    desk.assign("b", &["b1"]).await;
+    assert_eq!(desk.billed().await, 120);
+    let page = desk.client.send(&format!("GET {SITE}/duplicates"), "").await.text;
+    assert!(page.contains(&format!("action=\"{SITE}/undo\"")), "{page}");
+    assert_eq!(desk.effect("undo", "target=7").await, [120, 520]);
+    desk.client.expect(303, &format!("POST {SITE}/undo"), "target=8").await;
+    desk.assign("a", &["a1", "b1"]).await;
+    assert_eq!(desk.billed().await, 520);
+    desk.admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn the_undo_of_a_merge_shows_the_bill_with_the_former_devices_and_their_contracts() {
+    let mut desk = Desk::new().await;
+    desk.read("a", "a1", [1_000, 1_100]).await;
+    desk.read("b", "b1", [1_300, 1_320]).await;
+    desk.read("b", "b2", [1_320, 1_323]).await;
+    desk.read("c", "c1", [1_600, 1_604]).await;
+    for (device, managed) in [("a", true), ("c", false)] {
+        let edit = EquipmentEdit { managed: Some(managed), equipment_id: Some(format!("EQ-{device}")) };
+        set_equipment(&desk.admin.store, &[("acme-berlin".to_owned(), device.to_owned())], &edit)
+            .await
+            .unwrap();
+    }
+    desk.decide(7, "merged devices b and a", &["a"]);
+    desk.assign("a", &["a1", "b1", "b2"]).await;
+    desk.decide(8, "merged devices a and c", &["a"]);
+    desk.decide(9, "settled `shared/serial:A` as it stands", &["a"]);
+    desk.assign("a", &["a1", "b1", "b2", "c1"]).await;
+    assert!(desk.preview("undo", "target=9").await.contains("billed as before"));
+    assert!(desk.preview("undo", "target=7").await.contains("cannot be shown: a later decision"));
+    assert_eq!(desk.effect("undo", "target=8").await, [604, 323]);
+    assert_eq!(desk.effect("split", "target=a&detail=c1").await, [604, 323]);
+    desk.decisions.truncate(1);
+    desk.assign("c", &["c1"]).await;
+    assert_eq!(desk.billed().await, 323);
+
+    // The second printer got a new network card after the merge.
+    desk.read("a", "b3", [1_330, 1_340]).await;
+    assert_eq!(desk.effect("undo", "target=7").await, [340, 140]);
+    desk.assign("b", &["b1", "b2", "b3"]).await;
+    assert_eq!(desk.billed().await, 140);
+    desk.admin.stop().await;
+}
+
+#[apply(test_on_sqlite)]
+async fn a_merge_from_before_the_upgrade_is_previewed_if_it_joined_two_faces() {
+    let mut desk = Desk::new().await;
+    desk.read("a", "a1", [1_000, 1_100]).await;
+    desk.read("b", "b1", [1_300, 1_320]).await;
+    desk.read("c", "c1", [1_600, 1_604]).await;
+    for (id, other, faces) in [(7, "b", ["a1", "b1"]), (8, "c", ["a1", "c1"])] {
+        desk.decide(id, &format!("merged devices a and {other}"), &["a"]);
+        desk.assign("a", &faces).await;
+        database::execute(desk.dir.path(), "UPDATE readings SET former_devices = NULL").await;
+        match id {
+            7 => assert_eq!(desk.effect("undo", "target=7").await, [324, 124]),
+            _ => assert!(desk.preview("undo", "target=8").await.contains("cannot be shown")),
+        }
+    }
+    desk.admin.stop().await;
+}
