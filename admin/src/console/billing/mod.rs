@@ -30,9 +30,9 @@ use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset, 
 use crate::billing::typed_meters::metered_device;
 use crate::billing::usage::UsageLine;
 use crate::clock;
-use crate::console::RouteTable;
 use crate::console::change_form::ChangeField;
 use crate::console::list::{ListAddress, ListRequest};
+use crate::console::{PageFrame, RouteTable};
 use crate::database::AdminStoreError;
 use crate::list::ListFilter;
 use crate::model::ActionError;
@@ -43,6 +43,25 @@ use crate::store::AdminStore;
 const MANAGED: [(&str, &str); 3] = [("yes", "Managed"), ("no", "Not managed"), ("all", "All")];
 /// The months that the month filter lists. Its arrows lead to all others.
 const LISTED_MONTHS: i32 = 36;
+
+/// The sub-navigation: each page's path and label, and the filters that a link to it keeps. The last is for operators.
+const TABS: [(&str, &str, &[&str]); 9] = [
+    ("/usage", "Usage", &["customer", "month"]),
+    ("/usage/month-end", "Month end", &["month"]),
+    ("/usage/checks", "Checks", &["customer"]),
+    ("/usage/machines", "Machines", &["customer"]),
+    ("/usage/meters", "Typed meters", &["customer"]),
+    ("/usage/devices", "Manual devices", &["customer"]),
+    ("/usage/periods", "Periods", &[]),
+    ("/exports", "Export", &["customer", "site", "month", "from", "to"]),
+    ("/usage/requests", "Meter requests", &["customer"]),
+];
+
+/// Address and label of each tab, and whether it is that of the page.
+pub(crate) fn tabs(frame: &PageFrame, address: &ListAddress) -> Vec<(String, &'static str, bool)> {
+    let visible = TABS.iter().take(TABS.len() - usize::from(!frame.can_operate));
+    visible.map(|(path, label, keys)| (address.at(path).only(keys), *label, *path == frame.path)).collect()
+}
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()

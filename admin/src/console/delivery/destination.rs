@@ -172,13 +172,16 @@ fn fields_of(line: &DestinationLine) -> PostedFields {
 #[serde(default)]
 struct NewQuery {
     sends: String,
+    customer: String,
 }
 
 async fn show_new(caller: AdminCaller, Query(asked): Query<NewQuery>) -> FormResult {
     let sends = parse_choice("sends", &asked.sends)?.unwrap_or_default();
     let mut line = DestinationLine::empty(sends);
     line.format = if sends == DeliveryTopic::Meters { ExportFormat::Csv } else { ExportFormat::Xlsx };
-    if sends == DeliveryTopic::Meters && caller.store.is_unrestricted() {
+    if !asked.customer.is_empty() {
+        line.granted.customers.push(caller.store.customer(&asked.customer).await?.name);
+    } else if sends == DeliveryTopic::Meters && caller.store.is_unrestricted() {
         line.granted.all_customers = true;
     } else if let [only] = caller.store.customers().await?.as_slice() {
         line.granted.customers.push(only.name.clone());

@@ -12,6 +12,7 @@ use crate::export::cells::METERS;
 use crate::export::columns::{self, LayoutColumn};
 use crate::export::layouts::{LayoutChange, LayoutLine, layout, remove_layout, save_layout};
 use crate::model::choice::{parse_choice, word_of};
+use crate::model::href::percent_encode;
 
 /// The columns with which a new layout begins.
 const SUGGESTED: &[&str] =
@@ -154,7 +155,8 @@ async fn save(caller: &AdminCaller, existing: Option<LayoutLine>, fields: &Poste
     match save_layout(&caller.store, id.as_deref(), &page.typed).await {
         Ok(line) => {
             let notice = Notice::success(format!("Saved the layout {}.", line.name));
-            Ok(notice.redirect(&format!("/exports?layout={}", line.id)))
+            let customer = line.customer.map(|name| format!("&customer={}", percent_encode(&name)));
+            Ok(notice.redirect(&format!("/exports?layout={}{}", line.id, customer.unwrap_or_default())))
         }
         Err(error) => render_again(error, |problem| LayoutPage { problem, ..page }),
     }

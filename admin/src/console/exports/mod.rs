@@ -88,6 +88,13 @@ struct ExportPage {
 }
 
 impl ExportPage {
+    /// The form of a new destination for the chosen customer.
+    fn destination_href(&self, sends: &str) -> String {
+        let mut address = self.address.at("/notifications/new");
+        address.set("sends", sends);
+        address.only(&["customer", "sends"])
+    }
+
     /// The filters of the usage page that this form has no field for: key, label and value.
     fn kept_filters(&self) -> Vec<(&'static str, &'static str, &str)> {
         let all = [("from", "From"), ("to", "To"), ("site", "Site"), ("q", "Search"), ("only", "Only")];

@@ -112,6 +112,12 @@ impl ListAddress {
         self.href(&keys.as_ref().iter().map(|key| (*key, "")).collect::<Vec<_>>())
     }
 
+    /// The address of the list's beginning with no other parameters than these.
+    pub(crate) fn only(&self, keys: &[&str]) -> String {
+        let others = self.pairs.iter().map(|pair| pair.0.as_str()).filter(|key| !keys.contains(key));
+        self.without(others.collect::<Vec<_>>())
+    }
+
     /// The address of the page that is shown.
     pub(crate) fn current_href(&self) -> String {
         self.href(&[("page", self.value("page"))])

@@ -40,6 +40,36 @@ fn contents(folder: &Path) -> Vec<String> {
     folder.read_dir().unwrap().map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect()
 }
 
+#[apply(test_on_sqlite)]
+async fn export_keeps_the_chosen_customer() {
+    let world = fleet().await;
+    let get = async |path: &str| world.root.send(&format!("GET {path}"), "").await.text;
+    let month = &day(0)[..7];
+    for tab in ["", "/month-end", "/checks", "/machines", "/meters", "/devices", "/periods", "/requests"] {
+        let page = get(&format!("/usage{tab}?customer=Other&month={month}&q=NEW")).await;
+        assert!(
+            page.contains(&format!("\"/exports?customer=Other&#38;month={month}\">Export<")),
+            "{tab}: {page}"
+        );
+    }
+    let page = get("/exports?customer=other").await;
+    assert_eq!(page.matches("<option value=\"Other\" selected>").count(), 2, "usage and meters: {page}");
+    assert_eq!(page.matches("\"/notifications/new?customer=Other&").count(), 3, "{page}");
+    let form = get("/notifications/new?customer=Other&sends=meters").await;
+    assert!(form.contains("value=\"Other\" checked") && !form.contains("value=\"Acme\" checked"), "{form}");
+
+    let lists =
+        ["/devices", "/sites", "/usage/machines", "/usage/meters", "/usage/devices", "/usage/periods"];
+    let lists = lists.map(|path| format!("{path}?format=csv"));
+    let files = ["/exports/usage", "/usage.csv", "/usage/statement", "/usage/month-end", "/exports/meters"];
+    for path in lists.into_iter().chain(files.map(|path| format!("{path}?format=csv&month={month}"))) {
+        let [ours, theirs] =
+            [get(&format!("{path}&customer=Acme")).await, get(&format!("{path}&customer=Other")).await];
+        let is_ours = |file: &str| ["Acme", "Berlin", SERIAL].iter().any(|text| file.contains(text));
+        assert!(is_ours(&ours) && !is_ours(&theirs), "{path}: {ours} {theirs}");
+    }
+}
+
 #[apply(test_on_both)]
 async fn a_feed_has_each_machine_once_with_its_lifetime_meters_and_their_date() {
     let world = fleet().await;
