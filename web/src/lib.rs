@@ -5,7 +5,7 @@
 //! - `assets/`: stylesheet, script and icon.
 //! - This file: formatting of ages, durations and numbers.
 //! - `date`: the date format.
-//! - `row`, `chart`: the data that templates render.
+//! - `row`, `chart`, `reading_pager`: the data that templates render.
 //! - `search`: the words of a search, and the text in which a device is found.
 //! - `sweep`: the words for what a sweep found.
 //! - `columns`: the columns of listings.
@@ -39,6 +39,7 @@ pub mod notice;
 mod options;
 pub mod outgoing;
 pub mod packaging;
+mod reading_pager;
 mod row;
 pub mod search;
 mod server;
@@ -53,6 +54,7 @@ pub use escape::PageEscaper;
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use notice::Notice;
 pub use options::with_environment;
+pub use reading_pager::ReadingPager;
 pub use row::{JsonRow, MeterView};
 pub use server::serve;
 

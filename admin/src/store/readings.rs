@@ -43,12 +43,12 @@ const MANAGED_SQL: &str = "coalesce((SELECT e.managed FROM equipment e WHERE e.d
 const FIRST_KEY_SQL: &str = "(SELECT min(n.key + 0) FROM sites o CROSS JOIN sites p CROSS JOIN device_list l CROSS JOIN readings n
      WHERE p.cluster_id = o.cluster_id AND l.site = p.key AND n.site = o.key AND n.device = l.id AND n.at_ms >= ?)";
 
-/// The latest `$3` readings of device `$2` of site `$1`, including those of its cluster's earlier
+/// `$3` readings of device `$2` of site `$1`, after its latest `$4`, including those of its cluster's earlier
 /// registrations. Only the keys are sorted, not whole readings.
 const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
         (SELECT key FROM readings WHERE device = $2
              AND site IN (SELECT o.key FROM sites s JOIN sites o ON o.cluster_id = s.cluster_id WHERE s.folded = $1)
-         ORDER BY at_ms DESC, key DESC LIMIT $3)
+         ORDER BY at_ms DESC, key DESC LIMIT $3 OFFSET $4)
      ORDER BY r.at_ms DESC, r.key DESC";
 
 fn reading_line(row: ReadingDbRow) -> ReadingLine {
@@ -91,11 +91,22 @@ impl AdminStore {
         device: &str,
         limit: u32,
     ) -> Result<Vec<ReadingLine>, AdminStoreError> {
+        self.history_page(site, device, ListPage::first(limit)).await
+    }
+
+    /// A page of the readings of one device, newest first.
+    pub(crate) async fn history_page(
+        &self,
+        site: &str,
+        device: &str,
+        page: ListPage,
+    ) -> Result<Vec<ReadingLine>, AdminStoreError> {
         let sql = self.scoped(format!("{READINGS_SQL} {HISTORY_FILTER_SQL}"));
         let rows: Vec<ReadingDbRow> = sqlx::query_as(sql)
             .bind(fold_case(site))
             .bind(device)
-            .bind(i64::from(limit))
+            .bind(i64::from(page.limit))
+            .bind(i64::from(page.offset))
             .fetch_all(&self.read)
             .await?;
         Ok(rows.into_iter().map(reading_line).collect())

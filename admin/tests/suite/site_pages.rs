@@ -89,6 +89,28 @@ async fn the_pages_say_what_a_site_of_the_first_release_cannot_do() {
 }
 
 #[apply(test_on_both)]
+async fn a_devices_history_goes_on_to_its_first_reading() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    // Every third one is of this device.
+    assert_eq!(received(link.batch(5, 1, entries(1, 75)).await), 75);
+    let client = ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Viewer, &[]).await);
+    let href = format!("{SITE}/devices/d1?tab=history&period=7d");
+    let get = async |query: &str| client.send(&format!("GET {href}{query}"), "").await.text;
+    let totals = |page: &str| -> Vec<u64> {
+        let cells = page.split("</th>\n<td class=\"number\">").skip(1);
+        cells.map(|cell| cell.split('<').next().unwrap().replace('\u{202f}', "").parse().unwrap()).collect()
+    };
+    let (first, second) = (get("").await, get("&page=1").await);
+    assert_has(&first, &["period=7d&#38;page=1#history\" rel=\"next\">Older readings"]);
+    assert!(second.contains("Newer readings") && !second.contains("Older readings"), "{second}");
+    let all: Vec<u64> = (1_001..=1_073).rev().step_by(3).collect();
+    assert_eq!([totals(&first), totals(&second)], [&all[..20], &all[20..]]);
+    assert_has(&get("&page=4294967295").await, &["There are no older readings."]);
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn what_a_site_says_is_reworded_on_pages_and_kept_in_the_api() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;

@@ -249,7 +249,7 @@ async fn alerts_have_no_empty_pages() {
 
 /// So does one that had another id before a merge.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_device_has_its_page_by_whatever_the_api_finds_it() {
+async fn a_device_has_its_page_with_all_readings_by_whatever_the_api_finds_it() {
     let dir = TempDir::new().unwrap();
     let site = console_state(&dir, true).await;
     let mut reading = Reading::default();
@@ -263,14 +263,23 @@ async fn a_device_has_its_page_by_whatever_the_api_finds_it() {
         what: Some(What::Reading(convert::encode(&reading))),
         ..Observation::default()
     };
-    let observations = vec![observation.encode_to_vec().into()];
+    let numbered = |seq| Observation { seq, at_ms: observation.at_ms - 100 + seq, ..observation.clone() };
+    let observations = (1..=23).map(|seq| numbered(seq).encode_to_vec().into()).collect();
     let record = Kind::Record(Record { node: 1, observations });
     site.cluster.propose(record, Duration::from_secs(20)).await.unwrap();
     let (router, here) = (router(Arc::clone(&site)), [("host", "127.0.0.1:7480")]);
     let (status, headers, _) = ask(&router, "/devices/CNB1234567", &here, None).await;
     assert_eq!(status, StatusCode::SEE_OTHER);
     let page = headers[header::LOCATION].to_str().unwrap();
-    assert_eq!(ask(&router, page, &here, None).await.0, StatusCode::OK, "{page}");
+    for (query, rows, link) in [("", 20, "?page=1#history"), ("?page=1", 3, "?page=0#history")] {
+        let html = ask(&router, &format!("{page}{query}"), &here, None).await.2;
+        let table = html.split("<table class=\"readings\">").nth(1).unwrap();
+        assert_eq!(
+            (table.matches("<th scope=\"row\">").count(), table.contains(link)),
+            (rows, true),
+            "{html}"
+        );
+    }
     assert_eq!(ask(&router, "/devices/nobody", &here, None).await.0, StatusCode::NOT_FOUND);
     assert_eq!(ask(&router, "/assets/icon.svg", &here, None).await.0, StatusCode::OK);
     site.cluster.clone().shutdown().await;

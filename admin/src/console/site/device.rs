@@ -5,7 +5,7 @@ use axum::extract::{Form, Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
 use quire_proto::id::Millis;
-use quire_web::{Chart, JsonRow, Notice};
+use quire_web::{Chart, JsonRow, Notice, ReadingPager};
 use serde::Deserialize;
 
 use crate::billing::manual_devices::is_manual;
@@ -22,11 +22,9 @@ use crate::fleet::history::{device_history, period_days};
 use crate::jobs::{DeviceEdit, JobFilter, JobKind, recent_jobs};
 use crate::list::{ListPage, SUMMARY_ROWS};
 use crate::model::DeviceLine;
-use crate::model::href::device_href;
+use crate::model::href::{device_href, percent_encode};
 use crate::store::ListScope;
 
-/// Readings on the page. The charts show the earlier ones.
-const MAX_HISTORY_ROWS: u32 = 20;
 /// Length limit of a name, a location and an asset number, as the site enforces it.
 const MAX_VALUE_BYTES: usize = 255;
 
@@ -61,6 +59,7 @@ struct DevicePage {
     /// The rendered cards of other parts of the Web Admin.
     cards: Vec<String>,
     readings: Vec<JsonRow>,
+    pager: ReadingPager,
     /// Of the total in `readings`, while the history has too few days for its own charts.
     chart: Option<Chart>,
     jobs: Vec<JobView>,
@@ -70,6 +69,9 @@ struct DevicePage {
 pub(super) struct ChosenView {
     tab: Option<String>,
     period: Option<String>,
+    /// Of the readings.
+    #[serde(default)]
+    page: String,
 }
 
 impl ChosenView {
@@ -105,8 +107,9 @@ impl DevicePage {
                 self.jobs = job_view::views(caller, jobs).await?;
             }
             _ => {
-                self.readings =
-                    store.history(site, id, MAX_HISTORY_ROWS).await?.iter().map(JsonRow::of).collect();
+                let page = ListPage { limit: self.pager.limit(), offset: self.pager.offset() };
+                self.readings = store.history_page(site, id, page).await?.iter().map(JsonRow::of).collect();
+                self.pager.cut(&mut self.readings);
                 let days_read = history.days.iter().filter(|day| day.total.is_some()).count();
                 self.chart = Chart::from_readings(&self.readings).filter(|_| days_read < 2);
             }
@@ -131,7 +134,12 @@ pub(super) async fn show(
     if device.id != id || fold_case(&site) != machine.head.site.folded {
         return Ok(Redirect::to(&with_job(&machine.head.back, &followed.job)).into_response());
     }
+    let period = chosen.period.as_deref().map(|period| format!("&period={}", percent_encode(period)));
     let mut page = DevicePage {
+        pager: ReadingPager::new(
+            &chosen.page,
+            format!("{}{}", machine.head.back, period.unwrap_or_default()),
+        ),
         frame: caller.frame(),
         now: machine.head.now,
         machine,

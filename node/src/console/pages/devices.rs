@@ -16,7 +16,7 @@ use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
-use quire_web::{Chart, JsonRow};
+use quire_web::{Chart, JsonRow, ReadingPager};
 use serde::Deserialize;
 
 use super::{
@@ -29,9 +29,6 @@ use crate::console::control::{ApiError, bad_request};
 use crate::console::listing::order;
 use crate::console::objects::{self, DeviceObject, ReadingObject};
 use crate::console::{ConsoleState, devices};
-
-/// Readings shown below a device.
-const MAX_READINGS: usize = 20;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -109,21 +106,34 @@ struct DevicePage {
     now: Millis,
     device: JsonRow,
     readings: Vec<JsonRow>,
+    pager: ReadingPager,
     chart: Option<Chart>,
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader, Path(id): Path<String>) -> PageResult {
+#[derive(Deserialize)]
+struct ReadingPageQuery {
+    #[serde(default)]
+    page: String,
+}
+
+async fn show(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    Path(id): Path<String>,
+    Query(query): Query<ReadingPageQuery>,
+) -> PageResult {
     let Some(row) = find(&site, &id)? else { return Ok(not_found(head)) };
     if row.id != id {
         return Ok(Redirect::to(&format!("/devices/{}", row.id)).into_response());
     }
     let tables = site.cluster.view();
-    let (names, rows) =
-        (objects::node_names(&tables)?, history::device_readings(&tables, &id, MAX_READINGS)?);
-    let readings: Vec<JsonRow> =
-        rows.into_iter().map(|row| JsonRow::of(&ReadingObject::new(row, &names))).collect();
+    let (names, mut pager) = (objects::node_names(&tables)?, ReadingPager::new(&query.page, "?".to_owned()));
+    let rows = history::device_readings(&tables, &id, pager.offset().saturating_add(pager.limit()) as usize)?;
+    let rows = rows.into_iter().skip(pager.offset() as usize);
+    let mut readings: Vec<JsonRow> = rows.map(|row| JsonRow::of(&ReadingObject::new(row, &names))).collect();
+    pager.cut(&mut readings);
     let (device, chart) = (as_json(&site, &id)?, Chart::from_readings(&readings));
-    Ok(render_page(&DevicePage { head, now: clock::now(), device, chart, readings }))
+    Ok(render_page(&DevicePage { head, now: clock::now(), device, chart, readings, pager }))
 }
 
 async fn read_now(
@@ -243,8 +253,14 @@ mod tests {
         let device = json!({"id": "d1", "model": "C650", "status": "idle", "metered_at": read_at,
             "counters": {"total": 417_562}, "sources": {"counters.total": "1.3.6.1"}, "supplies": [supply]});
         let readings = vec![JsonRow(json!({"id": "r1", "at": read_at, "counters": {"total": 417_562}}))];
-        let page =
-            DevicePage { head: PageHeader::default(), now, device: JsonRow(device), readings, chart: None };
+        let page = DevicePage {
+            head: PageHeader::default(),
+            now,
+            device: JsonRow(device),
+            readings,
+            pager: ReadingPager::default(),
+            chart: None,
+        };
         let html = page.render().unwrap();
         let shown = [
             r#"title="14 Nov 2023, 22:13 UTC">8 s ago</time>"#,
@@ -267,6 +283,7 @@ mod tests {
             now: Millis::default(),
             device,
             readings: Vec::new(),
+            pager: ReadingPager::default(),
             chart: None,
         };
         let html = page.render().unwrap();
