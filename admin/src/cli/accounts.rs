@@ -10,6 +10,7 @@ use crate::cli::sites::with_hint;
 use crate::cli::{StoreLocation, buffered, delivery, print};
 use crate::clock;
 use crate::delivery::invitation::send_user_link;
+use crate::delivery::totp_notice::{TotpNotice, turn_off_totp};
 use crate::list::columns::{AUDIT, TOKENS, USERS};
 use crate::list::writer::{ListingFormat, ListingWriter, print_line};
 use crate::model::ActionError;
@@ -204,7 +205,14 @@ pub(super) async fn run_user(place: StoreLocation<'_>, command: &UserCommand) ->
             let store = place.open().await?;
             let user = store.user(email).await.map_err(hint)?;
             if *remove_totp {
-                store.remove_totp(&user).await?;
+                let said = match turn_off_totp(&store, &user).await? {
+                    TotpNotice::NotNeeded => "two-step login was off already".to_owned(),
+                    TotpNotice::Mailed => "two-step login is off, and the user was told by mail".to_owned(),
+                    TotpNotice::NotMailed(why) => {
+                        format!("two-step login is off, but the user was not told: {why}")
+                    }
+                };
+                print_line(io::stderr(), &said);
             }
             print_link(&store, &user).await?;
         }

@@ -13,6 +13,7 @@ use crate::console::error::ManageResult;
 use crate::console::list::{CustomerParams, ListRequest};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 use crate::delivery::invitation::{UserLink, send_user_link};
+use crate::delivery::totp_notice::{TotpNotice, turn_off_totp};
 use crate::model::ActionError;
 use crate::store::accounts::sessions::SessionLine;
 use crate::store::accounts::tokens::{DEFAULT_TTL, NewApiToken, TokenLine, parse_ttl};
@@ -164,12 +165,15 @@ async fn renew_user_link(caller: AdminCaller, Path(email): Path<String>) -> Mana
     user_link(&caller, caller.store.user(&email).await?).await
 }
 
-/// Turn off a user's TOTP.
+/// Turn off a user's TOTP. The user is told by mail, if there is a relay.
 #[utoipa::path(delete, path = "/api/v1/users/{email}/totp", tag = "users",
     params(("email" = String, Path, description = "The user's email address")),
     responses((status = 204, description = "It is off")))]
 async fn remove_user_totp(caller: AdminCaller, Path(email): Path<String>) -> ManageResult<StatusCode> {
-    caller.store.remove_totp(&caller.store.user(&email).await?).await?;
+    let user = caller.store.user(&email).await?;
+    if let TotpNotice::NotMailed(why) = turn_off_totp(&caller.store, &user).await? {
+        tracing::warn!(%why, "a user was not told that two-step login is off");
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -12,6 +12,7 @@ use crate::console::manage::rights::{PostedFields, RightsFields, field};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::delivery::invitation::{UserLink, send_user_link};
+use crate::delivery::totp_notice::{TotpNotice, turn_off_totp};
 use crate::list::columns::USERS;
 use crate::model::href::percent_encode;
 use crate::store::accounts::sessions::SessionLine;
@@ -169,8 +170,15 @@ async fn renew_link(caller: AdminCaller, Path(email): Path<String>) -> FormResul
 }
 
 async fn remove_totp(caller: AdminCaller, Path(email): Path<String>) -> FormResult {
-    caller.store.remove_totp(&caller.store.user(&email).await?).await?;
-    Ok(Notice::success(format!("Two-step login is off for {email}.")).redirect(&user_href(&email)))
+    let off = format!("Two-step login is off for {email}.");
+    let notice = match turn_off_totp(&caller.store, &caller.store.user(&email).await?).await? {
+        TotpNotice::NotNeeded => Notice::success(off),
+        TotpNotice::Mailed => Notice::success(format!("{off} The user was told by mail.")),
+        TotpNotice::NotMailed(why) => {
+            Notice::warning(format!("{off} Tell the user, because no mail was sent: {why}."))
+        }
+    };
+    Ok(notice.redirect(&user_href(&email)))
 }
 
 /// Names one session to end. Without it, all end.

@@ -147,7 +147,7 @@ impl AdminStore {
         Ok(self.execute(update.bind(int(step)?).bind(user.key)).await?.rows_affected() == 1)
     }
 
-    /// Lets another user log in with the password alone.
+    /// Lets another user log in with the password alone. `delivery::totp_notice` calls this, and tells the user.
     pub(crate) async fn remove_totp(&self, user: &UserLine) -> Result<(), ActionError> {
         self.refuse_own_credentials(user)?;
         Ok(self.remove_own_totp(user).await?)

@@ -45,11 +45,10 @@ async fn is_stored(dir: &Path, secret: &[u8]) -> bool {
     stored.iter().any(|bytes| bytes.windows(secret.len()).any(|part| part == secret))
 }
 
-async fn run_command(dir: &Path, verb: &str, file: &Path) {
+async fn run_command(dir: &Path, args: &[&str]) {
     let url = database::url_for(dir).await.map(|_| ("QUIRE_DATABASE", database::url(dir)));
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quire-admin"));
-    let output =
-        command.env_clear().envs(url).arg("--data-dir").arg(dir).arg(verb).arg(file).output().await.unwrap();
+    let output = command.env_clear().envs(url).arg("--data-dir").arg(dir).args(args).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -74,8 +73,8 @@ async fn a_clear_totp_secret_is_encrypted_at_the_start_and_survives_a_restore() 
 
     let scratch = tempfile::tempdir().unwrap();
     let (file, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
-    run_command(dir.path(), "backup", &file).await;
-    run_command(&restored, "restore", &file).await;
+    run_command(dir.path(), &["backup", file.to_str().unwrap()]).await;
+    run_command(&restored, &["restore", file.to_str().unwrap()]).await;
     let admin = AdminFixture::start(&restored).await;
     let anonymous = ConsoleClient::new(&admin);
     anonymous.expect(200, "POST /login", &login_with("")).await;
@@ -176,5 +175,40 @@ async fn links_are_mailed_where_there_is_a_relay() {
     let link = ann.expect(201, "POST /api/v1/users", &invitation("unknown@example.com")).await;
     assert!(link["mailed"] == false && link["mail_error"].is_string(), "{link}");
     anonymous.expect(303, &post_to(&link), &choose).await;
+    admin.stop().await;
+}
+
+#[apply(test_on_sqlite)]
+async fn a_user_is_told_by_mail_when_an_admin_turns_off_two_step_login() {
+    let ((dir, admin, ann), relay) = (start_with_ann().await, MockRelay::start().await);
+    for email in ["bob@example.com", "unknown@example.com"] {
+        admin.add_user(email, AdminRole::Viewer, &[]).await;
+    }
+    ann.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
+    let turn_on = async || database::execute(dir.path(), "UPDATE users SET totp_secret = x'01'").await;
+    let told = || {
+        let mails = relay.mails.all().into_iter().filter(|mail| mail.recipients == ["bob@example.com"]);
+        mails.filter(|mail| mail.text().contains("Two-step login was turned off")).count()
+    };
+    let ways = [
+        (303, "POST /users/bob@example.com/remove-totp"),
+        (204, "DELETE /api/v1/users/bob@example.com/totp"),
+    ];
+    for (count, (status, line)) in (1..).zip(ways) {
+        turn_on().await;
+        // The second time, it is off already.
+        for _ in 0..2 {
+            ann.expect(status, line, "").await;
+            assert_eq!(told(), count, "{line}");
+        }
+    }
+    turn_on().await;
+    run_command(dir.path(), &["user", "reset", "bob@example.com", "--remove-totp"]).await;
+    assert_eq!(told(), 3);
+
+    let refused = ann.send("POST /users/unknown@example.com/remove-totp", "").await;
+    let root = ConsoleClient::new(&admin).with_token(&admin.add_token("root", AdminRole::Admin, &[]).await);
+    let page = root.with("cookie", &refused.cookies()).send("GET /users/unknown@example.com", "").await.text;
+    assert!(page.contains("no mail was sent") && page.contains("Two-step login is off."), "{page}");
     admin.stop().await;
 }
