@@ -1,13 +1,14 @@
 //! `quire discover`: a single scan of some targets without a cluster, with a read of each printer found.
 //!
 //! The scan never writes to a device, never contacts an excluded address, and prints nothing: the caller
-//! receives each [`DiscoverEvent`] through a channel. `hops` adds targets from routers' tables, and `dedup`
-//! merges the addresses of one device.
+//! receives each [`DiscoverEvent`] through a channel. `hops` adds targets from routers' tables, `read` reads
+//! a responder, and `dedup` merges the addresses of one device.
 
 mod browser;
 mod dedup;
 mod hops;
 mod progress;
+mod read;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,17 +30,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::device::local::{self, LocalSources};
-use crate::device::script::{self, ProfileRegistry};
-use crate::device::web::{self, WebFindings, WebReadOptions};
-use crate::device::{self, DeviceClass, LockoutGuard, ReadOutcome, UsmLoginOutcome, UsmRound};
+use crate::device::script::ProfileRegistry;
+use crate::device::web::{WebFindings, WebReadOptions};
+use crate::device::{self, DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRound};
 use crate::routes;
-use crate::snmp::{
-    self, Credential, RetryPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses, VarBind,
-};
+use crate::snmp::{self, Credential, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
 use crate::web_probe::{self, WebProbe};
 use browser::ScanBrowser;
 use dedup::AddressSighting;
 pub(crate) use progress::DiscoverProgress;
+use read::{ResponderRead, ScannedPrinter};
 
 /// What to scan, and how.
 pub(crate) struct DiscoverOptions {
@@ -312,38 +312,6 @@ pub(crate) async fn run(
     })
 }
 
-/// Fills the gaps in a reading from web pages and IPP, once a permit is free.
-async fn complete_from_web(
-    visits: &Semaphore,
-    asking: &WebReadOptions,
-    ip: IpAddr,
-    reading: Reading,
-) -> (Reading, WebFindings) {
-    if !device::has_gaps(&reading) {
-        return (reading, WebFindings::default());
-    }
-    // The semaphore is never closed; were it, the device would be read all the same.
-    let _turn = visits.acquire().await;
-    web::fill_gaps(reading, ip, asking).await
-}
-
-/// Reads a printer that was just met, and once more where it fell silent in the middle.
-async fn read(
-    snmp: &Snmp,
-    peer: SocketAddr,
-    credential: &Arc<Credential>,
-    probe: &[VarBind],
-    scripts: &ProfileRegistry,
-) -> ReadOutcome {
-    let read = |plan| device::read(snmp, peer, credential, plan, RetryPolicy::Normal, scripts.profiles());
-    let first = read(Some(scripts.first_read_plan(probe))).await;
-    if first.complete {
-        return first;
-    }
-    let second = read(None).await;
-    if second.complete { second } else { first }
-}
-
 /// State of a running scan.
 struct Scan {
     events: mpsc::Sender<DiscoverEvent>,
@@ -373,11 +341,7 @@ type ReadTasks = JoinSet<TaskOutcome>;
 
 /// The result of a task for an address that responded.
 enum TaskOutcome {
-    /// The printers at the address, by their index in [`address::parse_endpoint`]: none, one, or a print
-    /// server's.
-    Read(SocketAddr, Vec<(u32, Reading)>, WebFindings),
-    /// The device stopped responding during both attempts.
-    Partial(SocketAddr, Box<Reading>, WebFindings),
+    Read(SocketAddr, Vec<ScannedPrinter>, WebFindings),
     Admitted(SocketAddr, UsmLoginOutcome),
 }
 
@@ -444,11 +408,9 @@ impl Scan {
                     match done.context("read a device")? {
                         TaskOutcome::Read(peer, printers, findings) => {
                             self.add_web_problem(peer.ip(), findings).await;
-                            printers.into_iter().for_each(|(n, reading)| self.add_sighting((peer, n), reading, false));
-                        }
-                        TaskOutcome::Partial(peer, reading, findings) => {
-                            self.add_web_problem(peer.ip(), findings).await;
-                            self.add_sighting((peer, 0), *reading, true);
+                            for ScannedPrinter { index, reading, is_complete } in printers {
+                                self.add_sighting((peer, index), reading, !is_complete);
+                            }
                         }
                         TaskOutcome::Admitted(peer, came) => self.on_users_tried(snmp, peer, came, &mut reads).await,
                     }
@@ -545,27 +507,9 @@ impl Scan {
             true => Arc::default(),
             false => self.asking.clone(),
         };
-        let scripts = self.scripts.clone();
+        let read = ResponderRead { snmp, peer, credential, scripts: self.scripts.clone(), asking, visits };
         reads.spawn(async move {
-            let mut finished = read(&snmp, peer, &credential, &answer.response.varbinds, &scripts).await;
-            let mut findings =
-                script::apply_profiles(&scripts, &snmp, peer, &credential, &asking, &mut finished).await;
-            let Some(reading) = finished.reading else {
-                return TaskOutcome::Read(peer, Vec::new(), findings);
-            };
-            let told = if finished.complete { *reading } else { device::identity_only(*reading) };
-            let (whole, of_visit) = complete_from_web(&visits, &asking, peer.ip(), told).await;
-            findings.add(&of_visit);
-            if !finished.complete {
-                return TaskOutcome::Partial(peer, Box::new(whole), findings);
-            }
-            let mut printers = vec![(0, whole)];
-            for index in finished.plan.additional_indices() {
-                let (at, profiles) = ((peer, *index), scripts.profiles());
-                let read =
-                    device::read_additional(&snmp, at, &credential, RetryPolicy::Normal, profiles).await;
-                printers.extend(read.ok().flatten().map(|reading| (*index, reading)));
-            }
+            let (printers, findings) = read.run(&answer.response.varbinds).await;
             TaskOutcome::Read(peer, printers, findings)
         });
     }
@@ -645,11 +589,11 @@ impl Scan {
             done += 1;
             self.progress.set_without_snmp(done);
             self.emit_progress().await;
-            self.add_web_problem(peer.ip(), findings).await;
             if let Some(reading) = reading {
                 self.responders.insert(peer);
-                self.add_sighting((peer, 0), reading, false);
+                self.add_sighting((peer, 0), reading, findings.is_cut_short);
             }
+            self.add_web_problem(peer.ip(), findings).await;
         }
     }
 

@@ -3,6 +3,7 @@
 //! It answers GET, GETNEXT and GETBULK as RFC 3416 specifies, or with the deviations of real devices.
 
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use quire_proto::oid::Oid;
 use quire_proto::reading::Via;
@@ -105,39 +106,69 @@ impl MemoryResponder {
 
     /// A read as a node does it: the standard, then the profiles that ship with the program.
     pub fn read(&self, via: Via, plan: Option<ReadPlan>) -> (ReadOutcome, ResponderTraffic) {
+        self.read_losing(via, plan, |_, _| false)
+    }
+
+    /// The same, without the responses for which `is_lost` says so.
+    pub fn read_losing(
+        &self,
+        via: Via,
+        plan: Option<ReadPlan>,
+        is_lost: impl FnMut(&SnmpRequest, &SnmpResponse) -> bool + Send + 'static,
+    ) -> (ReadOutcome, ResponderTraffic) {
+        let mut device = self.lossy(via, is_lost);
         let mut read = DeviceRead::new(via, plan);
         let mut cost = ResponderTraffic::default();
         while let Some(request) = read.poll_request() {
-            let response = self.answer(&request);
+            let answer = device.ask(&request);
             cost.packets += 1;
-            cost.bytes += request_bytes(&request) + message(response.varbinds.iter().map(size).sum());
-            read.handle(Ok(response));
+            cost.bytes += request_bytes(&request);
+            cost.bytes +=
+                answer.as_ref().map_or(0, |response| message(response.varbinds.iter().map(size).sum()));
+            read.handle(answer);
         }
         let mut finished = read.finish();
         let Some(mut reading) = finished.reading.take() else { return (finished, cost) };
         for profile in ProfileRegistry::built_in().matching(&finished.subject) {
-            let device = ScriptedResponder { responder: self.clone(), via };
-            let run = script::run(&profile, &reading, PriorAnswers::of(&finished), Box::new(device));
-            finished.plan.add_script_oids(run.asked);
+            if !finished.complete || !profile.has_code {
+                continue;
+            }
+            let run = script::run(&profile, &reading, PriorAnswers::of(&finished), Box::new(device.clone()));
             cost.packets += run.cost.requests as usize;
             cost.bytes += run.cost.bytes;
-            *reading = run.result.unwrap_or_else(|error| panic!("{}: {error}", profile.name));
+            if let Some(error) = run.result.as_ref().err().filter(|error| !error.cuts_read_short()) {
+                panic!("{}: {error}", profile.name);
+            }
+            script::apply_run(&mut finished, &mut reading, run);
         }
         crate::mib::color_split::complete(&mut reading);
         finished.reading = Some(reading);
         (finished, cost)
     }
+
+    pub(crate) fn lossy(
+        &self,
+        via: Via,
+        is_lost: impl FnMut(&SnmpRequest, &SnmpResponse) -> bool + Send + 'static,
+    ) -> LossyResponder {
+        LossyResponder { responder: self.clone(), via, is_lost: Arc::new(Mutex::new(is_lost)) }
+    }
 }
 
-/// A responder as a script's device, queried with one SNMP version.
-struct ScriptedResponder {
+type LossFilter = dyn FnMut(&SnmpRequest, &SnmpResponse) -> bool + Send;
+
+/// A responder that is queried with one SNMP version, over a path that may lose responses.
+#[derive(Clone)]
+pub(crate) struct LossyResponder {
     responder: MemoryResponder,
     via: Via,
+    is_lost: Arc<Mutex<LossFilter>>,
 }
 
-impl ScriptDevice for ScriptedResponder {
+impl ScriptDevice for LossyResponder {
     fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss> {
-        Ok(self.responder.answer(request))
+        let response = self.responder.answer(request);
+        if self.is_lost.lock().unwrap()(request, &response) { Err(RequestMiss::Silent) } else { Ok(response) }
     }
 
     fn fetch(&mut self, _: &WebPath, _: usize) -> Result<ScriptPage, ScriptPageError> {

@@ -32,6 +32,7 @@ use crate::snmp::sim::{V3TestAgent, serve};
 use crate::snmp::{AuthProtocol, SnmpOptions, SnmpRequest, UsmConfig};
 
 mod cross_sweep;
+mod cut_short;
 mod displaced;
 mod follow;
 mod multi_device;

@@ -194,7 +194,7 @@ impl TaskContext {
         pin: &mut web::CertPin,
     ) -> Reading {
         let mut whole = self.web.complete(&self.settings, reading, ip, lane, pin).await;
-        let failed = failed || self.web.has_profile_failed(ip);
+        let failed = failed || self.web.has_source_failed(ip, usual.1);
         drop_substitute_counters(&mut whole, usual, failed);
         whole
     }

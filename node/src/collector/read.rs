@@ -36,6 +36,9 @@ use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 /// without a cached plan are read in full every time.
 const MAX_CACHED_PLANS: usize = 16_384;
 
+/// Attempts at a read that keeps being cut short. After that the device waits for its next turn.
+const MAX_READ_ATTEMPTS: u32 = 3;
+
 /// The credential and read plan that last worked for a device, so that a repeat read need not search. Not
 /// stored.
 #[derive(Clone)]
@@ -87,11 +90,6 @@ impl AccessCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn get(&self, peer: SocketAddr) -> Option<DeviceAccess> {
-        let credential = self.lock().credentials.get(peer)?.clone();
-        Some(DeviceAccess { credential, plan: self.plan(peer), proven: true })
-    }
-
     /// What was learnt of whoever answered there last, also where no credential is known to be right by now.
     fn plan(&self, peer: SocketAddr) -> ReadPlan {
         self.lock().plans.get(peer).cloned().unwrap_or_default()
@@ -100,11 +98,16 @@ impl AccessCache {
     /// The access for the device at `peer`. If an operator asked for this read, the plan is ended to force a
     /// full one.
     fn for_device(&self, device: &DeviceRow, peer: SocketAddr) -> Option<DeviceAccess> {
-        let mut way = self.get(peer)?;
+        let credential = self.lock().credentials.get(peer)?.clone();
+        Some(DeviceAccess { credential, plan: self.plan_for(device, peer), proven: true })
+    }
+
+    fn plan_for(&self, device: &DeviceRow, peer: SocketAddr) -> ReadPlan {
+        let mut plan = self.plan(peer);
         if device.asked_at_ms > device.metered_at_ms {
-            way.plan.invalidate();
+            plan.invalidate();
         }
-        Some(way)
+        plan
     }
 
     /// True for a device that was read here before.
@@ -317,11 +320,21 @@ async fn read_with(
     let former = last_facts(device);
     let (DeviceAccess { credential, plan, .. }, mut pin) =
         (way, web::CertPin::from_stored(&device.certificate));
-    let plan = plan.or_stored_facts(&former);
-    let finished = tools.read(peer, &credential, Some(plan), RetryPolicy::WakeSleeping, &mut pin).await;
+    let (mut plan, mut attempts) = (plan, 1);
+    let finished = loop {
+        let known = Some(plan.or_stored_facts(&former));
+        let finished = tools.read(peer, &credential, known, RetryPolicy::WakeSleeping, &mut pin).await;
+        let is_cut_short =
+            !finished.complete && finished.reading.is_some() && finished.usm_rejection.is_none();
+        if !is_cut_short || attempts == MAX_READ_ATTEMPTS {
+            break finished;
+        }
+        // What an incomplete read has learnt is dropped.
+        (plan, attempts) = (tools.access.plan_for(device, peer), attempts + 1);
+    };
     let reading = match finished.reading {
         Some(reading) if finished.complete => reading,
-        // Lost in the middle: half a reading is no reading; the next try asks again.
+        // Half a reading is no reading.
         Some(_) => return Ok(TaskOutcome::Failed),
         None => {
             let why = finished.usm_rejection.unwrap_or(RequestMiss::Silent);
@@ -337,6 +350,9 @@ async fn read_with(
     let reading = tools
         .complete_reading(*reading, usual, failed, peer.ip(), web::ReadOrigin::Scheduled, &mut pin)
         .await;
+    if tools.web.is_newly_cut_short(peer.ip()) {
+        return Ok(TaskOutcome::Failed);
+    }
     let what = What::Reading(convert::encode(&reading));
     let observation = tools.reporter.observation(&device.unit, epoch, peer, device.hops, what);
     let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
@@ -506,7 +522,7 @@ mod tests {
         };
         assert!(read(&whole).is_some());
         ways.forget(peer);
-        assert!(ways.get(peer).is_none(), "it may answer to another credential by now");
+        assert!(!ways.knows(peer), "it may answer to another credential by now");
         assert!(read(&MemoryResponder::parse(starting)).is_none());
         assert!(read(&whole).is_some());
     }
@@ -526,9 +542,9 @@ mod tests {
         assert_eq!(sizes(&ways.lock()), (MAX_CACHED_PLANS, 0));
         let by_plan = |n| ways.lock().plans.get(peer(n)).is_some();
         assert!((0..10_000).all(by_plan), "as many devices as a large site has");
-        assert!((0..count).all(|n| ways.get(peer(n)).is_some()));
+        assert!((0..count).all(|n| ways.knows(peer(n))));
         ways.retain(|at| at == peer(1));
-        assert!(ways.get(peer(1)).is_some() && ways.get(peer(2)).is_none());
+        assert!(ways.knows(peer(1)) && !ways.knows(peer(2)));
     }
 
     #[test]

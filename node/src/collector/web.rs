@@ -3,7 +3,7 @@
 //! Invariant: pages never hold up SNMP. A visit may take half a minute, so visits get at most half of the
 //! slots for reads. At that limit, a device is reported with its SNMP data and the identity that its pages
 //! gave earlier. That identity is reused only for the same MAC address. A counter that was not read just now
-//! is never reported.
+//! is never reported, nor is anything from a visit that was cut short.
 //!
 //! The first certificate that a device shows is pinned ([`CertPin`]). The pin travels in the observation to
 //! the device's row. So it survives restarts and failover, follows the device to another address, needs no
@@ -18,6 +18,7 @@ use quire_coordinator::settings::Settings;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Reading};
+use quire_proto::store::Meter;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::is_excluded;
@@ -112,6 +113,10 @@ struct DeviceWebState {
     script_tls_problem: Option<String>,
     /// A profile failed in the last visit.
     profile_failed: bool,
+    /// A port or a page gave no response in the last visit.
+    has_missed: bool,
+    /// The last read's visit was cut short.
+    is_cut_short: bool,
 }
 
 impl DeviceWebState {
@@ -249,9 +254,19 @@ impl WebVisits {
         self.lock_devices().get(&ip)?.tls_problem().cloned()
     }
 
-    /// Whether a profile failed in the last visit.
-    pub(super) fn has_profile_failed(&self, ip: IpAddr) -> bool {
-        self.lock_devices().get(&ip).is_some_and(|known| known.profile_failed)
+    /// Whether the usual source of one of these meters may have failed in the last visit.
+    pub(super) fn has_source_failed(&self, ip: IpAddr, meters: &[Meter]) -> bool {
+        let has_failed =
+            |known: &DeviceWebState| known.profile_failed || known.has_missed && needs_web(meters);
+        self.lock_devices().get(&ip).is_some_and(has_failed)
+    }
+
+    /// Whether the last read lacks what the device's pages gave before, because its visit was cut short. False
+    /// from the second failed visit in a row, so that a web server that hangs does not hold back SNMP's meters.
+    pub(super) fn is_newly_cut_short(&self, ip: IpAddr) -> bool {
+        self.lock_devices()
+            .get(&ip)
+            .is_some_and(|known| known.is_cut_short && known.gave_data && known.failures == 1)
     }
 
     /// Lets the next read visit the device, however often visits have failed.
@@ -296,10 +311,14 @@ impl WebVisits {
         lane: ReadOrigin,
         pin: &mut CertPin,
     ) -> Reading {
-        if settings.http.ports.is_empty() || !has_gaps(&standard) {
-            if let Some(known) = self.lock_devices().get_mut(&ip) {
-                (known.visit_tls_problem, known.profile_failed) = (None, false);
+        let needs_no_visit = settings.http.ports.is_empty() || !has_gaps(&standard);
+        if let Some(known) = self.lock_devices().get_mut(&ip) {
+            known.is_cut_short = false;
+            if needs_no_visit {
+                (known.visit_tls_problem, known.profile_failed, known.has_missed) = (None, false, false);
             }
+        }
+        if needs_no_visit {
             return standard;
         }
         let known = self.lock_devices().get(&ip).cloned().unwrap_or_default();
@@ -325,13 +344,20 @@ impl WebVisits {
         known.learn(ip, &learnt);
         known.warn_tls_problem(ip, &learnt);
         (known.visit_tls_problem, known.profile_failed) = (learnt.tls_problem, learnt.profile_failed);
+        (known.has_missed, known.is_cut_short) = (learnt.has_missed, learnt.is_cut_short);
         let whole = merge_cached_identity(whole, &known.identity);
-        if learnt.found {
+        let found = learnt.found && !learnt.is_cut_short;
+        if found {
             known.identity = convert::encode(&identity_of(&whole));
         }
-        known.update_backoff(clock::monotonic_millis(), learnt.found, learnt.has_no_data);
+        known.update_backoff(clock::monotonic_millis(), found, learnt.has_no_data);
         whole
     }
+}
+
+/// True if one of these meters comes from a page or from IPP, and not from an OID.
+pub(super) fn needs_web(meters: &[Meter]) -> bool {
+    meters.iter().any(|meter| meter.source.starts_with(|first: char| !first.is_ascii_digit()))
 }
 
 /// Adds to `reading` the identity that the device's pages gave earlier. Only an equal MAC address, not the IP
@@ -648,8 +674,17 @@ mod tests {
         let bare = web.complete(&settings, standard.clone(), ip, ReadOrigin::Scheduled, &mut pin).await;
         assert_eq!(bare.counters.total, None);
         busy.store(false, std::sync::atomic::Ordering::SeqCst);
-        let whole = web.complete(&settings, standard, ip, ReadOrigin::Scheduled, &mut pin).await;
-        assert_eq!(whole.counters.total, Some(7));
+        let whole = web.complete(&settings, standard.clone(), ip, ReadOrigin::Scheduled, &mut pin).await;
+        assert_eq!((whole.counters.total, web.is_newly_cut_short(ip)), (Some(7), false));
+        // Now that the pages have given data, the first read without them is held back, and only the first.
+        busy.store(true, std::sync::atomic::Ordering::SeqCst);
+        for is_held_back in [true, false] {
+            let bare = web.complete(&settings, standard.clone(), ip, ReadOrigin::Scheduled, &mut pin).await;
+            assert_eq!((bare.counters.total, web.is_newly_cut_short(ip)), (None, is_held_back));
+        }
+        let from = |source: &str| [Meter { source: source.to_owned(), ..Meter::default() }];
+        assert!(web.has_source_failed(ip, &from("/DevMgmt/ProductUsageDyn.xml")));
+        assert!(!web.has_source_failed(ip, &from("1.3.6.1.2.1.43.10.2.1.4.1.1")));
     }
 
     /// The schedule and a sweep may read a device at the same time.

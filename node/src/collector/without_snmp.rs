@@ -14,7 +14,7 @@ use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Meter, Observation, Silence};
 
 use super::read::last_facts;
-use super::web::CertPin;
+use super::web::{CertPin, needs_web};
 use super::{TaskContext, TaskOutcome, drop_substitute_counters};
 use crate::web_probe;
 
@@ -26,6 +26,7 @@ pub(super) fn was_read_without_snmp(device: &DeviceRow) -> bool {
 }
 
 /// Reads whatever printer is at `ip`. `usual` has the facts, meters and reading time of the device known there.
+/// A read that is cut short gives `None`, like silence, so a known device is soon tried again.
 pub(super) async fn read(
     tools: &TaskContext,
     ip: IpAddr,
@@ -33,15 +34,16 @@ pub(super) async fn read(
     pin: &mut CertPin,
 ) -> Option<Reading> {
     let mut options = tools.web.read_options(&tools.settings, ip, pin);
-    let (_, _, read_ms) = usual;
+    let (_, meters, read_ms) = usual;
     if read_ms == 0 {
         // No printer is known here. Any server of the segment may ask for the printers' login.
         options.login = None;
     }
     let (reading, findings) = tools.web_probe.read(ip, &options).await;
     tools.web.learn(ip, &findings, pin);
-    let mut reading = reading?;
-    drop_substitute_counters(&mut reading, usual, findings.profile_failed);
+    let mut reading = reading.filter(|_| !findings.is_cut_short)?;
+    let has_failed = findings.profile_failed || findings.has_missed && needs_web(meters);
+    drop_substitute_counters(&mut reading, usual, has_failed);
     Some(reading)
 }
 

@@ -151,3 +151,40 @@ fn an_address_with_devices_on_several_ports_has_no_pages_of_its_own() {
     let two = shared(&["10.0.0.0/24", "10.0.0.5:1161"]);
     assert!(two("10.0.0.5") && !two("10.0.0.6"));
 }
+
+#[tokio::test]
+async fn a_printer_that_falls_silent_in_its_script_is_listed_without_meters() {
+    const BLOCK: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
+    let printer = MemoryResponder::parse(&format!(
+        "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.43.5.1.1.17.1|4|E1234567\n\
+         1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\
+         1.3.6.1.4.1.2435.1.0|2|1\n{BLOCK}|4x|000104000003daff\n"
+    ));
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (at, mut datagram) = (socket.local_addr().unwrap(), [0; 2048]);
+    let answering = async {
+        loop {
+            let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
+            let answer = |request: &SnmpRequest| match request {
+                SnmpRequest::Get(oids) if oids.contains(&BLOCK.parse().unwrap()) => None,
+                request => Some(printer.answer(request)),
+            };
+            let Some(answer) = serve(&datagram[..length], answer) else {
+                return std::future::pending().await;
+            };
+            socket.send_to(&answer, from).await.unwrap();
+        }
+    };
+    let (tell, mut findings) = mpsc::channel(1_000);
+    let options = options(vec![ScanTarget::Host(at.ip(), Some(at.port()))]);
+    tokio::select! {
+        summary = run(options, tell, CancellationToken::new()) => assert_eq!(summary.unwrap().devices, 1),
+        () = answering => {}
+    }
+    let device = std::iter::from_fn(|| findings.try_recv().ok()).find_map(|finding| match finding {
+        DiscoverEvent::Device(device) => Some(device),
+        _ => None,
+    });
+    let device = device.unwrap();
+    assert_eq!((device.get("counters"), &device["incomplete"]), (None, &Value::from(true)));
+}

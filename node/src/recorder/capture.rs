@@ -151,10 +151,10 @@ impl Capture<'_> {
             read.handle(answer);
         }
         let mut outcome = read.finish();
-        ensure!(outcome.complete, "{} stopped answering: try again, or with a longer --timeout", self.peer);
         let no_pages = WebReadOptions::default();
         script::apply_profiles(&scripts, self.snmp, self.peer, self.credential, &no_pages, &mut outcome)
             .await;
+        ensure!(outcome.complete, "{} stopped answering: try again, or with a longer --timeout", self.peer);
         for oid in outcome.reading.iter().flat_map(|reading| source_oids(reading, |_| true)) {
             if !self.objects.contains_key(&oid)
                 && let Ok(SnmpResponse { varbinds, error_status: 0, .. }) =

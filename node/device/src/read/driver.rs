@@ -11,6 +11,7 @@ use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpAnswer, SnmpError, Sweep, Sw
 use tokio::sync::mpsc;
 
 use super::answers::SnmpAnswers;
+use super::recovery::{Recovery, RecoveryOutcome, liveness_request};
 use super::usm_lockout::is_definite_refusal;
 use crate::mib::{brand, multi_device, oids};
 use crate::script::ProfileSet;
@@ -106,7 +107,19 @@ async fn read_contexts(
         return card;
     }
     let Some(there) = credential.with_jetdirect_context() else { return card };
-    let printer = read_context(snmp, peer, &there, behind, retry_policy, profiles).await;
+    let mut printer = read_context(snmp, peer, &there, behind, retry_policy, profiles.clone()).await;
+    // A card may ignore a context that it lacks. That is so only if it does it twice, and answers in between and after.
+    for is_last in [false, true] {
+        if known || printer.complete || printer.reading.is_some() || printer.usm_rejection.is_some() {
+            break;
+        }
+        if let Err(failure) = snmp.request(peer, credential, liveness_request(), retry_policy).await {
+            return ReadOutcome { complete: false, usm_rejection: usm_rejection(&failure), ..card };
+        }
+        if !is_last {
+            printer = read_context(snmp, peer, &there, None, retry_policy, profiles.clone()).await;
+        }
+    }
     merge_contexts(card, printer, known)
 }
 
@@ -117,10 +130,11 @@ fn split_plans(mut plan: Option<ReadPlan>) -> (Option<ReadPlan>, Option<ReadPlan
 }
 
 /// Merges the reads of both contexts: the printer's values take precedence, and the card's fill the gaps.
-/// Returns the card's read alone if the other context adds nothing. If a printer is `known` to be there and
-/// its read fails now, the result is incomplete.
+/// Returns the card's read alone if the other context adds nothing. If a printer is `known` to be there, or
+/// began to answer, and its read fails, the result is incomplete.
 fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> ReadOutcome {
-    let wanted = if printer.complete { reports_more(&printer, &card) } else { known };
+    let wanted =
+        if printer.complete { reports_more(&printer, &card) } else { known || printer.reading.is_some() };
     if !wanted {
         return card;
     }
@@ -130,6 +144,7 @@ fn merge_contexts(card: ReadOutcome, mut printer: ReadOutcome, known: bool) -> R
         }
         merge::fill_from(reading, of_card);
     }
+    printer.profile_failed |= card.profile_failed;
     printer.plan.card = Some(card.plan);
     printer
 }
@@ -181,19 +196,37 @@ pub async fn read_additional(
     let via = protocol_of(credential);
     let (mut walk, mut answers) =
         (multi_device::additional_walk(index, via != Via::SnmpV1), SnmpAnswers::with_profiles(profiles));
-    let mut engine_id = None;
+    let (mut engine_id, mut ignored, mut is_there) = (None, 0, false);
+    let mut recovery: Option<Recovery> = None;
     for _ in 0..MAX_REQUESTS {
-        let Some(request) = walk.request() else {
+        let Some(request) = recovery.as_ref().map(Recovery::request).or_else(|| walk.request()) else {
             return Ok(multi_device::reading(answers, index, via, engine_id));
         };
-        match snmp.request(peer, credential, request, retry_policy).await {
+        let response = match snmp.request(peer, credential, request.clone(), retry_policy).await {
             Ok(answer) => {
-                walk.handle(&answer.response, &mut answers);
-                engine_id = answer.engine_id.map(|id| id.to_vec());
+                (engine_id, is_there) = (answer.engine_id.map(|id| id.to_vec()), true);
+                Some(answer.response)
             }
+            Err(failure) => match to_request_miss(failure) {
+                RequestMiss::Silent => None,
+                miss => return Err(miss),
+            },
+        };
+        match (&mut recovery, response) {
+            (Some(running), response) => match running.handle(response.as_ref()) {
+                Some(RecoveryOutcome::Answered(response)) => {
+                    walk.handle(&response, &mut answers);
+                    ignored = running.ignored();
+                    recovery = None;
+                }
+                Some(RecoveryOutcome::Ignored | RecoveryOutcome::Silent) => break,
+                None => {}
+            },
+            (None, Some(response)) => walk.handle(&response, &mut answers),
             // Some devices are silent to GETBULK alone.
-            Err(failure) if walk.uses_bulk() && usm_rejection(&failure).is_none() => walk.disable_bulk(),
-            Err(failure) => return Err(to_request_miss(failure)),
+            (None, None) if walk.uses_bulk() => walk.disable_bulk(),
+            (None, None) if is_there => recovery = Some(Recovery::by_name(request, ignored)),
+            (None, None) => break,
         }
     }
     Err(RequestMiss::Silent)
@@ -386,7 +419,11 @@ mod tests {
         }
         let lost = lost.finish();
         assert!(!merge_contexts(card.clone(), lost.clone(), true).complete);
-        assert!(merge_contexts(card, lost, false).complete, "nothing was known to be there");
+        assert!(merge_contexts(card.clone(), lost, false).complete, "nothing was known to be there");
+        let mut answers = 0..1;
+        let printer = MemoryResponder::parse(&format!("{TOTAL}{SUPPLY}"));
+        let half = printer.read_losing(Via::SnmpV3, None, move |_, _| answers.next().is_none()).0;
+        assert!(!merge_contexts(card, half, false).complete, "it began to answer");
     }
 
     /// The file of another context is named after the device's own, an `@` and the context.

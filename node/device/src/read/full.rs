@@ -30,7 +30,7 @@ const NAMED_REPETITIONS: u8 = 20;
 
 impl DeviceRead {
     pub(super) fn start_over(&mut self) {
-        self.planned = false;
+        (self.planned, self.ignored) = (false, 0);
         self.plan.skip_alerts = false;
         self.answers = self.plan.take_probe_answers().replace_profiles(self.answers.profiles().clone());
         let seen = |root: &[u32]| self.answers.first(root).is_some();
@@ -165,9 +165,8 @@ impl DeviceRead {
                 self.plan.learn_alerts(&self.answers, supplies);
                 Phase::Done
             }
-            Phase::Frequent | Phase::Prepared(_) | Phase::Charsets(_) | Phase::Alerts(_) | Phase::Done => {
-                Phase::Done
-            }
+            Phase::Frequent | Phase::Prepared(_) | Phase::Charsets(_) | Phase::Alerts(_) => Phase::Done,
+            Phase::Recovering(_) | Phase::Done => Phase::Done,
         };
     }
 }

@@ -9,12 +9,16 @@
 //!
 //! `full` has the phases of a full read, and `wanted` the objects of each. `walk`, `get` and `alert_scan` build the requests, `answers`
 //! stores the values, `driver` runs a read over the network, and `usm_lockout` keeps SNMPv3 users from being locked out.
+//!
+//! Invariant: an unanswered request never makes an object absent. It is made again in another form, or `recovery`
+//! shows that the device ignores the object, or the read is incomplete.
 
 mod alert_scan;
 pub(super) mod answers;
 pub(super) mod driver;
 mod full;
 pub(super) mod get;
+pub(super) mod recovery;
 pub(super) mod usm_lockout;
 pub(super) mod walk;
 mod wanted;
@@ -31,6 +35,7 @@ use crate::prefetch::Prefetch;
 use crate::read::alert_scan::AlertScan;
 use crate::read::answers::{SnmpAnswers, has_value};
 use crate::read::get::BatchGet;
+use crate::read::recovery::{Recovery, RecoveryOutcome};
 use crate::read::walk::Walk;
 use crate::read_plan::PatchOutcome;
 pub use crate::read_plan::ReadPlan;
@@ -68,11 +73,12 @@ pub struct ReadOutcome {
     pub reading: Option<Box<Reading>>,
     /// For the next read.
     pub plan: ReadPlan,
-    /// False when a packet was lost or the bound reached: what is there is right, something may be missing.
+    /// False if the device stopped answering, a script ran out of time, or the bound was reached. Only the
+    /// identity in the reading may then be used, and the plan must not be kept.
     pub complete: bool,
     /// Why a device that is known to be there rejected the SNMPv3 user.
     pub usm_rejection: Option<RequestMiss>,
-    /// A profile failed: the values that it usually gives are missing, or come from another source.
+    /// A profile failed, or the device ignores a request: values are missing, or come from another source than usual.
     pub profile_failed: bool,
     /// The device's identity, for the match rules of profiles.
     pub(crate) subject: Arc<MatchSubject>,
@@ -100,6 +106,8 @@ enum Phase {
     Charsets(Box<BatchGet>),
     /// The rows of prtAlertTable, where there are any.
     Alerts(Box<AlertScan>),
+    /// The last request of the phase inside got no answer.
+    Recovering(Box<(Recovery, Phase)>),
     Done,
 }
 
@@ -117,6 +125,8 @@ pub struct DeviceRead {
     phase: Phase,
     prefetch: Option<Box<Prefetch>>,
     asked: u16,
+    /// See [`Recovery::ignored`].
+    ignored: u8,
     heard: bool,
     retried: bool,
     /// GETBULK brings nothing here, or silence; the plan remembers it.
@@ -150,6 +160,7 @@ impl DeviceRead {
             phase: Phase::Frequent,
             prefetch: None,
             asked: 0,
+            ignored: 0,
             heard: false,
             retried: false,
             no_bulk,
@@ -223,6 +234,7 @@ impl DeviceRead {
                 Phase::Identify(walk) | Phase::Supplies(walk) => walk.request(),
                 Phase::Tables(walk) | Phase::Fallbacks(walk) | Phase::Localizations(walk) => walk.request(),
                 Phase::Alerts(scan) => scan.request(&self.answers),
+                Phase::Recovering(recovering) => Some(recovering.0.request()),
                 Phase::Done => return None,
             };
             if request.is_some() && usize::from(self.asked) >= MAX_REQUESTS {
@@ -241,6 +253,9 @@ impl DeviceRead {
 
     /// Takes the answer to the last question, or that there is none.
     pub fn handle(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
+        if matches!(self.phase, Phase::Recovering(_)) {
+            return self.handle_recovery(answer);
+        }
         if let (Ok(_) | Err(RequestMiss::Silent), Some(prefetch)) = (&answer, &mut self.prefetch)
             && prefetch.handle(answer.as_ref().ok())
         {
@@ -315,10 +330,10 @@ impl DeviceRead {
             let (plan, complete) = (self.plan, self.complete);
             return ReadOutcome {
                 reading,
+                profile_failed: plan.ignores_objects,
                 plan,
                 complete,
                 usm_rejection: None,
-                profile_failed: false,
                 subject,
                 answers: fresh,
             };
@@ -338,6 +353,7 @@ impl DeviceRead {
                 let mut plan = ReadPlan::learn(&self.answers, reading, subject.clone());
                 plan.inherit_from(&self.plan, reading);
                 plan.multi_device = several;
+                plan.ignores_objects = self.ignored > 0;
                 plan
             }
             Some(_) | None => self.plan,
@@ -349,7 +365,7 @@ impl DeviceRead {
             plan,
             complete: self.complete,
             usm_rejection: None,
-            profile_failed: false,
+            profile_failed: self.ignored > 0,
             subject,
             answers: fresh,
         }
@@ -380,7 +396,7 @@ impl DeviceRead {
             Phase::Vendor(fetch) | Phase::Colors(fetch) | Phase::Charsets(fetch) => {
                 fetch.handle(response, &mut self.answers)
             }
-            Phase::Frequent | Phase::Prepared(_) | Phase::Done => {}
+            Phase::Frequent | Phase::Prepared(_) | Phase::Recovering(_) | Phase::Done => {}
         }
     }
 
@@ -436,7 +452,10 @@ impl DeviceRead {
     /// A device that was just heard of may choke on GETBULK alone (some never answer a large one), and so may one that did
     /// before: one second chance with GETNEXT. Another with a plan that stays silent from the start is off or asleep.
     fn handle_silence(&mut self) {
-        let suspect = self.heard || self.plan.is_empty() || self.plan.no_bulk;
+        // Before its first answer, a full read has only the values of the probe.
+        let was_probed = !self.planned && self.answers.first(&[]).is_some();
+        let is_there = self.heard || was_probed || self.plan.ignores_objects;
+        let suspect = is_there || self.plan.is_empty() || self.plan.no_bulk;
         let retry = !self.retried && !self.no_bulk && suspect;
         match &mut self.phase {
             Phase::Identify(walk)
@@ -459,25 +478,49 @@ impl DeviceRead {
             {
                 fetch.shorten();
             }
-            Phase::Frequent | Phase::FrequentByGet(_) | Phase::Occasional(_) | Phase::Prepared(_) => {
-                self.give_up()
-            }
-            Phase::Identify(_) | Phase::Supplies(_) | Phase::Tables(_) | Phase::Fallbacks(_) => {
-                self.give_up()
-            }
-            Phase::Vendor(_) | Phase::Colors(_) | Phase::Localizations(_) | Phase::Charsets(_) => {
-                self.give_up()
-            }
             Phase::Alerts(scan) => {
-                if scan.shrink() {
-                    return;
+                if !scan.shrink() {
+                    self.start_recovery();
                 }
+            }
+            Phase::Frequent | Phase::Prepared(_) | Phase::Recovering(_) => self.give_up(),
+            Phase::Done => {}
+            _ if is_there => self.start_recovery(),
+            _ => self.give_up(),
+        }
+    }
+
+    fn start_recovery(&mut self) {
+        let Some(missed) = self.phase_request() else { return self.give_up() };
+        let recovery = match self.is_reading_alerts() {
+            true => Recovery::whole(missed),
+            false => Recovery::by_name(missed, self.ignored),
+        };
+        // It would answer the liveness request from earlier responses.
+        self.prefetch = None;
+        let phase = std::mem::replace(&mut self.phase, Phase::Done);
+        self.phase = Phase::Recovering(Box::new((recovery, phase)));
+    }
+
+    fn handle_recovery(&mut self, answer: Result<SnmpResponse, RequestMiss>) {
+        let Phase::Recovering(recovering) = &mut self.phase else { return };
+        let (recovery, phase) = &mut **recovering;
+        let outcome = match &answer {
+            Ok(_) | Err(RequestMiss::Silent) => recovery.handle(answer.as_ref().ok()),
+            Err(_) => Some(RecoveryOutcome::Silent),
+        };
+        let Some(outcome) = outcome else { return };
+        self.ignored = self.ignored.max(recovery.ignored());
+        self.phase = std::mem::replace(phase, Phase::Done);
+        match outcome {
+            RecoveryOutcome::Answered(response) => self.handle_response(&response),
+            RecoveryOutcome::Ignored if self.is_reading_alerts() => {
                 // All else is known: a table that silences the device costs its alerts, not its counters.
                 // One that has told some does not choke on it: they hold until it says otherwise.
                 self.plan.skip_alerts = !self.planned || self.plan.known_alerts().is_empty();
                 self.phase = Phase::Done;
             }
-            Phase::Done => {}
+            RecoveryOutcome::Ignored | RecoveryOutcome::Silent => self.give_up(),
         }
     }
 

@@ -122,6 +122,10 @@ pub struct ReadPlanState {
     pub(super) exact: bool,
     /// The device did not answer a request for its alerts; they are skipped until the next full read.
     pub(super) skip_alerts: bool,
+    /// The device ignores requests for some objects. The plan's GETBULK might name one of them, so it is not used.
+    pub(super) ignores_objects: bool,
+    /// It did so under the plan before this one, too.
+    ignored_before: bool,
 }
 
 /// The instances that profile scripts request in addition to those of the reading.
@@ -227,9 +231,11 @@ impl ReadPlan {
         self.learnt.is_none() || self.uses >= self.allowed_uses()
     }
 
-    /// The number of reads that the plan serves: none if profile scripts find less than before.
+    /// The number of reads that the plan serves: none if profile scripts find less than before, or if only one read
+    /// has seen the device ignore an object.
     fn allowed_uses(&self) -> u8 {
-        if self.script_oids().present.len() < usize::from(self.found_before) { 0 } else { self.max_uses }
+        let finds_less = self.script_oids().present.len() < usize::from(self.found_before);
+        if finds_less || self.ignores_objects && !self.ignored_before { 0 } else { self.max_uses }
     }
 
     /// Makes the next read a full read.
@@ -255,7 +261,7 @@ impl ReadPlan {
     /// lacks something that was there before, or that nearly every printer has. Each further full read that
     /// finds no less doubles the allowed uses, so a device that really lacks the value costs little.
     pub(super) fn inherit_from(&mut self, before: &ReadPlan, reading: &Reading) {
-        self.skip_alerts = before.skip_alerts;
+        (self.skip_alerts, self.ignored_before) = (before.skip_alerts, before.ignores_objects);
         self.found_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
         let facts = &reading.facts;
         let is_whole =
@@ -341,7 +347,7 @@ impl ReadPlan {
     pub(super) fn has_bulk(&self) -> bool {
         let run = self.learnt.as_ref().map(|learnt| learnt.template.run);
         run.is_some_and(|run| run <= usize::from(u8::MAX))
-            && !(self.exact || self.no_bulk || self.singles() > MAX_SINGLES)
+            && !(self.exact || self.no_bulk || self.ignores_objects || self.singles() > MAX_SINGLES)
     }
 
     /// The encoded GETBULK of every read, with the OIDs that its response should hold.

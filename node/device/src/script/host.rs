@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quire_proto::oid::Oid;
@@ -22,8 +23,9 @@ use crate::mib::family::{COUNTERS, counter_mut};
 use crate::mib::oids;
 use crate::mib::text;
 use crate::read::answers::{SnmpAnswers, number, octets};
+use crate::read::recovery::{Recovery, RecoveryOutcome};
 use crate::read::walk::Walk;
-use crate::{DeviceListingInfo, device_json};
+use crate::{DeviceListingInfo, MAX_REQUESTS, RequestMiss, device_json};
 
 /// Instances in one GET, columns in one walk.
 const MAX_OIDS_PER_REQUEST: usize = 24;
@@ -54,6 +56,12 @@ pub(super) struct ScriptHost {
     requests: u32,
     bytes: usize,
     exhausted: Option<ScriptBudget>,
+    /// Why the run was ended, if the device stopped answering.
+    unanswered: Option<RequestMiss>,
+    /// See [`Recovery::ignored`].
+    ignored: u8,
+    /// The requests that recoveries may still send. They are not charged to the script, or loss could make it fail.
+    recovery_requests: Range<usize>,
     /// URLs of pages by the path that was asked for.
     pages: Vec<(String, String)>,
     log: Vec<String>,
@@ -78,6 +86,9 @@ impl ScriptHost {
             requests: 0,
             bytes: 0,
             exhausted: None,
+            unanswered: None,
+            ignored: 0,
+            recovery_requests: 0..MAX_REQUESTS,
             pages: Vec::new(),
             log: Vec::new(),
         }
@@ -85,6 +96,14 @@ impl ScriptHost {
 
     pub(super) fn exhausted(&self) -> Option<ScriptBudget> {
         self.exhausted
+    }
+
+    pub(super) fn unanswered(&self) -> Option<RequestMiss> {
+        self.unanswered
+    }
+
+    pub(super) fn has_ignored(&self) -> bool {
+        self.ignored > 0
     }
 
     pub(super) fn take_draft(&mut self) -> Reading {
@@ -112,6 +131,12 @@ impl ScriptHost {
         Box::new(EvalAltResult::ErrorTerminated(Dynamic::UNIT, Position::NONE))
     }
 
+    /// Likewise, because the device stopped answering.
+    fn cut_short(&mut self, miss: RequestMiss) -> RhaiError {
+        self.unanswered = Some(miss);
+        Box::new(EvalAltResult::ErrorTerminated(Dynamic::UNIT, Position::NONE))
+    }
+
     fn charge_request(&mut self) -> RhaiResult<()> {
         if self.stop.is_cancelled() {
             return Err(self.abort(ScriptBudget::Seconds));
@@ -128,15 +153,40 @@ impl ScriptHost {
         if self.bytes > self.limits.bytes { Err(self.abort(ScriptBudget::Bytes)) } else { Ok(()) }
     }
 
-    fn ask(&mut self, request: &SnmpRequest) -> RhaiResult<SnmpResponse> {
+    /// The response to a request, or `None` if the device is there and ignores it.
+    fn ask(&mut self, request: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
         self.charge_request()?;
-        let answer = self.device.ask(request);
-        if self.stop.is_cancelled() {
-            return Err(self.abort(ScriptBudget::Seconds));
-        }
-        let response = answer.map_err(|_| script_error("the device does not answer"))?;
-        self.charge_bytes(response.varbinds.iter().map(size).sum())?;
+        let response = match self.send(request)? {
+            Some(response) => Some(response),
+            None => self.recover(request)?,
+        };
+        self.charge_bytes(response.iter().flat_map(|response| &response.varbinds).map(size).sum())?;
         Ok(response)
+    }
+
+    /// Sends one request; `None` stands for silence.
+    fn send(&mut self, request: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
+        match self.unanswered.map_or_else(|| self.device.ask(request), Err) {
+            _ if self.stop.is_cancelled() => Err(self.abort(ScriptBudget::Seconds)),
+            Ok(response) => Ok(Some(response)),
+            Err(RequestMiss::Silent) => Ok(None),
+            Err(miss) => Err(self.cut_short(miss)),
+        }
+    }
+
+    fn recover(&mut self, missed: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
+        let mut recovery = Recovery::by_name(missed.clone(), self.ignored);
+        while self.recovery_requests.next().is_some() {
+            let outcome = recovery.handle(self.send(&recovery.request())?.as_ref());
+            self.ignored = recovery.ignored();
+            match outcome {
+                Some(RecoveryOutcome::Answered(response)) => return Ok(Some(response)),
+                Some(RecoveryOutcome::Ignored) => return Ok(None),
+                Some(RecoveryOutcome::Silent) => break,
+                None => {}
+            }
+        }
+        Err(self.cut_short(RequestMiss::Silent))
     }
 
     /// GETs those that are not known yet. SNMPv1 fails a whole GET for one missing name, so there they go alone.
@@ -146,7 +196,7 @@ impl ScriptHost {
         self.wanted.extend(oids.iter().cloned());
         let width = if self.device.via() == Via::SnmpV1 { 1 } else { MAX_OIDS_PER_REQUEST };
         for part in missing.chunks(width) {
-            let response = self.ask(&SnmpRequest::Get(part.to_vec()))?;
+            let response = self.ask(&SnmpRequest::Get(part.to_vec()))?.ok_or_else(ignores_too_much)?;
             self.asked.extend(part.iter().cloned());
             if response.error_status == 0 {
                 let wanted = |oid: &Oid| part.contains(oid);
@@ -160,8 +210,11 @@ impl ScriptHost {
         let bulk = self.device.via() != Via::SnmpV1;
         let mut walk = Walk::new(&[], columns, MAX_WALK_ROWS, REPETITIONS, bulk);
         while let Some(request) = walk.request() {
-            let response = self.ask(&request)?;
-            walk.handle(&response, &mut self.answers);
+            match self.ask(&request)? {
+                Some(response) => walk.handle(&response, &mut self.answers),
+                None if walk.uses_bulk() => walk.disable_bulk(),
+                None => return Err(ignores_too_much()),
+            }
         }
         Ok(())
     }
@@ -373,6 +426,10 @@ impl ScriptHost {
 
 pub(super) fn script_error(text: &str) -> RhaiError {
     text.into()
+}
+
+fn ignores_too_much() -> RhaiError {
+    script_error("the device does not answer requests for these objects")
 }
 
 fn size(varbind: &quire_snmp::VarBind) -> usize {

@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest, SnmpResponse};
 use tokio::runtime::Handle;
@@ -17,15 +16,16 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::sandbox::{self, ScriptFailure, ScriptLimits};
+use super::sandbox::{self, ScriptFailure, ScriptRun};
 use super::{
     PriorAnswers, Profile, ProfileRegistry, Recording, RenderedScriptPage, ScriptDevice, ScriptPage,
-    ScriptPageError, WebPath,
+    ScriptPageError, WebPath, apply_run,
 };
 use crate::mib::color_split;
 use crate::read::driver;
 use crate::web::browser::BrowserWait;
 use crate::web::http::{HttpResponse, WebError};
+use crate::web::request_log::AttemptVerdict;
 use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
 use crate::{ReadOutcome, RequestMiss};
 
@@ -35,7 +35,8 @@ const MAX_PAGE_BYTES_WITHOUT_SNMP: usize = 250 * 1024;
 
 /// Runs the matching profiles over a complete reading, each on the result of the one before. A failure is
 /// counted, and logged once per version and device family; the reading stays as it was before that profile,
-/// and the outcome is marked. Returns what was learnt about the device's web server, for the caller to keep.
+/// and the outcome is marked. If the device stops answering or a script runs out of time, the outcome becomes
+/// incomplete. Returns what was learnt about the device's web server, for the caller to keep.
 pub async fn apply_profiles(
     scripts: &ProfileRegistry,
     snmp: &Snmp,
@@ -55,25 +56,25 @@ pub async fn apply_profiles(
             continue;
         }
         let agent = ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(&credential) };
-        let pages = DevicePages::new(peer.ip(), asking);
-        let run =
-            run_live(scripts, &profile, &reading, Some((agent, PriorAnswers::of(finished))), pages).await;
-        learnt.add(&run.web.findings);
-        match run.result {
-            Ok((better, asked)) => {
-                scripts.count_run(&profile, None);
-                *reading = better;
-                finished.plan.add_script_oids(asked);
+        let device = (agent, PriorAnswers::of(finished));
+        let live = Box::pin(run_to_verdict(scripts, &profile, &reading, device, asking, &mut learnt));
+        let Some(live) = live.await else {
+            finished.complete = false;
+            break;
+        };
+        match &live.run.result {
+            Ok(_) => scripts.count_run(&profile, None),
+            // No fault of the profile's.
+            Err(why) if live.browser_busy || matches!(why, ScriptFailure::Unanswered(_)) => {
+                tracing::debug!(profile = %profile.name, device = %peer, %why, "a profile got no answer");
             }
-            Err(why) => {
-                finished.profile_failed = true;
-                if run.browser_busy {
-                    // No fault of the profile's.
-                    tracing::info!(profile = %profile.name, device = %peer, %why, "the next read asks for the page again");
-                } else {
-                    report_failure(scripts, &profile, finished.subject.family(), &peer, &why);
-                }
-            }
+            Err(why) => report_failure(scripts, &profile, finished.subject.family(), &peer, why),
+        }
+        // The script may have gone on without the page.
+        finished.profile_failed |= live.web.miss.is_some();
+        apply_run(finished, &mut reading, live.run);
+        if !finished.complete {
+            break;
         }
     }
     color_split::complete(&mut reading);
@@ -81,7 +82,39 @@ pub async fn apply_profiles(
     learnt
 }
 
+/// Runs a profile, and once more if a page got no response. `None` if the web server stopped answering.
+async fn run_to_verdict(
+    scripts: &ProfileRegistry,
+    profile: &Arc<Profile>,
+    reading: &Reading,
+    device: (ScriptAgent, PriorAnswers),
+    asking: &WebReadOptions,
+    learnt: &mut WebFindings,
+) -> Option<LiveRun> {
+    let (ip, (asking, log)) = (device.0.peer.ip(), asking.with_new_log());
+    // The log asks for one repeat at most.
+    loop {
+        let pages = DevicePages::new(ip, &asking.after(learnt));
+        let live = run_live(scripts, profile, reading, Some(device.clone()), pages).await;
+        learnt.add(&live.web.findings);
+        if live.run.result.as_ref().is_err_and(ScriptFailure::cuts_read_short) {
+            return Some(live);
+        }
+        if log.is_silent() {
+            // The liveness request of a web server. Any response will do, and the log records it.
+            let mut pages = DevicePages::new(ip, &WebReadOptions { login: None, ..asking.clone() });
+            drop(pages.fetch("/", MAX_PAGE_BYTES_WITHOUT_SNMP).await);
+        }
+        match log.end_attempt() {
+            AttemptVerdict::Complete => return Some(live),
+            AttemptVerdict::Repeat => {}
+            AttemptVerdict::CutShort => return None,
+        }
+    }
+}
+
 /// The SNMP agent that a script may query.
+#[derive(Clone)]
 pub(super) struct ScriptAgent {
     snmp: Snmp,
     peer: SocketAddr,
@@ -98,8 +131,7 @@ pub(super) struct ScriptWebLog {
 
 /// The result of one run over the network.
 pub(super) struct LiveRun {
-    /// The new reading, and the instances that the script requested.
-    pub(super) result: Result<(Reading, Vec<(Oid, bool)>), ScriptFailure>,
+    pub(super) run: ScriptRun,
     pub(super) web: ScriptWebLog,
     /// No browser had time for a page.
     pub(super) browser_busy: bool,
@@ -114,71 +146,74 @@ pub(super) async fn run_live(
     pages: DevicePages,
 ) -> LiveRun {
     // The semaphore is never closed.
-    let place = scripts.run_slots().acquire_owned().await.ok();
+    let mut place = scripts.run_slots().acquire_owned().await.ok();
     let stop = CancellationToken::new();
     // Whoever waited for the reading may go away: the script then ends, too.
     let _ends = stop.clone().drop_guard();
     let mut turn = pages.watch_browser_wait();
     let log = Arc::new(Mutex::new(ScriptWebLog::default()));
     let (agent, known) = agent.unzip();
-    let device =
-        LiveDevice { agent, handle: Handle::current(), stop: stop.clone(), pages, log: Arc::clone(&log) };
-    let limits = ScriptLimits::default();
+    let (awaits_snmp, mut snmp_waits) = watch::channel(false);
+    let handle = Handle::current();
+    let device = LiveDevice { agent, handle, stop: stop.clone(), awaits_snmp, pages, log: Arc::clone(&log) };
+    let limits = scripts.limits();
     let (work, before, token) = (Arc::clone(profile), reading.clone(), stop.clone());
     let run = tokio::task::spawn_blocking(move || {
         sandbox::run(&work, &before, known.unwrap_or_default(), Box::new(device), limits, &token)
     });
-    let result = with_deadline(run, limits, &stop, (&mut turn, place)).await;
+    let seconds = Duration::from_secs(u64::from(limits.seconds));
+    let run =
+        with_deadline(run, run_time_elapsed(seconds, &mut turn, &mut snmp_waits, &mut place), &stop).await;
     let browser_busy = *turn.borrow() == BrowserWait::GaveUp;
     let web = log.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    LiveRun { result, web, browser_busy }
+    LiveRun { run, web, browser_busy }
 }
 
 async fn with_deadline(
-    mut run: tokio::task::JoinHandle<sandbox::ScriptRun>,
-    limits: ScriptLimits,
+    mut run: tokio::task::JoinHandle<ScriptRun>,
+    elapsed: impl Future<Output = ()>,
     stop: &CancellationToken,
-    (turn, mut place): (&mut watch::Receiver<BrowserWait>, Option<OwnedSemaphorePermit>),
-) -> Result<(Reading, Vec<(Oid, bool)>), ScriptFailure> {
-    let seconds = Duration::from_secs(u64::from(limits.seconds));
+) -> ScriptRun {
     let ended = tokio::select! {
+        biased;
         ended = &mut run => ended,
-        () = run_time_elapsed(seconds, turn, &mut place) => {
+        () = elapsed => {
             stop.cancel();
             run.await
         }
     };
-    match ended {
-        Ok(run) => run.result.map(|reading| (reading, run.asked)),
-        Err(_) => Err(ScriptFailure::Script("the script's thread broke off".to_owned())),
-    }
+    ended.unwrap_or_else(|_| {
+        ScriptRun::failed(ScriptFailure::Script("the script's thread broke off".to_owned()))
+    })
 }
 
-/// Resolves when a script has used up its time, not counting waits for a browser. A script that waits also
-/// gives up its slot for good. Scripts that need no browser are thus not held up, and a few more may run than
-/// there are slots.
+/// Resolves when a script has used up its time. Waits for SNMP do not count: the engine's timeouts bound them,
+/// and they grow with the node's load. Nor do waits for a browser. A script that waits for one also gives up
+/// its slot for good, so that other scripts are not held up, and a few more may run than there are slots.
 async fn run_time_elapsed(
     mut left: Duration,
     turn: &mut watch::Receiver<BrowserWait>,
+    awaits_snmp: &mut watch::Receiver<bool>,
     place: &mut Option<OwnedSemaphorePermit>,
 ) {
     loop {
-        let waits = *turn.borrow_and_update() == BrowserWait::Waiting;
-        if waits {
+        let awaits_browser = *turn.borrow_and_update() == BrowserWait::Waiting;
+        if awaits_browser {
             drop(place.take());
         }
-        let since = Instant::now();
-        tokio::select! {
+        let (waits, since) = (*awaits_snmp.borrow_and_update() || awaits_browser, Instant::now());
+        let changed = tokio::select! {
+            biased;
+            changed = turn.changed() => changed,
+            changed = awaits_snmp.changed() => changed,
             () = tokio::time::sleep(left), if !waits => return,
-            changed = turn.changed() => {
-                if !waits {
-                    left = left.saturating_sub(since.elapsed());
-                }
-                if changed.is_err() {
-                    // It has ended, and waits for nothing any more.
-                    return tokio::time::sleep(left).await;
-                }
-            }
+        };
+        if !waits {
+            left = left.saturating_sub(since.elapsed());
+        }
+        if changed.is_err() {
+            // It has ended, and waits for nothing any more.
+            return tokio::time::sleep(left).await;
         }
     }
 }
@@ -195,7 +230,7 @@ pub(super) fn report_failure(
     if scripts.count_failure(profile, family) {
         let (name, version) = (&profile.name, &profile.version);
         tracing::warn!(profile = %name, version = %version, family, device = %peer, %why,
-            "a profile failed; the rest of the reading stands; further failures are only counted");
+            "a profile failed; further failures are only counted");
     }
 }
 
@@ -204,6 +239,7 @@ struct LiveDevice {
     agent: Option<ScriptAgent>,
     handle: Handle,
     stop: CancellationToken,
+    awaits_snmp: watch::Sender<bool>,
     pages: DevicePages,
     log: Arc<Mutex<ScriptWebLog>>,
 }
@@ -248,14 +284,17 @@ impl ScriptDevice for LiveDevice {
         let Some(ScriptAgent { snmp, peer, credential }) = &self.agent else {
             return Ok(Recording::default().answer(request));
         };
-        self.handle.block_on(async {
+        self.awaits_snmp.send_replace(true);
+        let answer = self.handle.block_on(async {
             tokio::select! {
                 () = self.stop.cancelled() => Err(RequestMiss::Silent),
                 answer = snmp.request(*peer, credential, request.clone(), RetryPolicy::Normal) => {
                     answer.map(|answer| answer.response).map_err(driver::to_request_miss)
                 }
             }
-        })
+        });
+        self.awaits_snmp.send_replace(false);
+        answer
     }
 
     fn fetch(&mut self, path: &WebPath, most: usize) -> Result<ScriptPage, ScriptPageError> {
@@ -323,15 +362,31 @@ mod tests {
     #[tokio::test]
     async fn what_a_script_waits_for_a_browser_is_not_its_time() {
         let (turn, mut seen) = watch::channel(BrowserWait::Waiting);
+        let (_awaits_snmp, mut snmp_waits) = watch::channel(false);
         let places = Arc::new(Semaphore::new(1));
         let mut place = places.clone().try_acquire_owned().ok();
-        let waiting = run_time_elapsed(Duration::ZERO, &mut seen, &mut place).now_or_never();
+        let waiting = run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).now_or_never();
         assert!(waiting.is_none(), "others have their turn");
         assert_eq!(places.available_permits(), 1, "and its place");
         turn.send_replace(BrowserWait::NotWaiting);
-        run_time_elapsed(Duration::ZERO, &mut seen, &mut place).await;
+        run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).await;
         turn.send_replace(BrowserWait::Waiting);
         drop(turn);
-        run_time_elapsed(Duration::ZERO, &mut seen, &mut place).await;
+        run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).await;
+    }
+
+    #[tokio::test]
+    async fn what_a_script_waits_for_snmp_is_not_its_time() {
+        let (_turn, mut seen) = watch::channel(BrowserWait::NotWaiting);
+        let (awaits_snmp, mut snmp_waits) = watch::channel(true);
+        let mut place = Arc::new(Semaphore::new(1)).try_acquire_owned().ok();
+        tokio::select! {
+            biased;
+            () = run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place) => panic!("time is up"),
+            () = tokio::time::sleep(Duration::from_millis(20)) => {}
+        }
+        assert!(place.is_some(), "it keeps its slot, which bounds the threads");
+        awaits_snmp.send_replace(false);
+        run_time_elapsed(Duration::ZERO, &mut seen, &mut snmp_waits, &mut place).await;
     }
 }

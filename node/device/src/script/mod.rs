@@ -12,7 +12,8 @@
 //! stopped from outside. Through `host` it queries the one `ScriptDevice` that it was started for: every
 //! request is read-only and counted, and every value is validated as if the device had reported it. If a
 //! script fails in any way, all of its changes are dropped and the reading stays as it was. No other source
-//! then stands in for the counters that it usually gives; the coordinator's `metering::meters` enforces that.
+//! then stands in for the counters that it usually gives; the coordinator's `metering::meters` enforces that. If
+//! the device stops answering or the script runs out of time, the read is incomplete.
 
 pub(super) mod fuzz;
 mod host;
@@ -35,7 +36,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::Via;
+use quire_proto::reading::{Reading, Via};
 use quire_snmp::{SnmpRequest, SnmpResponse};
 
 use crate::read::answers::SnmpAnswers;
@@ -53,12 +54,30 @@ pub use scripts::{ProfileRegistry, ProfileRunStats, ProfileSet};
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn run(
     profile: &Profile,
-    reading: &quire_proto::reading::Reading,
+    reading: &Reading,
     known: PriorAnswers,
     device: Box<dyn ScriptDevice>,
 ) -> sandbox::ScriptRun {
     let stop = tokio_util::sync::CancellationToken::new();
     sandbox::run(profile, reading, known, device, ScriptLimits::default(), &stop)
+}
+
+/// Applies a script's run to the read that it followed, whose reading is held apart.
+pub(crate) fn apply_run(finished: &mut ReadOutcome, reading: &mut Reading, run: sandbox::ScriptRun) {
+    finished.plan.ignores_objects |= run.has_ignored;
+    finished.profile_failed |= run.has_ignored || run.result.is_err();
+    match run.result {
+        Ok(better) => {
+            *reading = better;
+            finished.plan.add_script_oids(run.asked);
+        }
+        Err(why) => {
+            finished.complete &= !why.cuts_read_short();
+            if let ScriptFailure::Unanswered(miss) = why {
+                finished.usm_rejection = (miss != RequestMiss::Silent).then_some(miss);
+            }
+        }
+    }
 }
 
 /// What a read passes on to the profile scripts that follow it.
@@ -76,7 +95,7 @@ impl PriorAnswers {
     }
 }
 
-/// The one device that a script may query. Calls block, and each returns within the script's time limit.
+/// The one device that a script may query. Calls block, and return at once when the script is stopped.
 pub(crate) trait ScriptDevice: Send {
     /// One SNMP question.
     fn ask(&mut self, request: &SnmpRequest) -> Result<SnmpResponse, RequestMiss>;

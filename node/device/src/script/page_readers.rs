@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock};
 use quire_proto::reading::Reading;
 
 use super::live::{report_failure, run_live};
-use super::{MatchSubject, Profile, ProfileRegistry, ScriptPageError};
+use super::{MatchSubject, Profile, ProfileRegistry, ScriptFailure, ScriptPageError};
 use crate::mib::vendor::VENDORS;
 use crate::web::{DevicePages, WebFindings, WebReadOptions, ews};
 
@@ -98,10 +98,15 @@ async fn run(
     learnt: &mut WebFindings,
 ) -> Result<Reading, PageReaderMiss> {
     let scripts = registry(asking);
-    let run = run_live(scripts, profile, reading, None, DevicePages::new(ip, asking)).await;
-    learnt.add(&run.web.findings);
-    match (run.result, run.web.miss) {
-        (Ok((reading, _)), _) => {
+    let live = run_live(scripts, profile, reading, None, DevicePages::new(ip, asking)).await;
+    learnt.add(&live.web.findings);
+    if let (Some(log), true) =
+        (&asking.log, live.run.result.as_ref().is_err_and(ScriptFailure::cuts_read_short))
+    {
+        log.record_out_of_time();
+    }
+    match (live.run.result, live.web.miss) {
+        (Ok(reading), _) => {
             scripts.count_run(profile, None);
             Ok(reading)
         }
@@ -109,7 +114,7 @@ async fn run(
         (Err(_), Some(ScriptPageError::OffDevice | ScriptPageError::TooLong)) => Err(PageReaderMiss::NoData),
         (Err(why), None | Some(ScriptPageError::Browser(_))) => {
             learnt.profile_failed = true;
-            if !run.browser_busy {
+            if !live.browser_busy {
                 report_failure(
                     scripts,
                     profile,

@@ -152,7 +152,7 @@ pub struct Profile {
     /// The objects that its header names.
     pub(crate) family: Arc<FamilyObjects>,
     /// False if the profile consists of its header alone.
-    pub(super) has_code: bool,
+    pub(crate) has_code: bool,
     pub(super) program: Arc<AST>,
 }
 

@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::host::{self, ScriptHost};
 use super::{PriorAnswers, Profile, ScriptDevice};
+use crate::RequestMiss;
 
 /// Size limit of one string. The longest page of a known printer has about 100 KB.
 const MAX_STRING_BYTES: usize = 256 * 1024;
@@ -56,7 +57,7 @@ pub struct ScriptLimits {
     pub requests: u32,
     /// Octets received; what `html` and `xml` take apart counts as well.
     pub bytes: usize,
-    /// Wall clock, waiting for the device included; kept by the shell.
+    /// Wall clock, without waits for SNMP and for a browser; kept by the shell.
     pub seconds: u32,
 }
 
@@ -103,6 +104,15 @@ pub enum ScriptFailure {
     Budget(ScriptBudget, Option<usize>),
     /// The script itself failed, or said what cannot be.
     Script(String),
+    /// The device stopped answering SNMP.
+    Unanswered(RequestMiss),
+}
+
+impl ScriptFailure {
+    /// True if the same run may succeed a moment later, so that nothing may stand in for its values.
+    pub(crate) fn cuts_read_short(&self) -> bool {
+        matches!(self, ScriptFailure::Unanswered(_) | ScriptFailure::Budget(ScriptBudget::Seconds, _))
+    }
 }
 
 impl fmt::Display for ScriptFailure {
@@ -113,6 +123,7 @@ impl fmt::Display for ScriptFailure {
                 write!(f, "the budget of {budget} is used up in line {line}")
             }
             ScriptFailure::Script(text) => f.write_str(text),
+            ScriptFailure::Unanswered(_) => f.write_str("the device stopped answering"),
         }
     }
 }
@@ -138,8 +149,18 @@ pub(crate) struct ScriptRun {
     pub(crate) cost: ScriptCost,
     /// The instances that it asked for, and whether they were there.
     pub(crate) asked: Vec<(Oid, bool)>,
+    /// The device ignored a request for an object, which the script then saw as absent.
+    pub(crate) has_ignored: bool,
     /// What it logged.
     pub(crate) log: Vec<String>,
+}
+
+impl ScriptRun {
+    /// A run that failed outside the script.
+    pub(super) fn failed(why: ScriptFailure) -> ScriptRun {
+        let (cost, asked, log) = Default::default();
+        ScriptRun { result: Err(why), cost, asked, has_ignored: false, log }
+    }
 }
 
 /// Compiles a source; the text of an error is for its author.
@@ -176,15 +197,22 @@ pub(crate) fn run(
     drop(scope);
     drop(engine);
     let mut host = host.lock().unwrap_or_else(PoisonError::into_inner);
-    let result = match ended {
+    let result = match (host.unanswered(), ended) {
+        (Some(miss), _) => Err(ScriptFailure::Unanswered(miss)),
         // A budget that a script caught and went on from stays exceeded.
-        Ok(()) => host
+        (None, Ok(())) => host
             .exhausted()
             .map_or_else(|| Ok(host.take_draft()), |budget| Err(ScriptFailure::Budget(budget, None))),
-        Err(error) => Err(to_failure(&error, host.exhausted(), stop)),
+        (None, Err(error)) => Err(to_failure(&error, host.exhausted(), stop)),
     };
     let cost = ScriptCost { operations: operations.load(Ordering::Relaxed), ..host.cost() };
-    ScriptRun { result, cost, asked: host.requested_oids(), log: host.take_log() }
+    ScriptRun {
+        result,
+        cost,
+        asked: host.requested_oids(),
+        has_ignored: host.has_ignored(),
+        log: host.take_log(),
+    }
 }
 
 fn to_failure(

@@ -10,7 +10,7 @@ use quire_proto::text::sanitize;
 use quire_snmp::VarBind;
 use tokio::sync::Semaphore;
 
-use super::{MatchSubject, Profile, ScriptFailure};
+use super::{MatchSubject, Profile, ScriptFailure, ScriptLimits};
 use crate::ReadPlan;
 use crate::mib::family::FamilyObjects;
 use crate::prefetch::ModelHints;
@@ -118,6 +118,7 @@ struct Inner {
     /// How often each version failed in each device family. At most profiles by families, both bounded.
     failures: Mutex<BTreeMap<FailureKey, u64>>,
     running: Arc<Semaphore>,
+    limits: ScriptLimits,
     /// Runs, failures and what the last one said, by name and hash, since somebody asked last.
     runs: Mutex<BTreeMap<VersionKey, (u64, u64, String)>>,
     /// Where this node holds recordings to try new versions on.
@@ -157,19 +158,20 @@ impl fmt::Debug for ProfileRegistry {
 impl ProfileRegistry {
     /// The built-in profiles.
     pub fn built_in() -> ProfileRegistry {
-        ProfileRegistry::new(None)
+        ProfileRegistry::new(None, ScriptLimits::default())
     }
 
     /// The built-in profiles, on a node that may hold recordings in this folder.
     pub fn with_recordings(folder: PathBuf) -> ProfileRegistry {
-        ProfileRegistry::new(Some(folder))
+        ProfileRegistry::new(Some(folder), ScriptLimits::default())
     }
 
-    fn new(recordings: Option<PathBuf>) -> ProfileRegistry {
+    pub(super) fn new(recordings: Option<PathBuf>, limits: ScriptLimits) -> ProfileRegistry {
         let inner = Inner {
             active: RwLock::new(ProfileSet::default()),
             failures: Mutex::default(),
             running: Arc::new(Semaphore::new(MAX_RUNNING_SCRIPTS)),
+            limits,
             runs: Mutex::default(),
             recordings,
             model_hints: RwLock::default(),
@@ -255,6 +257,11 @@ impl ProfileRegistry {
     pub fn failures(&self, profile: &Profile) -> u64 {
         let failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.iter().filter(|((_, sha256, _), _)| *sha256 == profile.sha256).map(|(_, n)| n).sum()
+    }
+
+    /// The limits of a run against a live device.
+    pub(super) fn limits(&self) -> ScriptLimits {
+        self.0.limits
     }
 
     pub(super) fn run_slots(&self) -> Arc<Semaphore> {

@@ -12,6 +12,8 @@ use super::{
     DryRunReport, Profile, ProfileParseError, ProfileRegistry, Recording, ScriptFailure, ScriptLimits,
     apply_profiles, dry_run,
 };
+use crate::RequestMiss;
+use crate::responder::MemoryResponder;
 use crate::web::WebReadOptions;
 
 /// A printer of Brother's with a block of two counters, a broken record and a rest.
@@ -518,7 +520,7 @@ fn every_file_of_the_folder_ships() {
 #[test]
 fn a_second_read_asks_nothing_extra_for_a_script() {
     let text = format!("{PRINTER}\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n");
-    let responder = crate::responder::MemoryResponder::parse(&text);
+    let responder = MemoryResponder::parse(&text);
     let (first, _) = responder.read(Via::SnmpV2c, None);
     let (second, cost) = responder.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!(first.reading, second.reading);
@@ -533,9 +535,41 @@ async fn a_read_whose_profile_failed_is_marked() {
         let scripts = ProfileRegistry::built_in();
         let source = format!("//! name: brother\n//! version: 9\n//! match: family brother\n{body}");
         scripts.set_overrides(vec![Profile::parse(&source).unwrap()]);
-        let (mut finished, _) = crate::responder::MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
+        let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
         let peer = "127.0.0.1:9".parse().unwrap();
         apply_profiles(&scripts, &snmp, peer, &public, &WebReadOptions::default(), &mut finished).await;
         assert_eq!((finished.profile_failed, finished.reading.is_some()), (failed, true));
+    }
+}
+
+/// A starved CPU makes any script run out of time.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_whose_script_runs_out_of_time_is_incomplete() {
+    let public = Arc::new(Credential::v2c("public").unwrap());
+    let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
+    let limits = ScriptLimits { seconds: 0, operations: u64::MAX, ..ScriptLimits::default() };
+    let scripts = ProfileRegistry::new(None, limits);
+    let source = "//! name: brother\n//! version: 9\n//! match: family brother\ntry { loop {} } catch {}";
+    scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
+    let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
+    let peer = "127.0.0.1:9".parse().unwrap();
+    apply_profiles(&scripts, &snmp, peer, &public, &WebReadOptions::default(), &mut finished).await;
+    assert!(!finished.complete && finished.reading.is_some());
+}
+
+#[test]
+fn no_script_goes_on_after_the_device_has_fallen_silent() {
+    let block = "`1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0`";
+    for query in [format!("get({block})"), format!("octets({block})"), "walk(`1.3.6.1.4.1.2435`)".to_owned()]
+    {
+        let profile = profile("mine", 0, &format!("try {{ {query}; }} catch {{}}"));
+        let run = |mut lost: std::ops::Range<usize>| {
+            let device =
+                MemoryResponder::parse(PRINTER).lossy(Via::SnmpV2c, move |_, _| lost.next().is_some());
+            super::run(&profile, &Default::default(), Default::default(), Box::new(device))
+        };
+        assert_eq!(run(0..usize::MAX).result, Err(ScriptFailure::Unanswered(RequestMiss::Silent)), "{query}");
+        let (healed, clean) = (run(0..1), run(0..0));
+        assert_eq!((healed.result.is_ok(), healed.cost), (true, clean.cost), "{query}");
     }
 }

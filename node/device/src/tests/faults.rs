@@ -176,7 +176,7 @@ fn a_stopped_device_is_asked_for_its_device_status_every_time() {
 }
 
 /// The printer with eight supplies and a serial number of ten letters.
-fn eight_supplies() -> String {
+pub(super) fn eight_supplies() -> String {
     let rest = PRINTER.lines().filter(|line| !line.starts_with("1.3.6.1.2.1.43.11.")).map(str::to_owned);
     let row = |n: usize| {
         let name = ["Black", "Cyan", "Magenta", "Yellow"][n % 4];
@@ -210,7 +210,7 @@ fn a_repeated_read_of_eight_supplies_takes_few_octets() {
 }
 
 /// The printer with these rows of (index, group, group index, code) in its prtAlertTable.
-fn with_alerts(printer: &str, rows: &[(u32, u32, u32, u32)]) -> String {
+pub(super) fn with_alerts(printer: &str, rows: &[(u32, u32, u32, u32)]) -> String {
     let cell = |column: usize, (index, group, part, code): &(u32, u32, u32, u32)| {
         let value = [5, 0, *group, *part, 0, *code][column - 2];
         format!("1.3.6.1.2.1.43.18.1.1.{column}.1.{index}|2|{value}\n")

@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 
 pub use tls::Fingerprint;
 
-use super::RequestPacer;
+use super::{RequestLog, RequestPacer};
 use client::failure;
 use digest::AuthChallenge;
 
@@ -162,6 +162,9 @@ pub struct HttpSession {
     bound: Option<Fingerprint>,
     tls_problem: Option<String>,
     pacer: Option<Arc<dyn RequestPacer>>,
+    log: Arc<RequestLog>,
+    /// Misses since the last whole response.
+    misses_in_a_row: u32,
     new_cert: tls::NewCertSlot,
     start: u16,
     origin: Option<Origin>,
@@ -204,6 +207,8 @@ impl HttpSession {
             bound: None,
             tls_problem: None,
             pacer: None,
+            log: Arc::default(),
+            misses_in_a_row: 0,
             new_cert: seen,
             start: port,
             origin: None,
@@ -219,6 +224,21 @@ impl HttpSession {
     /// Makes every request from now on wait for `pacer`.
     pub(super) fn set_pacer(&mut self, pacer: Option<Arc<dyn RequestPacer>>) {
         self.pacer = pacer;
+    }
+
+    /// Records responses and misses in `log` from now on.
+    pub(super) fn set_log(&mut self, log: Arc<RequestLog>) {
+        self.log = log;
+    }
+
+    /// True if the last request was missed, and not the one before: the next page may be answered.
+    pub(super) fn may_ignore_one_page(&self) -> bool {
+        self.misses_in_a_row == 1
+    }
+
+    fn record_miss(&mut self, url: &Url) {
+        self.misses_in_a_row += 1;
+        self.log.record_miss(url.as_str());
     }
 
     /// Why a TLS handshake of this session failed, and what to change at the device.
@@ -475,12 +495,19 @@ impl HttpSession {
         let (status, headers) = (response.status(), response.headers().clone());
         self.keep_cookies(&headers);
         let mut bytes = Vec::new();
-        while let Some(chunk) = client::next_chunk(&mut response).await? {
+        while let Some(chunk) =
+            client::next_chunk(&mut response).await.inspect_err(|_| self.record_miss(url))?
+        {
             self.bytes_left = self.bytes_left.checked_sub(chunk.len()).ok_or(WebError::LimitExceeded)?;
             if bytes.len() + chunk.len() > self.max_page_bytes {
                 return Err(WebError::LimitExceeded);
             }
             bytes.extend_from_slice(&chunk);
+        }
+        self.misses_in_a_row = 0;
+        match status {
+            StatusCode::SERVICE_UNAVAILABLE => self.log.record_miss(url.as_str()),
+            _ => self.log.record_response(url),
         }
         Ok((status, headers, bytes))
     }
@@ -498,6 +525,10 @@ impl HttpSession {
         }
         sent.map_err(|error| {
             self.tls_problem = self.tls_problem.take().or_else(|| client::tls_problem(&error, &url));
+            // Before its first response, only a connection that stays open shows that a server is there.
+            if error.is_timeout() && !error.is_connect() || self.log.knows_server(&url) {
+                self.record_miss(&url);
+            }
             failure(&error)
         })
     }

@@ -2,12 +2,12 @@
 //!
 //! The entry points are [`fill_gaps`], which sends requests only if a reading lacks something, and
 //! [`read_without_snmp`]. Both use one connection at a time, try only the page families that the brand is known
-//! to have (or all, on request, if the brand is unknown), and take at most [`READ_TIMEOUT`] for that.
+//! to have (or all, on request, if the brand is unknown), and take at most [`READ_TIMEOUT`] for one attempt.
 //!
 //! `visit` chooses the requests, and `http` is the confined client. `ews` and `ipp` parse responses, and `markup`
 //! limits HTML and XML parsing. New families of pages are profiles (`script::page_readers`).
 //! `merge` combines the readings. `pages` serves profile scripts, and `browser` renders pages that need
-//! JavaScript.
+//! JavaScript. `request_log` decides whether a read with unanswered requests is repeated or incomplete.
 
 pub mod browser;
 pub(super) mod ews;
@@ -15,6 +15,7 @@ pub mod http;
 pub(super) mod ipp;
 pub(super) mod markup;
 pub(super) mod merge;
+pub(super) mod request_log;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -24,11 +25,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quire_proto::reading::Reading;
 
-use crate::has_gaps;
 use crate::mib::color_split;
 use crate::script::{ProfileRegistry, page_readers};
 use crate::web::browser::{Browser, BrowserOutput};
 use crate::web::http::{DeviceLogin, Fingerprint, HttpAccess, HttpResponse, HttpSession, WebError};
+use crate::{has_gaps, identity_only};
+use request_log::AttemptVerdict;
 use visit::WebVisit;
 
 mod pages;
@@ -36,6 +38,7 @@ mod visit;
 
 pub use pages::DevicePages;
 pub use pages::PageRenderError;
+pub use request_log::RequestLog;
 
 /// Time limit for the pages and IPP requests of one device together.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,14 +64,22 @@ pub struct WebReadOptions {
     pub profiles: Option<ProfileRegistry>,
     /// Paces the requests; `None` sends each as soon as the one before is answered.
     pub pacer: Option<Arc<dyn RequestPacer>>,
+    /// Where sessions record their misses. Each read sets its own.
+    pub log: Option<Arc<RequestLog>>,
 }
 
 impl WebReadOptions {
     /// The options for a later session of the same read: a refused login is not offered again, and a certificate
     /// that was seen is expected.
-    pub(crate) fn after(&self, learnt: &WebFindings) -> WebReadOptions {
+    pub fn after(&self, learnt: &WebFindings) -> WebReadOptions {
         let login = self.login.clone().filter(|_| !learnt.login_refused);
         WebReadOptions { login, pin: self.pin.or(learnt.fingerprint), ..self.clone() }
+    }
+
+    /// The options for a new read, and its log.
+    pub(crate) fn with_new_log(&self) -> (WebReadOptions, Arc<RequestLog>) {
+        let log = Arc::new(RequestLog::default());
+        (WebReadOptions { log: Some(Arc::clone(&log)), ..self.clone() }, log)
     }
 }
 
@@ -118,6 +129,10 @@ pub struct WebFindings {
     pub tls_problem: Option<String>,
     /// A profile that reads pages failed, so values that it usually gives may be missing.
     pub profile_failed: bool,
+    /// A port or a page gave no response, so values that usually come from there may be missing.
+    pub has_missed: bool,
+    /// The device stopped answering, or time ran out. The reading has no meters or supplies from this visit.
+    pub is_cut_short: bool,
 }
 
 impl WebFindings {
@@ -128,49 +143,84 @@ impl WebFindings {
         self.login_withheld |= other.login_withheld;
         self.found |= other.found;
         self.profile_failed |= other.profile_failed;
+        self.has_missed |= other.has_missed;
+        self.is_cut_short |= other.is_cut_short;
         self.tls_problem = self.tls_problem.take().or_else(|| other.tls_problem.clone());
     }
 }
 
-/// `standard`, completed from web pages and IPP if it lacks something.
+/// `standard`, completed from web pages and IPP if it lacks something. A visit that is cut short adds nothing.
 pub async fn fill_gaps(standard: Reading, ip: IpAddr, asking: &WebReadOptions) -> (Reading, WebFindings) {
     if !has_gaps(&standard) {
         return (standard, WebFindings::default());
     }
-    let mut visit = WebVisit::new(standard, ip, asking);
-    within_time_limit(ip, async {
-        visit.read_pages().await;
-        visit.read_attributes().await;
-    })
-    .await;
-    visit.finish()
+    let (whole, learnt) = visit_to_verdict(Some(&standard), ip, asking).await;
+    (if learnt.is_cut_short { standard } else { whole }, learnt)
 }
 
-/// Reads a device that does not answer SNMP. The reading is `None` if no printer answers at `ip`.
+/// Reads a device that does not answer SNMP. The reading is `None` if no printer answers at `ip`, and has only the
+/// identity if the visit is cut short.
 ///
 /// IPP comes first, because it names the vendor and so saves the requests for other vendors' pages. The profiles
 /// that match the device follow, with time limits of their own.
 pub async fn read_without_snmp(ip: IpAddr, asking: &WebReadOptions) -> (Option<Reading>, WebFindings) {
     let asking = WebReadOptions { try_all_families: true, ..asking.clone() };
-    let mut visit = WebVisit::new(Reading::default(), ip, &asking);
-    within_time_limit(ip, async {
-        visit.read_attributes().await;
-        visit.read_pages().await;
-    })
-    .await;
-    let (mut reading, mut learnt) = visit.finish();
-    if !learnt.found {
-        return (None, learnt);
-    }
-    page_readers::apply_matching(&mut reading, ip, &asking, &mut learnt).await;
-    color_split::complete(&mut reading);
-    (Some(reading), learnt)
+    let (reading, learnt) = visit_to_verdict(None, ip, &asking).await;
+    let reading = if learnt.is_cut_short { identity_only(reading) } else { reading };
+    (learnt.found.then_some(reading), learnt)
 }
 
-async fn within_time_limit(ip: IpAddr, requests: impl Future<Output = ()>) {
+/// Visits a device, and once more if a request got no response. `standard` is what SNMP gave, if it answers.
+async fn visit_to_verdict(
+    standard: Option<&Reading>,
+    ip: IpAddr,
+    asking: &WebReadOptions,
+) -> (Reading, WebFindings) {
+    let (asking, log) = asking.with_new_log();
+    let (mut reading, mut learnt) = visit_once(standard, ip, &asking, &log).await;
+    let mut verdict = log.end_attempt();
+    if verdict == AttemptVerdict::Repeat {
+        let (second, mut findings) = Box::pin(visit_once(standard, ip, &asking.after(&learnt), &log)).await;
+        verdict = log.end_attempt();
+        // The first attempt may have learnt who the device is.
+        if findings.found || verdict == AttemptVerdict::Complete {
+            (reading, learnt.found) = (second, findings.found);
+        }
+        findings.add(&WebFindings { has_missed: true, profile_failed: false, tls_problem: None, ..learnt });
+        learnt = findings;
+    }
+    learnt.is_cut_short = verdict != AttemptVerdict::Complete;
+    learnt.has_missed |= learnt.is_cut_short;
+    learnt.has_no_data &= !learnt.has_missed;
+    (reading, learnt)
+}
+
+async fn visit_once(
+    standard: Option<&Reading>,
+    ip: IpAddr,
+    asking: &WebReadOptions,
+    log: &RequestLog,
+) -> (Reading, WebFindings) {
+    let mut visit = WebVisit::new(standard.cloned().unwrap_or_default(), ip, asking);
+    let requests = async {
+        if standard.is_some() {
+            visit.read_pages().await;
+            visit.read_attributes().await;
+        } else {
+            visit.read_attributes().await;
+            visit.read_pages().await;
+        }
+    };
     if tokio::time::timeout(READ_TIMEOUT, requests).await.is_err() {
         tracing::debug!(%ip, "pages took longer than they may");
+        log.record_out_of_time();
     }
+    let (mut reading, mut learnt) = visit.finish();
+    if standard.is_none() && learnt.found {
+        page_readers::apply_matching(&mut reading, ip, asking, &mut learnt).await;
+        color_split::complete(&mut reading);
+    }
+    (reading, learnt)
 }
 
 fn open_session(
@@ -182,6 +232,7 @@ fn open_session(
     let access = HttpAccess { ip, ports: ports.to_vec(), login: asking.login.clone(), pin: asking.pin };
     let mut session = HttpSession::new(access, port)?;
     session.set_pacer(asking.pacer.clone());
+    session.set_log(asking.log.clone().unwrap_or_default());
     Ok(session)
 }
 
@@ -192,5 +243,7 @@ fn record_findings(visit: &HttpSession, learnt: &mut WebFindings) {
     learnt.tls_problem = learnt.tls_problem.take().or_else(|| visit.tls_problem());
 }
 
+#[cfg(test)]
+mod cut_short_tests;
 #[cfg(test)]
 mod tests;

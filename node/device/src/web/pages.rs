@@ -103,6 +103,16 @@ impl DevicePages {
         ) {
             self.browser_wait.send_replace(BrowserWait::GaveUp);
         }
+        match (&rendered, &self.asking.log) {
+            (Err(PageRenderError::Browser(BrowserError::Busy)), Some(log)) => log.record_out_of_time(),
+            (
+                Err(PageRenderError::Browser(BrowserError::TooSlow | BrowserError::NoPeerAnswered)),
+                Some(log),
+            ) => {
+                log.record_miss(path);
+            }
+            _ => {}
+        }
         rendered
     }
 

@@ -1,7 +1,7 @@
 //! The requests of one visit to a device: which ports, page parsers, page readers and IPP paths are tried, and
 //! in which order.
 //!
-//! A [`WebVisit`] keeps each result as it arrives, so that a visit that runs out of time loses only the rest.
+//! A [`WebVisit`] keeps each result as it arrives, so that a visit that runs out of time still has the identity.
 
 use std::net::IpAddr;
 
@@ -102,6 +102,7 @@ impl<'a> WebVisit<'a> {
             }
         }
         self.learnt.has_no_data = tried && !failed;
+        self.learnt.has_missed |= failed;
     }
 
     /// Reads the first family whose pages say anything. False if there is none to try.
@@ -211,6 +212,7 @@ impl<'a> WebVisit<'a> {
                     }
                 }
                 Err(WebError::Status(_)) => {}
+                Err(WebError::NoAnswer | WebError::Garbled) if session.may_ignore_one_page() => {}
                 Err(_) => break,
             }
         }
@@ -259,9 +261,9 @@ async fn fetch(
                 ) => {
                     // Not there, or not for us.
                 }
+                Err(WebError::NoAnswer | WebError::Garbled) if visit.may_ignore_one_page() => *failed = true,
                 Err(error) => {
                     *failed = true;
-                    // What came is good; the rest is for the next read.
                     return if sheets.is_empty() { Err(error) } else { Ok(sheets) };
                 }
             }

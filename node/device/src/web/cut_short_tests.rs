@@ -1,0 +1,168 @@
+//! Property tests of visits that are cut short: wherever a web server stops answering, the reading equals the
+//! clean one or is incomplete. A server that only ignores one page is read all the same.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Mutex;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use quire_proto::reading::Via;
+use quire_snmp::{Credential, Snmp, SnmpOptions};
+
+use super::*;
+use crate::responder::MemoryResponder;
+use crate::script::{Profile, apply_profiles};
+use crate::tests::faults::PRINTER;
+
+const USAGE: &str = "/DevMgmt/ProductUsageDyn.xml";
+const CONFIG: &str = "/DevMgmt/ProductConfigDyn.xml";
+
+/// Which requests a server breaks off.
+#[derive(Default)]
+struct WebFault {
+    requests: usize,
+    outage: Range<usize>,
+    /// During the outage it says 503 instead.
+    is_busy: bool,
+    ignored: Option<&'static str>,
+}
+
+struct FaultyServer {
+    ip: IpAddr,
+    asking: WebReadOptions,
+    fault: Arc<Mutex<WebFault>>,
+}
+
+impl FaultyServer {
+    /// At an address without other servers: the port of IPP may be anybody's on 127.0.0.1.
+    async fn start(pages: BTreeMap<String, Vec<u8>>) -> FaultyServer {
+        let ip = IpAddr::from([127, 0, 79, 2]);
+        let listener = tokio::net::TcpListener::bind((ip, 0)).await.unwrap();
+        let ports = vec![listener.local_addr().unwrap().port()];
+        let fault = Arc::new(Mutex::new(WebFault::default()));
+        let (shared, pages) = (Arc::clone(&fault), Arc::new(pages));
+        let router = axum::Router::new().fallback(move |request: Request| {
+            let (mut fault, path) = (shared.lock().unwrap(), request.uri().path());
+            let is_out = fault.outage.contains(&fault.requests) || fault.ignored == Some(path);
+            fault.requests += 1;
+            let broken = || futures::stream::iter([Err::<Vec<u8>, _>(std::io::Error::other("cut"))]);
+            std::future::ready(match pages.get(path) {
+                _ if is_out && fault.is_busy => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+                _ if is_out => Body::from_stream(broken()).into_response(),
+                Some(page) => page.clone().into_response(),
+                None => StatusCode::NOT_FOUND.into_response(),
+            })
+        });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        FaultyServer { ip, asking: WebReadOptions { ports, ipp: true, ..WebReadOptions::default() }, fault }
+    }
+
+    /// Replaces the fault, and returns the number of requests under the one before.
+    fn set(&self, fault: WebFault) -> usize {
+        std::mem::replace(&mut *self.fault.lock().unwrap(), fault).requests
+    }
+
+    /// Checks the property for a read that gives `None` if it is incomplete, and returns the clean reading.
+    async fn check(&self, name: &str, read: impl AsyncFn() -> Option<Reading>) -> Reading {
+        let clean = read().await.unwrap();
+        // A server that never says a word cannot be told from a port that speaks no HTTP.
+        for answered in 1..self.set(WebFault::default()) {
+            for (end, is_busy) in [(answered + 1, answered % 2 == 0), (usize::MAX, answered % 2 == 1)] {
+                self.set(WebFault { outage: answered..end, is_busy, ..WebFault::default() });
+                let expected = (end < usize::MAX).then_some(&clean);
+                assert_eq!(
+                    read().await.as_ref(),
+                    expected,
+                    "{name}: requests {answered}..{end}, busy: {is_busy}"
+                );
+            }
+        }
+        self.set(WebFault::default());
+        clean
+    }
+
+    async fn fill_gaps(&self, vendor: &str) -> Option<Reading> {
+        let mut standard = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
+        standard.facts.vendor = Some(vendor.to_owned());
+        let (reading, learnt) = fill_gaps(standard.clone(), self.ip, &self.asking).await;
+        assert!(!learnt.is_cut_short || reading == standard, "{reading:?}");
+        (!learnt.is_cut_short).then_some(reading)
+    }
+}
+
+/// An HP whose pages count 7 impressions, and its IPP attributes 9.
+async fn hp() -> FaultyServer {
+    let usage = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
+    let config = "<ProductConfigDyn><ProductInformation><SerialNumber>CND8F5PF0F</SerialNumber></ProductInformation></ProductConfigDyn>";
+    let mut attributes = vec![1, 1, 0, 0, 0, 0, 0, 1, 4, 0x41, 0, 22];
+    attributes.extend(b"printer-make-and-model\0\x0bHP LaserJet");
+    attributes.extend(b"\x21\0\x1dprinter-impressions-completed\0\x04\0\0\0\x09\x03");
+    let pages = [(USAGE, usage.into()), (CONFIG, config.into()), ("/ipp/print", attributes)];
+    FaultyServer::start(pages.map(|(path, page)| (path.to_owned(), page)).into()).await
+}
+
+#[tokio::test]
+async fn ipp_stands_in_for_no_page_that_was_missed() {
+    let server = hp().await;
+    assert_eq!(
+        server.check("with SNMP", async || server.fill_gaps("HP").await).await.counters.total,
+        Some(7)
+    );
+    let without_snmp = async || {
+        let (reading, learnt) = read_without_snmp(server.ip, &server.asking).await;
+        assert!(!learnt.is_cut_short || reading.iter().all(|reading| reading.counters.is_empty()));
+        reading.filter(|_| !learnt.is_cut_short)
+    };
+    assert_eq!(server.check("without SNMP", without_snmp).await.counters.total, Some(7));
+}
+
+#[tokio::test]
+async fn a_server_that_ignores_one_page_is_read_without_it() {
+    let server = hp().await;
+    for (ignored, total, serial) in [(CONFIG, 7, None), (USAGE, 9, Some("CND8F5PF0F"))] {
+        server.set(WebFault { ignored: Some(ignored), is_busy: true, ..WebFault::default() });
+        let reading = server.fill_gaps("HP").await.unwrap();
+        assert_eq!((reading.counters.total, reading.facts.serial.as_deref()), (Some(total), serial));
+    }
+}
+
+#[tokio::test]
+async fn a_captured_server_that_stops_answering_is_read_right_or_incompletely() {
+    let Some(devices) = quire_test_support::recordings() else { return };
+    for folder in std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()) {
+        let Ok(meta) = std::fs::read(folder.join("meta.json")) else { continue };
+        let meta: serde_json::Value = serde_json::from_slice(&meta).unwrap();
+        let pages = meta["paths"].as_object().unwrap().iter().map(|(path, what)| {
+            let page = std::fs::read(folder.join(what["file"].as_str().unwrap())).unwrap();
+            (path.split('?').next().unwrap().to_owned(), page)
+        });
+        let server = FaultyServer::start(pages.collect()).await;
+        let read = async || server.fill_gaps(meta["vendor"].as_str().unwrap()).await;
+        server.check(&folder.display().to_string(), read).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_cannot_go_on_without_a_page_that_was_missed() {
+    let server = FaultyServer::start([("/total".to_owned(), b"986".to_vec())].into()).await;
+    let source = "//! name: mine\n//! version: 1\n//! match: object-id E.99999\n\
+        try { http_get(`/start`); meter(`total`, count(http_get(`/total`).body), `/total`); } catch {}";
+    let scripts = ProfileRegistry::built_in();
+    scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
+    let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
+    let (peer, public) = ((server.ip, 9).into(), Arc::new(Credential::v2c("public").unwrap()));
+    let read_at = async |asking: &WebReadOptions| {
+        let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
+        apply_profiles(&scripts, &snmp, peer, &public, asking, &mut finished).await;
+        finished.reading.filter(|_| finished.complete).map(|reading| *reading)
+    };
+    let read = async || read_at(&server.asking).await;
+    assert_eq!(server.check("profile", read).await.counters.total, Some(986));
+    // The script's own fallback holds for a page that is always ignored, and for a device without a web server.
+    server.set(WebFault { ignored: Some("/total"), ..WebFault::default() });
+    assert_eq!(read().await.unwrap().counters.total, Some(1000));
+    assert_eq!(read_at(&WebReadOptions::default()).await.unwrap().counters.total, Some(1000));
+}

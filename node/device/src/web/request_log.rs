@@ -1,0 +1,96 @@
+//! The unanswered HTTP requests of one read, which decide whether its result may be used.
+//!
+//! A request is missed if a server that is there gives no whole response, or says that it is busy. A port that
+//! is closed or filtered has no server, and misses nothing. An attempt with a miss is made once more.
+//!
+//! Invariant: a result that follows a miss is used only if both attempts missed the same requests and got
+//! responses to others. The device then ignores those pages, and has not just stopped answering.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use reqwest::Url;
+
+/// What follows an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttemptVerdict {
+    /// Its result is used.
+    Complete,
+    /// Its result is dropped, and the attempt is made again.
+    Repeat,
+    /// Its result is dropped, and the read is incomplete.
+    CutShort,
+}
+
+/// Shared by all sessions of one read, whose request limits bound it.
+#[derive(Debug, Default)]
+pub struct RequestLog(Mutex<LogState>);
+
+#[derive(Debug, Default)]
+struct LogState {
+    /// The schemes and ports that have responded, in either attempt.
+    servers: BTreeSet<(String, Option<u16>)>,
+    attempt: AttemptLog,
+    /// What the first attempt missed, during the second.
+    missed_before: Option<BTreeSet<String>>,
+}
+
+#[derive(Debug, Default)]
+struct AttemptLog {
+    missed: BTreeSet<String>,
+    has_response: bool,
+    is_out_of_time: bool,
+}
+
+fn server_of(url: &Url) -> (String, Option<u16>) {
+    (url.scheme().to_owned(), url.port_or_known_default())
+}
+
+impl RequestLog {
+    fn lock(&self) -> MutexGuard<'_, LogState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn record_response(&self, url: &Url) {
+        let mut state = self.lock();
+        state.servers.insert(server_of(url));
+        state.attempt.has_response = true;
+    }
+
+    /// True if the server of this URL has responded before.
+    pub(super) fn knows_server(&self, url: &Url) -> bool {
+        self.lock().servers.contains(&server_of(url))
+    }
+
+    /// Records a miss by its URL or path. The query is left out, because pages put the time there.
+    pub(super) fn record_miss(&self, page: &str) {
+        self.lock().attempt.missed.insert(page.split('?').next().unwrap_or(page).to_owned());
+    }
+
+    /// Records that the visit or one of its scripts ran out of time.
+    pub(crate) fn record_out_of_time(&self) {
+        self.lock().attempt.is_out_of_time = true;
+    }
+
+    /// True if this attempt has misses and no response.
+    pub(crate) fn is_silent(&self) -> bool {
+        let attempt = &self.lock().attempt;
+        !attempt.missed.is_empty() && !attempt.has_response
+    }
+
+    /// Judges the attempt that has just ended. Only the first one is ever repeated.
+    pub(crate) fn end_attempt(&self) -> AttemptVerdict {
+        let mut state = self.lock();
+        let AttemptLog { missed, has_response, is_out_of_time } = std::mem::take(&mut state.attempt);
+        match &state.missed_before {
+            _ if missed.is_empty() && !is_out_of_time => AttemptVerdict::Complete,
+            _ if !has_response => AttemptVerdict::CutShort,
+            Some(before) if *before == missed && !is_out_of_time => AttemptVerdict::Complete,
+            Some(_) => AttemptVerdict::CutShort,
+            None => {
+                state.missed_before = Some(missed);
+                AttemptVerdict::Repeat
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Tests of scheduled reads that are cut short.
+
+use super::*;
+
+/// The device falls silent at its script's request, and answers again when the next read begins.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_is_cut_short_in_its_script_is_made_again() {
+    let printer = MemoryResponder::parse(&format!(
+        "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
+         1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\
+         1.3.6.1.4.1.2435.1.0|2|1\n{BLOCK}|4x|000104000003daff\n"
+    ));
+    let mut net = SilentNetwork::new([127, 77, 150]);
+    let settings = settings("127.77.150.0/28", net.port, "[http]\nports = []");
+    let mut world = Fixture::new("127.77.150.0/28", &settings).await;
+    known_device(&world, &format!("127.77.150.1:{}", net.port), "", None).await;
+    let reporter = world.commit();
+    world.until("known and swept", finished).await;
+    let before = world.device();
+    world.collect(reporter).await;
+    let (mut outages, mut is_silent) = (0, false);
+    let mut answer = |request: &SnmpRequest| {
+        match request {
+            SnmpRequest::Get(oids) if outages == 0 && oids.contains(&BLOCK.parse().unwrap()) => {
+                (outages, is_silent) = (1, true);
+            }
+            SnmpRequest::Get(_) => {}
+            SnmpRequest::GetNext(_) | SnmpRequest::GetBulk { .. } => is_silent = false,
+        }
+        (!is_silent).then(|| printer.answer(request))
+    };
+    let mut changes = world.cluster.changes();
+    let metered = async {
+        while world.device().metered_at_ms == before.metered_at_ms {
+            changes.changed().await;
+            let _ = changes.take();
+        }
+    };
+    let socket = net.sockets.remove(&1).unwrap();
+    let read = async {
+        tokio::select! {
+            () = metered => (),
+            () = answer_at(socket, |datagram| serve(datagram, &mut answer)) => (),
+        }
+    };
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", world.device());
+    let device = world.device();
+    let total = convert::decode(&device.reading).unwrap().counters.total;
+    assert_eq!((total, outages, device.misses), (Some(986), 1, 0));
+    world.end().await;
+}
