@@ -6,7 +6,7 @@
 //! sweeps it if the former owner found nothing.
 //!
 //! A cross-sweep leaves the plan as it is. A device that it finds is known from then on, which shows which
-//! nodes get answers, and the planner moves the units to such a node (`is_firewalled`). Until the unit has
+//! nodes get answers, and the planner moves the units to such a node (`unit_probes`). Until the unit has
 //! moved, its owner does not report the device as silent. Handing empty units from node to node instead would
 //! move them for ever.
 //!

@@ -8,7 +8,8 @@
 //! Rules, in this order:
 //! 1. A node that is dead, removed, draining, a witness or unable to collect gets nothing.
 //! 2. Zones and the operator's `forbid` lists hold.
-//! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one.
+//! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one
+//!    (`unit_probes`).
 //! 4. A stalled node comes last, and otherwise a pinned node first.
 //! 5. Then come the nodes with the fewest hops, and those with unknown hops last.
 //! 6. The cost is balanced.
@@ -38,6 +39,7 @@ pub(crate) mod reach;
 pub mod topology;
 mod trial;
 pub mod unit_index;
+pub mod unit_probes;
 mod units;
 mod view;
 
@@ -54,6 +56,7 @@ pub use cross_sweep::{
 };
 pub use explain::{CandidateVerdict, OwnerCandidate, PlanExplanation, UnitExplanation, explain};
 use topology::{Distance, ReachMap, SegmentLinks, SegmentReach};
+use unit_probes::{UnitAccess, UnitAccessMap};
 pub(crate) use units::V4_UNIT_PREFIX_LEN;
 pub(crate) use units::unit_count;
 pub use units::{MAX_UNITS, UnitSpec, is_neighbours_only, units, units_of, units_with_found};
@@ -150,6 +153,8 @@ pub struct PlanView {
     pub reach: ReachMap,
     /// Where nodes stand inside segments.
     pub links: SegmentLinks,
+    /// Which nodes get answers from the devices of a unit.
+    pub access: UnitAccessMap,
     /// The operator's word, in the order in which it counts.
     pub placements: Vec<ResolvedPlacement>,
     /// The leader's time.
@@ -277,6 +282,32 @@ fn rank(view: &PlanView, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
 
 /// The same, where the ways to the unit's segment are at hand.
 fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
+    let Some(probed) = view.access.get(spec) else { return rank_by_path(view, ways, node, spec, false) };
+    let access = |node: &NodeView| probed.get(&node.id).copied();
+    let by_path =
+        |node: &NodeView| rank_by_path(view, ways, node, spec, access(node) == Some(UnitAccess::Answered));
+    let can_replace = |other: &NodeView| {
+        let works = other.is_eligible() && !other.stalled;
+        works && access(other) != Some(UnitAccess::Blocked) && by_path(other).is_some()
+    };
+    match access(node) {
+        Some(UnitAccess::Blocked) if view.nodes.iter().any(can_replace) => None,
+        Some(UnitAccess::Blocked | UnitAccess::Untried) => {
+            by_path(node).map(|rank| rank.max(RANK_UNANSWERED))
+        }
+        Some(UnitAccess::Answered) | None => by_path(node),
+    }
+}
+
+/// The rank by zone, placement and path. `is_answered`: a device of this unit answers the node, whatever the rest of the
+/// segment does.
+fn rank_by_path(
+    view: &PlanView,
+    ways: Option<&ReachByNode>,
+    node: &NodeView,
+    spec: &UnitSpec,
+    is_answered: bool,
+) -> Option<u32> {
     if spec.zone != ANY_ZONE && spec.zone != node.zone {
         return None;
     }
@@ -292,7 +323,7 @@ fn rank_by(view: &PlanView, ways: Option<&ReachByNode>, node: &NodeView, spec: &
         if !way.reachable {
             return (!own.is_empty()).then_some(if pinned { RANK_PINNED } else { RANK_LAST_RESORT });
         }
-        if is_firewalled(view, (ways, way), spec) {
+        if !is_answered && is_firewalled(view, (ways, way), spec) {
             return None;
         }
     }
@@ -317,7 +348,7 @@ fn is_firewalled(view: &PlanView, (ways, way): (&ReachByNode, &SegmentReach), sp
             way.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix)
         };
         ways.get(&node.id).is_some_and(|way| reaches(way) && way.is_silent(view.now) == Some(false))
-            && rank_by(view, Some(ways), node, spec).is_some()
+            && rank_by_path(view, Some(ways), node, spec, false).is_some()
     };
     way.is_silent(view.now) == Some(true)
         && view.nodes.iter().any(|node| node.is_eligible() && node.is_stable(view.now) && hears(node))
@@ -325,7 +356,9 @@ fn is_firewalled(view: &PlanView, (ways, way): (&ReachByNode, &SegmentReach), sp
 
 /// The ranks of a pinned node and of unknown hops. A known distance ranks between them, as its hops plus one.
 const RANK_PINNED: u32 = 0;
-const RANK_UNKNOWN: u32 = u32::MAX - 1;
+const RANK_UNKNOWN: u32 = u32::MAX - 2;
+/// The rank of a node that a firewall may keep from the unit.
+const RANK_UNANSWERED: u32 = u32::MAX - 1;
 /// The rank of a node inside a segment that has no route to the first address beyond its own links. It may
 /// have routes to other parts.
 const RANK_LAST_RESORT: u32 = u32::MAX;
@@ -343,8 +376,8 @@ struct Tiers<'v> {
     by_zone: BTreeMap<&'v str, Vec<NodeIndex>>,
 }
 
-/// Units with the same zone, segment and placement share a tier. For units on a node's own link, the prefix
-/// is part of the key too.
+/// Units with the same zone, segment and placement share a tier. For units on a node's own link or with
+/// probe results, the prefix is part of the key too.
 type TierKey<'v> = (&'v str, IpNet, Option<usize>, Option<IpNet>);
 
 /// The list of a unit that does not move.
@@ -366,7 +399,8 @@ impl<'v> Tiers<'v> {
     fn of(&mut self, view: &PlanView, nodes: &EligibleNodes<'_>, spec: &'v UnitSpec) -> usize {
         let mut links = view.links.get(&spec.segment).into_iter().flat_map(BTreeMap::values);
         let on_a_link = links.any(|own| topology::hops_from_links(own, spec.prefix).is_some());
-        let key = (spec.zone.as_str(), spec.segment, view.placement(spec), on_a_link.then_some(spec.prefix));
+        let prefix = (on_a_link || view.access.get(spec).is_some()).then_some(spec.prefix);
+        let key = (spec.zone.as_str(), spec.segment, view.placement(spec), prefix);
         if let Some(tier) = self.by_segment.get(&key) {
             return *tier;
         }

@@ -4,6 +4,7 @@
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{Grant, Member, Plan, SegmentRow, UnitRow};
 
+use super::unit_probes::UnitAccessMap;
 use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement, units_with_found};
 use crate::discovery::segments;
 use crate::planner::topology::{ReachMap, SegmentReach};
@@ -27,8 +28,10 @@ impl PlanView {
         let reach = with_found(reach, &segments);
         let members = rows::members(tables)?;
         let found = segments::select(&segments, &settings.discovery, &reach, &segments::zones(&members));
+        let units = rows::units(tables)?;
         Ok(PlanView {
-            current: rows::units(tables)?.into_iter().filter_map(current_unit).collect(),
+            access: UnitAccessMap::of(&units, &members),
+            current: units.into_iter().filter_map(current_unit).collect(),
             wanted: units_with_found(settings, &found),
             nodes,
             placements: placements(settings, &members),

@@ -66,6 +66,8 @@ pub struct OwnedUnit {
     pub is_populated: bool,
     /// The latest sweep has finished its first pass.
     pub has_first_pass: bool,
+    /// A device has just answered this node's probe, so misses under a former owner delay no read.
+    pub is_answering: bool,
 }
 
 impl OwnedUnit {
@@ -82,6 +84,7 @@ impl OwnedUnit {
             first_sweep: planner::first_sweep(row),
             is_populated: row.devices > 0 || has_responders || passes.populated,
             has_first_pass: passes.first_done,
+            is_answering: planner::unit_probes::answers_owner(row),
         }
     }
 }
@@ -547,6 +550,7 @@ impl Scheduler {
     }
 
     fn add_device(&mut self, row: &OwnedDevice, now: Millis) -> u32 {
+        let is_answering = self.units.get(&row.unit).is_some_and(|unit| unit.row.is_answering);
         let device = DeviceEntry {
             id: row.id.clone(),
             unit: 0,
@@ -555,7 +559,7 @@ impl Scheduler {
             asked_at: Millis(0),
             answered: Millis(0),
             // The dead devices of a dead node must not go before its living ones: their wait starts now.
-            attempted_at: if row.misses > 0 { now } else { Millis(0) },
+            attempted_at: if row.misses > 0 && !is_answering { now } else { Millis(0) },
             due: Millis(0),
         };
         let place = match self.free.pop() {

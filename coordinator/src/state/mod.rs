@@ -46,7 +46,7 @@ use quire_proto::store::{
 use crate::discovery::segments;
 use crate::identity::{overrides, review};
 use crate::metering::{expiry, history};
-use crate::planner::{cost, reach, unit_index};
+use crate::planner::{cost, reach, unit_index, unit_probes};
 use crate::raft::{divergence, recover, rotation, upgrade};
 use crate::schedule::{coverage, usm_refusals};
 use crate::store::outcome::{audit, refuse};
@@ -117,6 +117,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<A
         Some(Kind::SelfUpdate(step)) => crate::update::apply(tables, index, led_at_ms, step)?,
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
+        Some(Kind::ReportProbes(report)) => unit_probes::apply(tables, report)?,
         Some(Kind::Ask(ask)) => self::ask(tables, index, led_at_ms, ask)?,
         Some(Kind::CreateApiToken(token)) => create_api_token(tables, index, at_ms, token),
         Some(Kind::SetUpstreamMode(mode)) => set_upstream_mode(tables, index, at_ms, mode)?,

@@ -4,6 +4,10 @@
 //! gets no answer, and not where this node has read a device meanwhile. If no device is known, the probe goes
 //! to agents that need credentials, which a cross-sweep may have found. The planner interprets the result,
 //! because it knows which other nodes get answers.
+//!
+//! `units` is the quick counterpart, for a single unit whose known devices all stop answering.
+
+mod units;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +26,8 @@ use super::is_excluded;
 use super::without_snmp::was_read_without_snmp;
 use crate::device;
 use crate::snmp::{Snmp, Sweep, SweepEvent};
+
+pub(super) use units::probe_silent_units;
 
 /// Devices that are probed in one segment.
 const DEVICES_PER_SEGMENT: usize = 2;
@@ -96,8 +102,21 @@ pub(super) async fn probe(
     credentials: ScopedCredentials,
     witnesses: ProbeTargets,
 ) -> BTreeSet<String> {
-    let peers: BTreeSet<SocketAddr> = witnesses.values().flatten().copied().collect();
-    let (mut heard, mut unasked) = (BTreeSet::new(), BTreeSet::new());
+    let replies = ask(&snmp, credentials, witnesses.values().flatten().copied().collect()).await;
+    // Those that were not asked say nothing of a firewall.
+    let heard = &replies.answered | &replies.unasked;
+    let silent = witnesses.into_iter().filter(|(_, asked)| !asked.iter().any(|peer| heard.contains(peer)));
+    silent.map(|(segment, _)| segment).collect()
+}
+
+struct ProbeReplies {
+    answered: BTreeSet<SocketAddr>,
+    /// No credential may be offered to these.
+    unasked: BTreeSet<SocketAddr>,
+}
+
+async fn ask(snmp: &Snmp, credentials: ScopedCredentials, peers: BTreeSet<SocketAddr>) -> ProbeReplies {
+    let (mut answered, mut unasked) = (BTreeSet::new(), BTreeSet::new());
     for (peers, credentials) in credentials.partition(peers) {
         if peers.is_empty() || credentials.is_empty() {
             unasked.extend(peers);
@@ -107,14 +126,11 @@ pub(super) async fn probe(
         let mut events = snmp.sweep(Sweep { peers, credentials, oids });
         while let Some(event) = events.recv().await {
             if let SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } = event {
-                heard.insert(peer);
+                answered.insert(peer);
             }
         }
     }
-    // No credential may be offered to these, so they say nothing of a firewall.
-    heard.append(&mut unasked);
-    let silent = witnesses.into_iter().filter(|(_, asked)| !asked.iter().any(|peer| heard.contains(peer)));
-    silent.map(|(segment, _)| segment).collect()
+    ProbeReplies { answered, unasked }
 }
 
 #[cfg(test)]

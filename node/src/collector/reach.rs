@@ -101,7 +101,15 @@ impl ReachMonitor {
     }
 
     /// Works until told to stop.
-    pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
+        let units = firewall_probe::probe_silent_units(self.cluster.clone(), self.snmp.clone());
+        tokio::select! {
+            ended = self.watch_segments(stop) => ended,
+            ended = units => ended,
+        }
+    }
+
+    async fn watch_segments(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut standing = self.cluster.watch_status();
         let mut settings_index = 0;
         let mut look = tokio::time::interval(POLL_INTERVAL);

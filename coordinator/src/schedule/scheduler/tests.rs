@@ -19,7 +19,17 @@ fn own(n: u8, swept_at: u64) -> OwnedUnit {
     let (unit, swept_at, asked_at) = (unit(n), Millis(swept_at), Millis(0));
     let (is_populated, has_first_pass) = (false, false);
     let (epoch, sweep, first_sweep) = (Epoch(7), None, None);
-    OwnedUnit { unit, epoch, swept_at, sweep, asked_at, first_sweep, is_populated, has_first_pass }
+    OwnedUnit {
+        unit,
+        epoch,
+        swept_at,
+        sweep,
+        asked_at,
+        first_sweep,
+        is_populated,
+        has_first_pass,
+        is_answering: false,
+    }
 }
 
 fn swept(n: u8) -> OwnedUnit {
@@ -54,6 +64,16 @@ fn new_units_are_swept_at_once_one_at_a_time_and_then_by_the_schedule() {
     let tonight: Millis = "2026-11-23T02:00:00Z".parse().unwrap();
     assert_eq!((roster.poll(NOW), roster.poll_timeout()), (None, Some(tonight)));
     assert_eq!(sweep_of(roster.poll(tonight)).0, unit(1));
+}
+
+#[test]
+fn devices_that_missed_under_a_firewalled_owner_are_read_at_once() {
+    for is_answering in [false, true] {
+        let mut scheduler = new_scheduler(1);
+        scheduler.set_units(&[OwnedUnit { is_answering, ..swept(0) }]);
+        scheduler.set_device(&OwnedDevice { misses: 6, ..device(1, NOW.0 - 2 * HOUR) }, NOW);
+        assert_eq!(scheduler.poll(NOW).is_some(), is_answering);
+    }
 }
 
 /// The row of a unit whose first pass, begun at [`NOW`], is committed.

@@ -1,0 +1,61 @@
+//! The task that probes units whose devices have all stopped answering their owner.
+//!
+//! `quire_coordinator::planner::unit_probes` decides what is probed and reported. A probe is that of a sweep, so it
+//! tries no SNMPv3 user.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quire_coordinator::planner::unit_probes::{ProbeContext, UnitProber, round_interval_ms};
+use quire_proto::store::command::Kind;
+use quire_proto::store::unit_probe::State;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::collector::credentials::CredentialCache;
+use crate::collector::without_snmp::was_read_without_snmp;
+use crate::snmp::Snmp;
+
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the settings are checked for a shorter read interval.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Runs rounds of probes until it is dropped.
+pub(in crate::collector) async fn probe_silent_units(cluster: Cluster, snmp: Snmp) -> anyhow::Result<()> {
+    let (mut prober, mut credentials) = (UnitProber::default(), CredentialCache::default());
+    let (me, mut last_round) = (cluster.me().id, clock::monotonic_millis());
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Ok(Some(settings)) = cluster.settings() else { continue };
+        let now = clock::monotonic_millis();
+        let is_due = last_round.has_lasted(round_interval_ms(settings.metering.every_ms), now);
+        if !is_due || !cluster.watch_status().borrow().quorum {
+            continue;
+        }
+        last_round = now;
+        let round = {
+            let (tables, today) = (cluster.view(), clock::now());
+            let uses_snmp = |device: &_| !was_read_without_snmp(device);
+            prober.next_round(
+                &ProbeContext { tables: &tables, settings: &settings, me, today, uses_snmp },
+                now,
+            )?
+        };
+        let targets = round.targets();
+        let answered = match targets.is_empty() {
+            true => BTreeSet::new(),
+            false => super::ask(&snmp, credentials.get(&cluster, &settings)?, targets).await.answered,
+        };
+        let Some(report) = round.finish(me, &answered) else { continue };
+        for change in report.changes.iter().filter(|change| change.state() == State::Blocked) {
+            tracing::warn!(
+                range = change.unit,
+                "the devices of this range answer another node but not this one: check the firewalls (UDP 161)"
+            );
+        }
+        if let Err(error) = cluster.propose(Kind::ReportProbes(report), COMMIT_TIMEOUT).await {
+            tracing::debug!(%error, "probe results not committed; the next round probes again");
+            prober = UnitProber::default();
+        }
+    }
+}
