@@ -19,9 +19,13 @@
 //! - A follower starts an election after the lease plus the timeout: 12 to 16 beats of silence, or eleven
 //!   lost heartbeats in a row. A leader whose replies are all late for eight beats stops by itself.
 //!
+//! A request that times out shows only that its reply takes longer, if the peer is there at all. Timeouts
+//! therefore lengthen the beat only while no quorum exists and no majority answers in time. They also keep a
+//! learner from getting a vote.
+//!
 //! This module reads no clock, and never reacts to a single slow write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_proto::id::{Millis, NodeId};
@@ -47,11 +51,15 @@ pub const ELECTION_BEATS: (u64, u64) = (4, 8);
 const WINDOW_MS: u64 = 150_000;
 /// How long a learner that was chosen as a voter counts for the beat.
 const FUTURE_VOTER_TTL_MS: u64 = 5_000;
+/// How long a timeout, or a reply in time, describes a peer: as long as the pause between two elections.
+const OUTCOME_TTL_MS: u64 = 2 * ELECTION_BEATS.1 * MAX_BEAT_MS;
 
 /// Fewer samples than this give no 99th percentile.
 const MIN_SAMPLES: u32 = 100;
 /// How long a shorter beat must have sufficed before the beat is shortened, in milliseconds.
 const SHORTEN_AFTER_MS: u64 = 60_000;
+/// The same for a beat that timeouts chose: their cause may have been an outage.
+const SHORTEN_AFTER_TIMEOUTS_MS: u64 = 5_000;
 
 /// The longest time that followers wait for a dead host before they request votes, in milliseconds.
 pub fn max_silence_ms(beat_ms: u64) -> u64 {
@@ -86,6 +94,10 @@ pub struct RttPercentiles {
 }
 
 impl RttPercentiles {
+    fn constant(us: u64) -> RttPercentiles {
+        RttPercentiles { p90_us: us, p99_us: us }
+    }
+
     fn longest(self, other: RttPercentiles) -> RttPercentiles {
         RttPercentiles { p90_us: self.p90_us.max(other.p90_us), p99_us: self.p99_us.max(other.p99_us) }
     }
@@ -180,6 +192,28 @@ struct PeerLatency {
     /// The latest round-trip times in microseconds, oldest first; 0 before there are that many.
     latest_us: [u64; 4],
     fsync_us: u64,
+    answered_at: Option<Millis>,
+    /// How long the latest request that timed out had waited, and when. A quicker reply ends it.
+    timeout: Option<(Duration, Millis)>,
+}
+
+impl PeerLatency {
+    /// The present round-trip time; 0 before there are four replies. It is the fastest of them, so that a pause of the peer
+    /// does not count. If even that needs more than the shortest beat, the link is slow, and three of the four must fit.
+    fn present_rtt_us(&self) -> u64 {
+        let mut sorted = self.latest_us;
+        sorted.sort_unstable();
+        if beat_ms(0, RttPercentiles::constant(sorted[0])) > MIN_BEAT_MS { sorted[2] } else { sorted[0] }
+    }
+
+    fn recent_timeout(&self, now: Millis) -> Option<Duration> {
+        self.timeout.filter(|(_, at)| !at.has_lasted(OUTCOME_TTL_MS, now)).map(|(waited, _)| waited)
+    }
+
+    fn answers_in_time(&self, now: Millis) -> bool {
+        self.answered_at.is_some_and(|at| !at.has_lasted(OUTCOME_TTL_MS, now))
+            && self.recent_timeout(now).is_none()
+    }
 }
 
 /// The 99th-percentile latencies of one node; 0 means unknown.
@@ -203,6 +237,22 @@ impl LatencyTracker {
         peer.rtt.record(took, now);
         peer.latest_us.rotate_left(1);
         peer.latest_us[3] = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
+        peer.answered_at = Some(now);
+        peer.timeout = peer.timeout.filter(|(waited, _)| took >= *waited);
+    }
+
+    /// Raft gave up a request to a peer after so long.
+    pub fn handle_timeout(&mut self, peer: NodeId, waited: Duration, now: Millis) {
+        self.peers.entry(peer).or_default().timeout = Some((waited, now));
+    }
+
+    /// The beat that timeouts ask for, if node `me` and the peers that answer in time are no majority of the voters.
+    pub fn timeout_beat_ms(&self, me: NodeId, voters: &BTreeSet<NodeId>, now: Millis) -> Option<u64> {
+        let peers = || voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.peers.get(voter));
+        let in_time = 1 + peers().filter(|peer| peer.answers_in_time(now)).count();
+        let waited = peers().filter_map(|peer| peer.recent_timeout(now)).max()?;
+        let doubled_ms = u64::try_from(2 * waited.as_millis()).unwrap_or(u64::MAX);
+        (2 * in_time <= voters.len()).then(|| clamp_beat_ms(doubled_ms))
     }
 
     /// A peer says how long its own writes take; 0 is not known.
@@ -226,14 +276,13 @@ impl LatencyTracker {
         NodeLatency { fsync_us: self.peers.get(&peer).map_or(0, |peer| peer.fsync_us), rtt_us }
     }
 
-    /// The percentiles need a hundred replies, and minutes to follow a change. So the fastest of the latest replies is their
+    /// The percentiles need a hundred replies, and minutes to follow a change. So the present round-trip time is their
     /// lower bound, if it is too slow for the shortest beat.
     fn rtt(&mut self, peer: NodeId, now: Millis) -> Option<RttPercentiles> {
-        let PeerLatency { rtt, latest_us, .. } = self.peers.get_mut(&peer)?;
-        let usual = rtt.percentile_us(90, now).zip(rtt.percentile_us(99, now));
+        let peer = self.peers.get_mut(&peer)?;
+        let usual = peer.rtt.percentile_us(90, now).zip(peer.rtt.percentile_us(99, now));
         let usual = usual.map(|(p90_us, p99_us)| RttPercentiles { p90_us, p99_us });
-        let least_us = latest_us.iter().copied().min().unwrap_or(0);
-        let latest = RttPercentiles { p90_us: least_us, p99_us: least_us };
+        let latest = RttPercentiles::constant(peer.present_rtt_us());
         if beat_ms(0, latest) > MIN_BEAT_MS { Some(latest.longest(usual.unwrap_or_default())) } else { usual }
     }
 
@@ -241,9 +290,10 @@ impl LatencyTracker {
     /// come too late to count, and the leader would lose its quorum.
     pub fn prepare_for_voters(&mut self, added: Vec<NodeId>, in_force_ms: u64, now: Millis) -> bool {
         let fits = added.iter().all(|peer| {
-            let least_us =
-                self.peers.get(peer).and_then(|it| it.latest_us.iter().copied().min()).unwrap_or(0);
-            least_us > 0 && (least_us * 9 / 8_000).min(MAX_BEAT_MS) <= in_force_ms
+            let Some(peer) = self.peers.get(peer).filter(|it| it.present_rtt_us() > 0) else { return false };
+            let is_in_time =
+                peer.present_rtt_us() * 9 / 8_000 <= in_force_ms && peer.recent_timeout(now).is_none();
+            is_in_time || in_force_ms >= MAX_BEAT_MS
         });
         self.future_voters = (added, Millis(now.0 + FUTURE_VOTER_TTL_MS));
         fits
@@ -278,12 +328,14 @@ impl LatencyTracker {
 pub struct HeartbeatTuner {
     beat_ms: u64,
     calm_since: Option<Millis>,
+    /// Timeouts have lengthened the beat, and no measurement has confirmed it since.
+    is_from_timeouts: bool,
 }
 
 impl HeartbeatTuner {
     /// From what was in force before.
     pub fn new(beat_ms: u64) -> Self {
-        HeartbeatTuner { beat_ms: clamp_beat_ms(beat_ms), calm_since: None }
+        HeartbeatTuner { beat_ms: clamp_beat_ms(beat_ms), calm_since: None, is_from_timeouts: false }
     }
 
     /// What is in force.
@@ -299,21 +351,23 @@ impl HeartbeatTuner {
     /// Moves towards the beat that this node, as the leader, measured. Called about once a second.
     pub fn handle_target(&mut self, wanted: Option<u64>, now: Millis) {
         let Some(wanted) = wanted else { return };
+        let calm_ms = if self.is_from_timeouts { SHORTEN_AFTER_TIMEOUTS_MS } else { SHORTEN_AFTER_MS };
         if wanted > self.beat_ms {
-            *self = HeartbeatTuner { beat_ms: wanted.min(2 * self.beat_ms), calm_since: None };
+            *self = HeartbeatTuner::new(wanted.min(2 * self.beat_ms));
         } else if wanted == self.beat_ms || (wanted * 4 > self.beat_ms * 3 && wanted > MIN_BEAT_MS) {
             // A little less is left alone, but for the floor.
-            self.calm_since = None;
-        } else if now.0.saturating_sub(self.calm_since.get_or_insert(now).0) >= SHORTEN_AFTER_MS {
-            *self = HeartbeatTuner { beat_ms: wanted.max(self.beat_ms / 2), calm_since: None };
+            *self = HeartbeatTuner::new(self.beat_ms);
+        } else if now.0.saturating_sub(self.calm_since.get_or_insert(now).0) >= calm_ms {
+            (self.beat_ms, self.calm_since) = (wanted.max(self.beat_ms / 2), None);
         }
     }
 
-    /// Called while this node knows no leader: lengthens the beat if its own measurements ask for that, and
-    /// never shortens it.
-    pub fn handle_leaderless(&mut self, wanted: Option<u64>) {
-        let longer = wanted.unwrap_or(0).min(2 * self.beat_ms).max(self.beat_ms);
-        *self = HeartbeatTuner { beat_ms: longer, calm_since: None };
+    /// Called while this node knows no leader: lengthens the beat if its own measurements or its timeouts ask
+    /// for that, and never shortens it.
+    pub fn handle_leaderless(&mut self, measured: Option<u64>, by_timeouts: Option<u64>) {
+        let longer = measured.max(by_timeouts).unwrap_or(0).min(2 * self.beat_ms).max(self.beat_ms);
+        self.is_from_timeouts |= longer > self.beat_ms && by_timeouts > measured;
+        (self.beat_ms, self.calm_since) = (longer, None);
     }
 }
 
@@ -414,9 +468,9 @@ mod tests {
             now += SHORTEN_AFTER_MS;
             pacemaker.handle_target(Some(MIN_BEAT_MS), Millis(now));
         }
-        pacemaker.handle_leaderless(Some(140));
+        pacemaker.handle_leaderless(Some(140), None);
         assert_eq!(pacemaker.beat_ms(), 140);
-        pacemaker.handle_leaderless(None);
+        pacemaker.handle_leaderless(None, None);
         pacemaker.handle_leader(120);
         assert_eq!(pacemaker.beat_ms(), 120);
     }
@@ -466,7 +520,7 @@ mod tests {
                 let before = pacemaker.beat_ms();
                 let wanted = wanted.map(|wanted| wanted.clamp(MIN_BEAT_MS, MAX_BEAT_MS));
                 now += 20_000;
-                if leads { pacemaker.handle_target(wanted, Millis(now)) } else { pacemaker.handle_leaderless(wanted) }
+                if leads { pacemaker.handle_target(wanted, Millis(now)) } else { pacemaker.handle_leaderless(wanted, None) }
                 let after = pacemaker.beat_ms();
                 prop_assert!(after <= 2 * before && 2 * after >= before && (MIN_BEAT_MS..=MAX_BEAT_MS).contains(&after));
                 prop_assert!(leads || after >= before);
@@ -492,5 +546,39 @@ mod tests {
         assert!(!tracker.prepare_for_voters(vec![peer], 200, now));
         assert_eq!(tracker.target_beat_ms([], now), Some(375));
         assert!(tracker.prepare_for_voters(vec![peer], 375, now));
+    }
+
+    #[test]
+    fn a_distant_node_on_a_busy_machine_votes_only_once_most_of_its_replies_are_in_time() {
+        let (mut tracker, peer, now) = (LatencyTracker::default(), NodeId(2), Millis(0));
+        for took in [300, 380, 900, 400] {
+            tracker.handle_answer(peer, ms(took), now);
+        }
+        assert!(!tracker.prepare_for_voters(vec![peer], 375, now), "three of four replies would be late");
+        assert_eq!(tracker.target_beat_ms([], now), Some(500));
+        assert!(tracker.prepare_for_voters(vec![peer], 450, now));
+        tracker.handle_timeout(peer, ms(450), now);
+        assert!(!tracker.prepare_for_voters(vec![peer], 450, now));
+        assert!(tracker.prepare_for_voters(vec![peer], MAX_BEAT_MS, now), "no beat is longer");
+        tracker.handle_answer(peer, ms(310), now);
+        assert!(tracker.prepare_for_voters(vec![peer], 450, now));
+    }
+
+    #[test]
+    fn timeouts_lengthen_the_beat_only_without_a_majority_and_not_for_long() {
+        let (mut tracker, [me, two, three]) = (LatencyTracker::default(), [1, 2, 3].map(NodeId));
+        let (voters, mut tuner, now) = (BTreeSet::from([me, two, three]), HeartbeatTuner::new(0), Millis(0));
+        tracker.handle_timeout(two, ms(300), now);
+        tracker.handle_answer(three, ms(1), now);
+        assert_eq!(tracker.timeout_beat_ms(me, &voters, now), None, "only the former leader is silent");
+        tracker.handle_timeout(three, ms(100), now);
+        tracker.handle_answer(three, ms(320), now);
+        for expected in [200, 400, MAX_BEAT_MS] {
+            tuner.handle_leaderless(None, tracker.timeout_beat_ms(me, &voters, now));
+            assert_eq!(tuner.beat_ms(), expected);
+        }
+        assert_eq!(tracker.timeout_beat_ms(me, &voters, Millis(OUTCOME_TTL_MS)), None);
+        (0..20).for_each(|second| tuner.handle_target(Some(MIN_BEAT_MS), Millis(second * 1_000)));
+        assert_eq!(tuner.beat_ms(), MIN_BEAT_MS, "it was an outage");
     }
 }

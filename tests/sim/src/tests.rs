@@ -102,6 +102,8 @@ fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
         assert_eq!((seen.elections, seen.disruptions), (0, 0), "seed {seed}: {seen:?}");
         assert_eq!(seen.quick_ms, MIN_BEAT_MS, "seed {seed}: {seen:?}");
         assert!((1..1_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
+        let by_timeouts = (seen.without_quorum_ms, seen.after_outage_ms, seen.distant_elections);
+        assert_eq!(by_timeouts, (MAX_BEAT_MS, MIN_BEAT_MS, 0), "seed {seed}: {seen:?}");
     }
 }
 

@@ -332,7 +332,7 @@ pub(crate) async fn launch(
     let observing = spawn_critical(&feed, observe);
     let purging = spawn_critical(&feed, volume.run_compaction(proposer.raft.clone(), shelf));
     let sparing = spawn_critical(&feed, run_db_cleanup(store.clone(), shared.incoming_snapshot.clone()));
-    let pacing = spawn_critical(&feed, timing.clone().run(store, standing.clone()));
+    let pacing = spawn_critical(&feed, timing.clone().run(me.id, store, standing.clone()));
     Ok(RunningNode {
         me,
         node_keys: vault,

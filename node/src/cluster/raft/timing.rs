@@ -86,6 +86,11 @@ impl RaftTiming {
         }
     }
 
+    /// Records that Raft has given up a request to a peer after `waited`.
+    pub(crate) fn record_timeout(&self, peer: u64, waited: Duration) {
+        self.measures().handle_timeout(NodeId(peer), waited, self.now());
+    }
+
     /// Records a peer's wall-clock time from the reply to a probe, so that a new leader knows it at once.
     pub(crate) fn record_peer_clock(&self, peer: NodeId, asked: Instant, at_ms: u64) {
         self.clocks().handle_member(peer, at_ms, asked.elapsed(), self.now());
@@ -142,7 +147,7 @@ impl RaftTiming {
     }
 
     /// Adjusts the heartbeat interval until aborted, and stores it for the next start.
-    pub(crate) async fn run(self, store: NodeDb, standing: watch::Receiver<RaftStatus>) {
+    pub(crate) async fn run(self, me: NodeId, store: NodeDb, standing: watch::Receiver<RaftStatus>) {
         let mut look = tokio::time::interval(ADJUST_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut pacemaker = HeartbeatTuner::new(self.heartbeat.beat_ms());
@@ -150,7 +155,7 @@ impl RaftTiming {
         loop {
             look.tick().await;
             let now = standing.borrow().clone();
-            self.adjust(&mut pacemaker, &now);
+            self.adjust(&mut pacemaker, me, &now);
             let beat = self.heartbeat.beat_ms();
             if beat != noted {
                 match is_worth_logging(beat, noted) {
@@ -166,7 +171,7 @@ impl RaftTiming {
         }
     }
 
-    fn adjust(&self, pacemaker: &mut HeartbeatTuner, standing: &RaftStatus) {
+    fn adjust(&self, pacemaker: &mut HeartbeatTuner, me: NodeId, standing: &RaftStatus) {
         let now = self.now();
         let members = || standing.voters.iter().chain(&standing.learners);
         let wanted = {
@@ -177,7 +182,8 @@ impl RaftTiming {
         match standing.role {
             RaftRole::Leader if standing.quorum => pacemaker.handle_target(wanted, now),
             _ if standing.quorum => return pacemaker.handle_leader(self.heartbeat.beat_ms()),
-            _ => pacemaker.handle_leaderless(wanted),
+            _ => pacemaker
+                .handle_leaderless(wanted, self.measures().timeout_beat_ms(me, &standing.voters, now)),
         }
         self.heartbeat.set(pacemaker.beat_ms());
     }

@@ -371,19 +371,28 @@ impl PeerClient {
         }
     }
 
-    /// Asks in a task of its own, so that an answer that comes too late for Raft is measured all the same; `said` is
-    /// what the answer says of the peer's disk and clock.
-    fn measured<T: Send + 'static>(
+    /// Runs a call with a timeout, in a task of its own, so that the timeout and an answer that comes too late for Raft
+    /// are both measured. `said` is what the answer says of the peer's disk and clock.
+    async fn measured<T: Send + 'static>(
         &self,
+        action: RPCTypes,
+        time_limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static,
         said: fn(&T) -> Option<(u64, u64)>,
-    ) -> impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static {
+    ) -> RpcResult<T> {
         let (timing, target, asked) = (self.net.0.timing.clone(), self.target, clock::monotonic());
         // One at a time: a pause of the peer is one slow answer, not one for each question that waited.
         let measuring = self.measuring.clone();
         let counts = !measuring.swap(true, Ordering::Relaxed);
         let asking = tokio::spawn(async move {
-            let reply = tokio::time::timeout(MEASUREMENT_TIMEOUT, call).await;
+            let mut call = std::pin::pin!(tokio::time::timeout(MEASUREMENT_TIMEOUT, call));
+            let reply = match tokio::time::timeout(time_limit, &mut call).await {
+                Ok(reply) => reply,
+                Err(_) => {
+                    timing.record_timeout(target, time_limit);
+                    call.await
+                }
+            };
             if counts {
                 measuring.store(false, Ordering::Relaxed);
             }
@@ -393,7 +402,8 @@ impl PeerClient {
             }
             Ok(reply)
         });
-        async move { asking.await.map_err(|_| Status::cancelled("this node is stopping"))? }
+        let reply = async move { asking.await.map_err(|_| Status::cancelled("this node is stopping"))? };
+        self.with_timeout(action, time_limit, reply).await
     }
 
     /// How many rows of snapshot `id` the peer already has. Fails if it lacks the disk space for the rest.
@@ -457,9 +467,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let call = async move { client.append(request).await };
         let reply = match heartbeat {
             true => {
-                let call =
-                    self.measured(call, |reply: &proto::AppendReply| Some((reply.fsync_us, reply.at_ms)));
-                self.with_timeout(RPCTypes::AppendEntries, to_real_duration(option.hard_ttl()), call).await?
+                let said = |reply: &proto::AppendReply| Some((reply.fsync_us, reply.at_ms));
+                self.measured(RPCTypes::AppendEntries, to_real_duration(option.hard_ttl()), call, said)
+                    .await?
             }
             false => self.with_timeout(RPCTypes::AppendEntries, timeout, call).await?,
         };
@@ -486,8 +496,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ensure_not_resigned()?;
         let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
-        let call = self.measured(async move { client.vote(ballot).await }, |_| None);
-        vote_response(&self.with_timeout(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call).await?)
+        let call = async move { client.vote(ballot).await };
+        vote_response(
+            &self.measured(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call, |_| None).await?,
+        )
     }
 
     async fn pre_vote(
@@ -497,8 +509,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ensure_not_resigned()?;
         let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
-        let call = self.measured(async move { client.pre_vote(ballot).await }, |_| None);
-        vote_response(&self.with_timeout(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call).await?)
+        let call = async move { client.pre_vote(ballot).await };
+        vote_response(
+            &self.measured(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call, |_| None).await?,
+        )
     }
 
     async fn full_snapshot(

@@ -1,7 +1,8 @@
 //! Scenario for the adaptive heartbeat.
 //!
 //! Slow disks must cause no election. Once the disks are fast again, a silent leader must be replaced within
-//! one second. A follower that returns from a partition must cause no election either.
+//! one second. A follower that returns from a partition must cause no election either. Timeouts must lengthen
+//! the heartbeat while no node reaches another, and voters 300 ms apart must keep their leader.
 
 use std::time::Duration;
 
@@ -26,6 +27,12 @@ pub struct HeartbeatReport {
     pub disruptions: u64,
     /// From when the leader fell silent until another led.
     pub replaced: Duration,
+    /// The longest heartbeat after 10 s in which no node reached another.
+    pub without_quorum_ms: u64,
+    /// The longest heartbeat a minute after that.
+    pub after_outage_ms: u64,
+    /// Elections in two minutes with round trips of 300 ms and 2 % loss.
+    pub distant_elections: u64,
 }
 
 fn beats(world: &SimWorld) -> impl Iterator<Item = u64> {
@@ -47,6 +54,24 @@ async fn follower_comes_back(world: &SimWorld, leader: usize) -> u64 {
         sleep_ms(ms).await;
     }
     term(world) - before
+}
+
+async fn outage_and_distance(world: &SimWorld, seen: &mut HeartbeatReport) {
+    for from in world.in_use() {
+        world.in_use().into_iter().filter(|to| *to != from).for_each(|to| world.net.cut(from, to, true));
+    }
+    sleep_ms(10_000).await;
+    seen.without_quorum_ms = beats(world).max().unwrap_or(0);
+    world.net.heal();
+    sleep_ms(60_000).await;
+    seen.after_outage_ms = beats(world).max().unwrap_or(0);
+    world.net.set_slow(150);
+    world.net.set_loss(20);
+    sleep_ms(20_000).await;
+    let before = term(world);
+    sleep_ms(120_000).await;
+    seen.distant_elections = term(world) - before;
+    world.net.heal();
 }
 
 /// Three machines, whose disks are slow and then quick again; then the leader falls silent.
@@ -94,5 +119,8 @@ pub async fn run(world: SimWorld) -> HeartbeatReport {
         }
         sleep_ms(10).await;
     }
+    world.freeze(first.setup.machine, false, false);
+    sleep_ms(30_000).await;
+    outage_and_distance(&world, &mut seen).await;
     seen
 }

@@ -59,6 +59,11 @@ impl SimTiming {
         }
     }
 
+    /// Raft gave up a request to a peer after so long.
+    pub fn timed_out(&self, peer: u64, waited: Duration) {
+        lock(&self.measures).handle_timeout(NodeId(peer), waited, monotonic_ms());
+    }
+
     /// Whose clocks are wrong of those that `me` leads, and how far they are ahead, milliseconds.
     pub fn wrong_clocks(&self, me: u64) -> BTreeMap<NodeId, i64> {
         lock(&self.clocks).skewed_nodes(NodeId(me), Millis(wall_clock_ms()), monotonic_ms())
@@ -86,16 +91,19 @@ pub async fn tune_heartbeat(node: Arc<SimNode>) {
     loop {
         sleep_ms(TUNE_INTERVAL_MS).await;
         let standing = node.raft_status();
+        let voters = standing.voters.iter().map(|id| NodeId(*id)).collect();
+        let by_timeouts =
+            lock(&node.timing.measures).timeout_beat_ms(NodeId(node.setup.me), &voters, monotonic_ms());
         let wanted = {
             let mut measures = lock(&node.timing.measures);
             measures.retain(|peer| standing.voters.contains(&peer.0) || standing.learners.contains(&peer.0));
-            measures.target_beat_ms(standing.voters.iter().map(|id| NodeId(*id)), monotonic_ms())
+            measures.target_beat_ms(voters, monotonic_ms())
         };
         let before = beat_ms();
         match (standing.quorum, standing.leads) {
             (true, true) => pacemaker.handle_target(wanted, monotonic_ms()),
             (true, false) => pacemaker.handle_leader(before),
-            (false, _) => pacemaker.handle_leaderless(wanted),
+            (false, _) => pacemaker.handle_leaderless(wanted, by_timeouts),
         }
         let beat = pacemaker.beat_ms();
         node.process.set_beat(beat);

@@ -141,7 +141,16 @@ impl SimConnection {
         }
         let (links, target, peer, asked) = (self.links.clone(), self.target, self.peer.clone(), monotonic());
         let asking = async move {
-            let reply = links.call(target, Some(peer), ask).await;
+            let mut call = std::pin::pin!(links.call(target, Some(peer), ask));
+            let reply = match timeout(limit, &mut call).await {
+                Ok(reply) => reply,
+                Err(_) => {
+                    if measured {
+                        links.timing.timed_out(target, limit);
+                    }
+                    call.await
+                }
+            };
             match &reply {
                 Ok(SimReply::Append(_, said)) if measured => {
                     links.timing.answered(target, asked, Some(*said))
