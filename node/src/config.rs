@@ -48,14 +48,9 @@ impl NodeOptions {
         self.setup && self.init.is_none() && self.join.is_none() && !holds_node(&self.data_dir)
     }
 
-    /// The options of a start that recovers. The data directory remembers all others.
-    pub(crate) fn for_recovery(&self) -> NodeOptions {
-        NodeOptions {
-            data_dir: self.data_dir.clone(),
-            recover: true,
-            login: self.login,
-            ..NodeOptions::default()
-        }
+    /// The options of a start by the running process. The data directory remembers all others.
+    pub(crate) fn for_restart(&self) -> NodeOptions {
+        NodeOptions { data_dir: self.data_dir.clone(), login: self.login, ..NodeOptions::default() }
     }
 
     /// The options that the cluster needs.

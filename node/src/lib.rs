@@ -80,6 +80,8 @@ pub(crate) enum AfterStop {
     Exit,
     /// It starts again, as the only member of its cluster.
     Recover,
+    /// It starts again, and so tells the other members its new address.
+    Restart,
 }
 
 /// Runs a node until it is told to stop. The top-level tasks are spawned here, each under a name.
@@ -172,11 +174,15 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         let reachability = ReachMonitor::new(cluster.clone(), snmp).run(stop.clone());
         tasks.spawn("reachability", after_catch_up(cluster.clone(), stop.clone(), reachability));
     }
-    let first = tokio::select! {
-        ended = tasks.wait_for_stop(signals) => ended,
-        () = recover.cancelled() => None,
+    let (first, next) = tokio::select! {
+        ended = tasks.wait_for_stop(signals) => (ended, AfterStop::Exit),
+        () = recover.cancelled() => (None, AfterStop::Recover),
+        address = cluster.wait_for_new_address() => {
+            tracing::warn!(was = %cluster.me().address, %address, "this host has a new address: starting again");
+            (None, AfterStop::Restart)
+        }
     };
-    if first.is_none() && !recover.is_cancelled() {
+    if first.is_none() && next == AfterStop::Exit && !recover.is_cancelled() {
         collect.cancel();
         graceful_shutdown(&cluster).await;
     }
@@ -186,7 +192,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     }
     browser.close().await;
     cluster.shutdown().await;
-    ended.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { AfterStop::Exit })
+    ended.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { next })
 }
 
 /// Starts the metrics once. Where a process cannot replace itself, a node runs a second time in it after a recovery.

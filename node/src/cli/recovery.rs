@@ -1,6 +1,6 @@
 //! The `quire recover`, `quire backup` and `quire restore` commands.
 //!
-//! Also runs `quire node`, because recovery from a lost quorum re-executes the node's process.
+//! Also runs `quire node`, because recovery from a lost quorum and a new address re-execute the node's process.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,13 +25,14 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two polls of the node's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a node. If the operator asks it to recover, it starts again in this process, so that the supervisor sees no exit.
+/// Runs a node. To recover, or at a new address, it starts again in this process, so that the supervisor sees no exit.
 pub(super) fn run_node(mut options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
     loop {
-        let again = options.for_recovery();
+        let mut again = options.for_restart();
         let runtime = super::runtime()?;
-        if runtime.block_on(recover_and_run(options))? == AfterStop::Exit {
-            return Ok(());
+        match runtime.block_on(recover_and_run(options))? {
+            AfterStop::Exit => return Ok(()),
+            next => again.recover = next == AfterStop::Recover,
         }
         execute_again(&again, log_format)?;
         // The system cannot do that. Ending all tasks closes the database and the ports, too.
@@ -49,19 +50,20 @@ async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     crate::run(options).await
 }
 
-/// Replaces this process with `quire node --recover`, where the system can.
+/// Replaces this process with `quire node`, where the system can.
 fn execute_again(options: &NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("find this program")?;
     let format = log_format.to_possible_value();
     let format = format.as_ref().map_or("text", |value| value.get_name());
     let mut again = std::process::Command::new(program);
-    again.arg("--data-dir").arg(&options.data_dir).args(["--log-format", format, "node", "--recover"]);
+    again.arg("--data-dir").arg(&options.data_dir).args(["--log-format", format, "node"]);
+    again.args(options.recover.then_some("--recover"));
     again.args(options.login.then_some("--login"));
     // What was said of the first start must not be said of this one.
     for option in ["INIT", "JOIN", "TOKEN"] {
         again.env_remove(format!("QUIRE_{option}"));
     }
-    quire_platform::process::replace(&mut again).context("start again to recover")
+    quire_platform::process::replace(&mut again).context("start this node again")
 }
 
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.

@@ -7,7 +7,7 @@
 //! start       init  join  open  recover  restore  shutdown
 //! read        me  keys  spool  view  changes  settings
 //! propose     propose  propose_as_leader  propose_job  create_token
-//! status      watch_status  contact_ages  down_nodes  acked  lag  wait_fenced
+//! status      watch_status  contact_ages  down_nodes  acked  lag  wait_fenced  wait_for_new_address
 //! membership  add_learner  change_voters  remove
 //! leadership  transfer_leader  request_leader_transfer  hand_over
 //! health      watch_health  health  test_network  test_web_admin
@@ -477,6 +477,15 @@ impl Cluster {
     /// Waits until the other members refuse this process for good, and returns the reason.
     pub async fn wait_fenced(&self) -> String {
         self.inner.startup.wait_fenced().await
+    }
+
+    /// Waits until this host has another address in place of the detected one, and returns it. The next start advertises it.
+    /// Never ends if an option has fixed the address.
+    pub(crate) async fn wait_for_new_address(&self) -> String {
+        if !self.inner.is_address_detected {
+            return std::future::pending().await;
+        }
+        lifecycle::addresses::wait_for_replacement(&self.me().address).await
     }
 
     /// Commits a join token that works once within `ttl` and returns its text, which nothing keeps.

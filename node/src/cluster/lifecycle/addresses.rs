@@ -1,6 +1,7 @@
 //! A node's listen address, advertised address, name and zone, with their defaults.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use tokio::net::TcpListener;
 
@@ -9,6 +10,9 @@ use crate::cluster::{OpenError, StartOptions};
 
 /// The default port for connections between nodes.
 pub(crate) const DEFAULT_PORT: u16 = 7440;
+
+/// Time between two checks that the host still has a detected address.
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The bound listener, its address, and the address advertised to other nodes.
 pub(crate) struct NodeAddresses {
@@ -47,7 +51,7 @@ impl NodeAddresses {
 
 /// This host's outward address according to the routing table. Sends no packet.
 pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
-    let route = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
+    let route = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
         // TEST-NET-1 (RFC 5737): connecting a UDP socket only picks a route.
         socket.connect("192.0.2.1:9")?;
         socket.local_addr()
@@ -55,6 +59,31 @@ pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
     match route.map(|address| address.ip()) {
         Ok(ip @ IpAddr::V4(_)) if !ip.is_unspecified() => Ok(SocketAddr::new(ip, port).to_string()),
         _ => Err(OpenError::NoRoute),
+    }
+}
+
+/// The address that takes the place of a detected one which this host no longer has.
+pub(super) fn replacement_address(detected: &str) -> Option<String> {
+    let before: SocketAddr = detected.parse().ok()?;
+    let is_gone = UdpSocket::bind((before.ip(), 0)).is_err();
+    is_gone.then(|| detect_address(before.port()).ok()).flatten().filter(|now| now != detected)
+}
+
+/// Waits until another address has taken the place of a detected one, and returns it.
+pub(in crate::cluster) async fn wait_for_replacement(detected: &str) -> String {
+    wait_until_stable(ADDRESS_POLL_INTERVAL, || replacement_address(detected)).await
+}
+
+/// Polls until `replacement` names the same address twice in a row. A link that is being reconfigured may lack its
+/// address for a moment.
+async fn wait_until_stable(interval: Duration, mut replacement: impl FnMut() -> Option<String>) -> String {
+    let mut before = None;
+    loop {
+        tokio::time::sleep(interval).await;
+        match replacement() {
+            Some(address) if before.as_ref() == Some(&address) => return address,
+            now => before = now,
+        }
     }
 }
 
@@ -72,4 +101,19 @@ pub(crate) fn name_and_zone(start: &StartOptions) -> Result<(String, String), Op
     check_name("--name", &name).map_err(OpenError::Address)?;
     check_name("--zone", &zone).map_err(OpenError::Address)?;
     Ok((name, zone))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_is_replaced_only_by_one_that_stays() {
+        assert_eq!(replacement_address("127.0.0.1:7440"), None, "this host has it");
+        let mut seen = [Some("a:1"), None, Some("a:1"), Some("b:1"), Some("b:1")].into_iter();
+        assert_eq!(
+            wait_until_stable(Duration::ZERO, || seen.next().unwrap().map(str::to_owned)).await,
+            "b:1"
+        );
+    }
 }

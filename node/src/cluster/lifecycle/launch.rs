@@ -55,6 +55,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// A started node.
 pub(crate) struct RunningNode {
     pub(crate) me: LocalNode,
+    /// No option has fixed `me.address`.
+    pub(crate) is_address_detected: bool,
     pub(crate) node_keys: Arc<NodeKeys>,
     pub(crate) upstream_key: TlsKeyPair,
     pub(crate) spool: Spool,
@@ -335,6 +337,7 @@ pub(crate) async fn launch(
     let pacing = spawn_critical(&feed, timing.clone().run(me.id, store, standing.clone()));
     Ok(RunningNode {
         me,
+        is_address_detected: parts.metadata.detected,
         node_keys: vault,
         upstream_key: parts.upstream_key,
         spool,

@@ -5,7 +5,6 @@
 //!
 //! `open` refuses tables of a cluster version that this program does not support.
 
-use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use quire_proto::cluster::{JoinRequest, RaftNode};
 use quire_proto::store::{Bootstrap, Member, Meta, UpdateMember, command};
 use rocksdb::WriteBatch;
 
-use super::addresses::{NodeAddresses, detect_address, name_and_zone};
+use super::addresses::{NodeAddresses, name_and_zone, replacement_address};
 use super::join::{self, ca_key_purpose, certificate_names, check_name};
 use super::join_retry::JoinRetry;
 use super::launch::{RunningNode, commit_alone, launch};
@@ -271,9 +270,8 @@ pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<Runn
 
 /// The stored advertised address, unless it was auto-detected and no longer belongs to this host.
 fn address_to_advertise(card: &NodeMetadata) -> String {
-    let before: Option<SocketAddr> = card.advertise.parse().ok();
-    let gone = before.filter(|at| card.detected && UdpSocket::bind((at.ip(), 0)).is_err());
-    gone.and_then(|at| detect_address(at.port()).ok()).unwrap_or_else(|| card.advertise.clone())
+    let replacement = card.detected.then(|| replacement_address(&card.advertise)).flatten();
+    replacement.unwrap_or_else(|| card.advertise.clone())
 }
 
 /// Renews a certificate that expired while the node was off, before any peer sees it. Returns true if it did.
