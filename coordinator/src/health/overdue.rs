@@ -63,12 +63,7 @@ impl WorkWatch {
     ) -> Result<(), TableError> {
         let meta = rows::meta(tables)?;
         if self.plan_epoch.replace(meta.plan_epoch) != Some(meta.plan_epoch) {
-            (self.owners, self.unowned_units) = Default::default();
-            tables.each(Table::Units, &[], |_, unit: UnitRow| {
-                self.unowned_units += u64::from(unit.node == NodeId::UNASSIGNED.0 && unit.devices > 0);
-                self.owners.insert(unit.node);
-                true
-            })?;
+            self.follow_plan(tables, settings)?;
         }
         let waiting =
             (meta.upstream.is_some() && rows::outbox_pending(&meta) > 0).then_some(meta.outbox_acked);
@@ -80,6 +75,26 @@ impl WorkWatch {
             self.next_scan = Millis(now.0 + SCAN_INTERVAL_MS);
             self.scan_devices(tables, &meta, settings, now)?;
         }
+        Ok(())
+    }
+
+    /// An empty unit that only a router has named may be a network without printers that no node is meant to reach. It counts
+    /// only if no unit has an owner.
+    fn follow_plan(&mut self, tables: &impl TableRead, settings: &Settings) -> Result<(), TableError> {
+        let configured: BTreeSet<String> =
+            settings.discovery.segments.iter().map(|it| it.prefix.to_string()).collect();
+        let (mut unowned, mut wanted) = (0, 0);
+        self.owners.clear();
+        tables.each(Table::Units, &[], |_, unit: UnitRow| {
+            if unit.node == NodeId::UNASSIGNED.0 {
+                unowned += 1;
+                wanted += u64::from(unit.devices > 0 || configured.contains(&unit.segment));
+            } else {
+                self.owners.insert(unit.node);
+            }
+            true
+        })?;
+        self.unowned_units = if self.owners.is_empty() { unowned } else { wanted };
         Ok(())
     }
 

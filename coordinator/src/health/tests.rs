@@ -207,7 +207,7 @@ fn a_printer_with_neither_reading_nor_miss_is_overdue() {
     tables.change(|tables| {
         rows::put_meta(tables, &meta);
         tables.put(Table::Units, b"unit", &UnitRow { devices: 3, ..UnitRow::default() });
-        tables.put(Table::Units, b"empty", &UnitRow::default());
+        tables.put(Table::Units, b"owned", &UnitRow { node: 1, ..UnitRow::default() });
         tables.put(Table::Service, b"unit", &ServiceRow { served_ms: 10 * HOUR, ..ServiceRow::default() });
         for (id, hour, misses, unit) in
             [("late", 7, 0, "unit"), ("read", 9, 0, "unit"), ("off", 1, 1, "unit"), ("usb", 1, 0, "")]
@@ -238,6 +238,27 @@ fn a_printer_with_neither_reading_nor_miss_is_overdue() {
         "1 printer was not read in time; 1 address range has no node"
     );
     assert_eq!(claim_at(4, &Meta { cluster_version: VERSION_11 - 1, ..meta }), Claim::default());
+}
+
+#[test]
+fn a_range_without_a_node_is_overdue_before_any_printer_is_known_there() {
+    let settings = Settings::parse("discovery.segments = [\"10.1.0.0/24\"]").unwrap();
+    let overdue = |[configured, found]: [u64; 2]| {
+        let (leader, mut tables) = (LeaderFixture::new(), MemoryTables::default());
+        tables.change(|tables| {
+            for (segment, node) in [("10.1.0.0/24", configured), ("10.2.0.0/24", found)] {
+                let unit = UnitRow { segment: segment.into(), node, ..UnitRow::default() };
+                tables.put(Table::Units, segment.as_bytes(), &unit);
+            }
+        });
+        let (mut watch, mut claim) = (WorkWatch::default(), Claim::default());
+        watch.scan(&tables, &settings, Millis(0)).unwrap();
+        watch.amend_claim(&mut claim, &leader.health, &[], &leader.view.meta, leader.now);
+        claim.overdue.unwrap_or_default().what
+    };
+    assert_eq!(overdue([0, 1]), "1 address range has no node");
+    assert_eq!(overdue([0, 0]), "2 address ranges have no node");
+    assert_eq!(overdue([1, 0]), "", "only a router has named it");
 }
 
 #[test]

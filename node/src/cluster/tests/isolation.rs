@@ -15,8 +15,10 @@ use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
 async fn nobody_goes_on_alone_before_the_others_are_lost() {
     let dir = TempDir::new().unwrap();
     let [one, two, three] = three(&dir).await;
-    let index = one.propose(mode("service"), TIMEOUT).await.unwrap().index;
+    let drain = UpdateMember { id: three.me().id.0, draining: Some(true), ..UpdateMember::default() };
+    let index = one.propose(command::Kind::UpdateMember(drain), TIMEOUT).await.unwrap().index;
     caught_up(&three, index).await;
+    assert!(member(&three, &three).draining);
     three.shutdown().await;
     wait_for_status(&one, "keep its quorum", |now| now.quorum).await;
     let data_dir = dir.path().join("n3");
@@ -38,6 +40,7 @@ async fn nobody_goes_on_alone_before_the_others_are_lost() {
     crate::cluster::lifecycle::recover::recover(&data_dir, &RaftTuning::default(), false).await.unwrap();
     let three = Cluster::open(restart_options(dir.path(), "n3")).await.unwrap();
     wait_for_status(&three, "lead alone", |now| now.quorum && now.voters.len() == 1).await;
+    assert!(!member(&three, &three).draining, "the only node must work");
     three.shutdown().await;
 }
 
