@@ -343,7 +343,7 @@ impl TestCluster {
         })
     }
 
-    fn add(&mut self, name: &str) -> Result<()> {
+    pub(crate) fn add(&mut self, name: &str) -> Result<()> {
         let data = self.dir.path().join(name);
         let (listen, console) = self.ports.of(self.host_of(name), self.nodes.len() as u16 + 1)?;
         self.nodes.push(TestNode { name: name.to_owned(), data, listen, console, process: None });

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::site::{Skipped, TrialSite, poll, text};
 use crate::accidents::site::{fake_clock, set_clock};
+use crate::accidents::wires::DEVICES;
 use crate::cluster::ProgramPlacement;
 use crate::disk::SmallDisk;
 use crate::lab::ip;
@@ -138,4 +139,69 @@ pub(super) fn route_to_printers_lost() -> Result<Duration> {
     ip(&format!("-n {} route del 10.76.0.0/15", site.wires.namespace(&owner.name)))?;
     let took = site.await_readings()?;
     site.finish("n1").map(|()| took)
+}
+
+/// First no node gets answers, as at night. Then only one node gets none.
+pub(super) fn snmp_firewalled() -> Result<Duration> {
+    let site = TrialSite::of_three(false)?;
+    let owners = || -> Result<Vec<String>> {
+        Ok(site.cluster.list(&["units"])?.iter().map(|unit| text(unit, "node").to_owned()).collect())
+    };
+    let before = owners()?;
+    site.nodes.iter().try_for_each(|node| site.cut(node, DEVICES, true))?;
+    site.await_finding("n1", "problem", "24 of 24 devices no longer answer")?;
+    site.nodes.iter().try_for_each(|node| site.cut(node, DEVICES, false))?;
+    site.await_readings()?;
+    ensure!(owners()? == before, "ranges moved from {before:?}");
+    site.cut(&before[0], DEVICES, true)?;
+    let took = site.await_readings()?;
+    ensure!(!owners()?.contains(&before[0]), "{} still has a range", before[0]);
+    site.finish("n1").map(|()| took)
+}
+
+/// `n3`, whose address no option fixes, gets another one while it runs.
+pub(super) fn address_changed() -> Result<Duration> {
+    let mut site = TrialSite::wire(3)?;
+    let (namespace, gateway) = (site.wires.namespace("n3"), site.wires.host(DEVICES)?);
+    let add_route = || ip(&format!("-n {namespace} route add default via {gateway}"));
+    add_route()?;
+    site.form(&[&[]], 1)?;
+    let (member, token) = (site.cluster.node("n1")?.listen.to_string(), site.cluster.scratch("n3.token"));
+    std::fs::write(&token, site.cluster.token()?)?;
+    site.cluster.add("n3")?;
+    let token = format!("@{}", token.display());
+    site.cluster
+        .spawn_with("n3", &["--name", "n3", "--zone", "branch", "--join", &member, "--token", &token])?;
+    site.cluster.await_voters(3)?;
+    site.start_work(true)?;
+    ip(&format!("-n {namespace} addr del {}/24 dev lan0", site.wires.host("n3")?))?;
+    ip(&format!("-n {namespace} addr add 10.79.0.103/24 dev lan0"))?;
+    add_route()?;
+    let took = site.await_readings()?;
+    poll("the new address", || {
+        let members = site.cluster.list(&["members"])?;
+        ensure!(members.iter().any(|it| it["address"] == "10.79.0.103:7440"), "{members:?}");
+        Ok(())
+    })?;
+    site.cluster.await_all_alive()?;
+    site.finish("n3").map(|()| took)
+}
+
+/// The only survivor is drained.
+pub(super) fn recover_drained() -> Result<Duration> {
+    let mut site = TrialSite::of_three(false)?;
+    site.cluster.quire_any(&["drain", "n3"])?.ok()?;
+    poll("n3 to have no range", || {
+        let members = site.cluster.status_of("n3")?.members;
+        ensure!(members.iter().any(|it| it.name == "n3" && it.units == 0), "{members:?}");
+        Ok(())
+    })?;
+    ["n1", "n2"].iter().try_for_each(|name| site.cluster.kill(name))?;
+    poll("n3 to miss its quorum", || {
+        ensure!(!site.cluster.status_of("n3")?.quorum, "it has one");
+        Ok(())
+    })?;
+    site.cluster.quire("n3", &["recover", "--i-have-lost-quorum"])?.ok()?;
+    let took = site.await_readings()?;
+    site.finish("n3").map(|()| took)
 }

@@ -27,7 +27,7 @@ pub const TIMED: [(&str, Trial); 7] = [
     ("branch-cut-from-leader", paths::branch_cut_from_leader),
 ];
 
-const OTHERS: [(&str, Trial); 13] = [
+const OTHERS: [(&str, Trial); 16] = [
     ("only-a-learner-reaches-web-admin", paths::only_a_learner_reaches_web_admin),
     ("successor-reaches-web-admin", paths::successor_reaches_web_admin),
     ("alerts", paths::alerts),
@@ -41,6 +41,9 @@ const OTHERS: [(&str, Trial); 13] = [
     ("leader-disk-full", machines::leader_disk_full),
     ("all-addresses-changed", machines::all_addresses_changed),
     ("route-to-printers-lost", machines::route_to_printers_lost),
+    ("snmp-firewalled", machines::snmp_firewalled),
+    ("address-changed", machines::address_changed),
+    ("recover-drained", machines::recover_drained),
 ];
 
 /// The names of all trials.
