@@ -37,7 +37,7 @@ use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 const MAX_CACHED_PLANS: usize = 16_384;
 
 /// Attempts at a read that keeps being cut short. After that the device waits for its next turn.
-const MAX_READ_ATTEMPTS: u32 = 3;
+pub(super) const MAX_READ_ATTEMPTS: u32 = 3;
 
 /// The credential and read plan that last worked for a device, so that a repeat read need not search. Not
 /// stored.

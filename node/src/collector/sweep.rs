@@ -41,7 +41,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::occupants::{KnownOccupant, known_occupants};
-use super::read::DeviceAccess;
+use super::read::{DeviceAccess, MAX_READ_ATTEMPTS};
 use super::usm_attempts::{UserAttempt, UsmAttempts};
 use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
@@ -52,9 +52,6 @@ use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, Sweep
 
 /// Concurrent reads of new devices in one unit. All sweeps together have [`super::MAX_SWEEP_READS`].
 const MAX_READS_PER_UNIT: usize = 64;
-
-/// Attempts at a read that keeps breaking off, before the sweep goes on without it.
-const MAX_READ_ATTEMPTS: u32 = 3;
 
 /// A sweep to be done.
 pub(super) struct UnitSweep {
