@@ -170,7 +170,9 @@ pub struct Scheduler {
 struct DeviceEntry {
     id: DeviceId,
     unit: u32,
-    misses: u32,
+    misses: u16,
+    /// Reads in a row that broke off. The tables do not count them.
+    failures: u16,
     metered_at: Millis,
     asked_at: Millis,
     /// The request that the last read handed out was for, as with units.
@@ -295,7 +297,7 @@ impl Scheduler {
             None => self.add_device(row, now),
         };
         if let Some(device) = &mut self.devices[place as usize] {
-            (device.unit, device.misses) = (unit, row.misses);
+            (device.unit, device.misses) = (unit, u16::try_from(row.misses).unwrap_or(u16::MAX));
             (device.metered_at, device.asked_at) = (row.metered_at, row.asked_at);
         }
         self.queue_read(place);
@@ -425,7 +427,7 @@ impl Scheduler {
     /// A task ended; for a sweep: it is complete.
     pub fn handle_done(&mut self, task: &Task, now: Millis) {
         match task {
-            Task::Read { device } => self.end_read(device, now),
+            Task::Read { device } => self.end_read(device, false, now),
             Task::Sweep { unit, epoch, started_at } => {
                 self.end_sweep(unit, (*epoch, *started_at), true, now);
             }
@@ -435,7 +437,7 @@ impl Scheduler {
     /// A task ended, and the device did not answer; for a sweep: nobody did, although devices live there.
     pub fn handle_silent(&mut self, task: &Task, now: Millis) {
         match task {
-            Task::Read { device } => self.end_read(device, now),
+            Task::Read { device } => self.end_read(device, false, now),
             Task::Sweep { unit, epoch, started_at } => {
                 self.end_sweep(unit, (*epoch, *started_at), false, now);
             }
@@ -454,10 +456,11 @@ impl Scheduler {
         self.queue_sweep(unit);
     }
 
-    /// A task broke off. A sweep is tried again after [`SWEEP_RETRY_AFTER_MS`], a read in its next turn.
+    /// A task broke off. A sweep is tried again after [`SWEEP_RETRY_AFTER_MS`], a read in its next turn. If the
+    /// device was silent before, each failure doubles its wait like a miss.
     pub fn handle_failed(&mut self, task: &Task, now: Millis) {
         match task {
-            Task::Read { device } => self.end_read(device, now),
+            Task::Read { device } => self.end_read(device, true, now),
             Task::Sweep { unit, .. } => {
                 self.running_sweeps.remove(unit);
                 if let Some(known) = self.units.get_mut(unit) {
@@ -506,11 +509,12 @@ impl Scheduler {
         if due == DUE_REQUESTED || start == now { due } else { start }
     }
 
-    fn end_read(&mut self, id: &DeviceId, now: Millis) {
+    fn end_read(&mut self, id: &DeviceId, has_failed: bool, now: Millis) {
         self.running_reads.remove(id);
         let Some(place) = self.device_slots.get(id).copied() else { return };
         if let Some(device) = &mut self.devices[place as usize] {
             device.attempted_at = now;
+            device.failures = if has_failed { device.failures.saturating_add(1) } else { 0 };
         }
         self.queue_read(place);
     }
@@ -555,6 +559,7 @@ impl Scheduler {
             id: row.id.clone(),
             unit: 0,
             misses: 0,
+            failures: 0,
             metered_at: Millis(0),
             asked_at: Millis(0),
             answered: Millis(0),
@@ -600,7 +605,8 @@ impl DeviceEntry {
             return DUE_NEW;
         }
         if self.misses > 0 && self.attempted_at > Millis(0) {
-            let doubled = RETRY_AFTER_MS.saturating_mul(1 << (self.misses - 1).min(32));
+            let doubled =
+                RETRY_AFTER_MS.saturating_mul(1 << (self.misses - 1).saturating_add(self.failures).min(32));
             return Millis(self.attempted_at.0.saturating_add(doubled.min(every_ms)));
         }
         // A device read a moment before its turn (by a sweep, or by its last owner) skips that turn.

@@ -202,6 +202,22 @@ fn clocks_that_differ_a_little_make_one_sweep_of_a_request() {
 }
 
 #[test]
+fn reads_that_keep_failing_after_a_miss_back_off() {
+    let mut roster = new_scheduler(1);
+    roster.set_sweeping(false);
+    roster.set_units(&[swept(0)]);
+    roster.set_device(&OwnedDevice { misses: 1, ..device(1, NOW.0 - HOUR) }, NOW);
+    let mut minutes = Vec::new();
+    for _ in 0..7 {
+        let due = roster.poll_timeout().unwrap();
+        let task = roster.poll(due).unwrap();
+        roster.handle_failed(&task, due);
+        minutes.push((roster.poll_timeout().unwrap().0 - due.0) / 60_000);
+    }
+    assert_eq!(minutes, [2, 4, 8, 16, 32, 60, 60]);
+}
+
+#[test]
 fn sweeps_wait_for_quorum_and_after_failures() {
     let mut roster = new_scheduler(1);
     roster.set_units(&[own(1, 0)]);
