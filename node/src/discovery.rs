@@ -589,9 +589,11 @@ impl Scan {
             done += 1;
             self.progress.set_without_snmp(done);
             self.emit_progress().await;
-            if let Some(reading) = reading {
+            if let Some(mut reading) = reading {
                 self.responders.insert(peer);
-                self.add_sighting((peer, 0), reading, findings.is_cut_short);
+                let unread = &findings.unread_counters;
+                device::script::omit_unread_counters(&mut reading, unread, |_| false);
+                self.add_sighting((peer, 0), reading, findings.is_cut_short || !unread.is_empty());
             }
             self.add_web_problem(peer.ip(), findings).await;
         }

@@ -40,6 +40,7 @@ pub use mib::classify::{DeviceClass, classify_probe, probe_oids, reading_from_pr
 pub use read::driver::{
     RouterOutcome, UsmPermission, protocol_of, read, read_additional, read_router, usm_rejection,
 };
+pub use read::interruption::{InterruptionHistory, ReadInterruption};
 pub use read::usm_lockout::{LockoutGuard, RefusalExchange, UsmLoginOutcome, UsmRejection, UsmRound};
 pub use read::{DeviceRead, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss};
 pub use router::{MAX_ROUTER_REQUESTS, RouterRead};

@@ -173,11 +173,15 @@ impl TaskContext {
         pin: &mut web::CertPin,
     ) -> ReadOutcome {
         let profiles = self.scripts.profiles();
+        let history = self.access.interruptions(peer);
+        let plan = Some(history.adjust(plan.unwrap_or_default()));
         let mut finished = device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
-        let asking = self.web.read_options(&self.settings, peer.ip(), pin);
+        let mut asking = self.web.read_options(&self.settings, peer.ip(), pin);
+        asking.skips_stalled_profiles = history.skips_stalled_profiles();
         let learnt =
             script::apply_profiles(&self.scripts, &self.snmp, peer, credential, &asking, &mut finished).await;
         self.web.learn(peer.ip(), &learnt, pin);
+        self.access.record_attempt(peer, &finished);
         finished
     }
 
@@ -193,9 +197,10 @@ impl TaskContext {
         lane: web::ReadOrigin,
         pin: &mut web::CertPin,
     ) -> Reading {
+        let unread = self.web.unread_counters(ip);
         let mut whole = self.web.complete(&self.settings, reading, ip, lane, pin).await;
         let failed = failed || self.web.has_source_failed(ip, usual.1);
-        drop_substitute_counters(&mut whole, usual, failed);
+        drop_substitute_counters(&mut whole, usual, failed, &unread);
         whole
     }
 
@@ -207,14 +212,18 @@ impl TaskContext {
     }
 }
 
-/// Drops the counters that only stand in for the usual source of the device that had these facts and meters.
+/// Drops the counters that only stand in for the usual source of the device that had these facts and meters,
+/// or for a skipped profile that might have set the `unread` ones.
 fn drop_substitute_counters(
     reading: &mut Reading,
     (former, meters, read_ms): (&Facts, &[Meter], u64),
     profile_failed: bool,
+    unread: &[&str],
 ) {
     let (before, now) = (DeviceEvidence::new(former, "", ""), DeviceEvidence::new(&reading.facts, "", ""));
-    if !now.may_be_same_device(&before) {
+    let is_same = now.may_be_same_device(&before);
+    script::omit_unread_counters(reading, unread, |name| is_same && meters.iter().any(|it| it.field == name));
+    if !is_same {
         // What is usual of another device says nothing of this one.
         return;
     }

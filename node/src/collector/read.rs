@@ -28,7 +28,7 @@ use super::addresses::AddressMap;
 use super::usm_attempts::{self, RemainingUsers};
 use super::{TaskContext, TaskOutcome, multi_device, web, without_snmp};
 use crate::clock;
-use crate::device::{self, ReadPlan, RequestMiss};
+use crate::device::{self, InterruptionHistory, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 
 /// Read plans that are cached, including those of silent devices: about 400 bytes each, so 7 MB. A full cache
@@ -83,6 +83,8 @@ struct AccessState {
     /// SNMPv3 users that known devices refused, as few as there are users a device.
     refused: HashMap<SocketAddr, Vec<Arc<Credential>>>,
     ignored: HashMap<SocketAddr, IgnoredUser>,
+    /// Only of devices whose last attempt was interrupted.
+    interruptions: HashMap<SocketAddr, InterruptionHistory>,
 }
 
 impl AccessCache {
@@ -123,6 +125,27 @@ impl AccessCache {
         known.ignored.remove(&peer);
         if known.plans.len() < MAX_CACHED_PLANS || known.plans.get(peer).is_some() {
             known.plans.insert(peer, way.plan);
+        }
+    }
+
+    pub(super) fn interruptions(&self, peer: SocketAddr) -> InterruptionHistory {
+        self.lock().interruptions.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// Records how an attempt ended, and warns at the second interrupted one in a row.
+    pub(super) fn record_attempt(&self, peer: SocketAddr, outcome: &ReadOutcome) {
+        let mut known = self.lock();
+        let mut history = known.interruptions.remove(&peer).unwrap_or_default();
+        let before = history.attempts();
+        history.record(outcome);
+        if history.attempts() > 0 {
+            known.interruptions.insert(peer, history);
+        }
+        drop(known);
+        if (before, history.attempts()) == (1, 2) {
+            let silence = || "the device stops answering SNMP".to_owned();
+            let cause = outcome.interruption.map_or_else(silence, |cause| cause.to_string());
+            tracing::warn!(%peer, cause, "reads of a device are cut short, so values are missing");
         }
     }
 
@@ -215,6 +238,7 @@ impl AccessCache {
         known.plans.retain(&keep);
         known.refused.retain(|peer, _| keep(*peer));
         known.ignored.retain(|peer, _| keep(*peer));
+        known.interruptions.retain(|peer, _| keep(*peer));
     }
 }
 
@@ -326,7 +350,8 @@ async fn read_with(
         let finished = tools.read(peer, &credential, known, RetryPolicy::WakeSleeping, &mut pin).await;
         let is_cut_short =
             !finished.complete && finished.reading.is_some() && finished.usm_rejection.is_none();
-        if !is_cut_short || attempts == MAX_READ_ATTEMPTS {
+        let is_costly = finished.interruption.is_some_and(ReadInterruption::is_costly);
+        if !is_cut_short || is_costly || attempts == MAX_READ_ATTEMPTS {
             break finished;
         }
         // What an incomplete read has learnt is dropped.

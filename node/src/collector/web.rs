@@ -117,6 +117,8 @@ struct DeviceWebState {
     has_missed: bool,
     /// The last read's visit was cut short.
     is_cut_short: bool,
+    /// The counters that the profiles which the last read skipped might have set.
+    unread_counters: Vec<&'static str>,
 }
 
 impl DeviceWebState {
@@ -269,6 +271,11 @@ impl WebVisits {
             .is_some_and(|known| known.is_cut_short && known.gave_data && known.failures == 1)
     }
 
+    /// The counters that the profiles which the last read skipped might have set.
+    pub(super) fn unread_counters(&self, ip: IpAddr) -> Vec<&'static str> {
+        self.lock_devices().get(&ip).map(|known| known.unread_counters.clone()).unwrap_or_default()
+    }
+
     /// Lets the next read visit the device, however often visits have failed.
     pub(super) fn end_backoff(&self, ip: IpAddr) {
         if let Some(known) = self.lock_devices().get_mut(&ip) {
@@ -282,6 +289,7 @@ impl WebVisits {
         let is_news = learnt.login_refused
             || learnt.login_withheld
             || learnt.tls_problem.is_some()
+            || !learnt.unread_counters.is_empty()
             || strange.is_some();
         let mut all = self.lock_devices();
         if is_news || all.contains_key(&ip) {
@@ -289,6 +297,7 @@ impl WebVisits {
             known.warn_unexpected_cert(ip, strange);
             known.warn_tls_problem(ip, learnt);
             known.script_tls_problem.clone_from(&learnt.tls_problem);
+            known.unread_counters.clone_from(&learnt.unread_counters);
             known.learn(ip, learnt);
         }
     }

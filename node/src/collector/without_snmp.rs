@@ -43,7 +43,7 @@ pub(super) async fn read(
     tools.web.learn(ip, &findings, pin);
     let mut reading = reading.filter(|_| !findings.is_cut_short)?;
     let has_failed = findings.profile_failed || findings.has_missed && needs_web(meters);
-    drop_substitute_counters(&mut reading, usual, has_failed);
+    drop_substitute_counters(&mut reading, usual, has_failed, &findings.unread_counters);
     Some(reading)
 }
 

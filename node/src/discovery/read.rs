@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use crate::device::script::{self, ProfileRegistry};
 use crate::device::web::{self, WebFindings, WebReadOptions};
-use crate::device::{self, ReadOutcome, ReadPlan, RequestMiss};
+use crate::device::{self, InterruptionHistory, ReadOutcome, ReadPlan, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy, Snmp, VarBind};
 
 /// One printer at an address.
@@ -36,10 +36,20 @@ impl ResponderRead {
     /// The printers at the address: none, one, or a print server's.
     pub(super) async fn run(self, probe: &[VarBind]) -> (Vec<ScannedPrinter>, WebFindings) {
         let mut findings = WebFindings::default();
-        let mut finished = self.read_first(self.scripts.first_read_plan(probe), &mut findings).await;
-        if !finished.complete && finished.usm_rejection.is_none() {
-            let second = self.read_first(ReadPlan::from_probe(probe), &mut findings).await;
-            finished = if second.complete { second } else { finished };
+        let (mut history, mut omits_alerts) = (InterruptionHistory::default(), false);
+        let mut finished =
+            self.read_first(self.scripts.first_read_plan(probe), &mut history, &mut findings).await;
+        // A third attempt is made only to leave out the alerts.
+        for is_third in [false, true] {
+            if finished.complete || finished.usm_rejection.is_some() || is_third && !history.omits_alerts() {
+                break;
+            }
+            omits_alerts = history.omits_alerts();
+            let again = self.read_first(ReadPlan::from_probe(probe), &mut history, &mut findings).await;
+            if again.usm_rejection.is_some() {
+                break;
+            }
+            finished = if again.complete { again } else { finished };
         }
         let Some(reading) = finished.reading else { return (Vec::new(), findings) };
         let mut reading = *reading;
@@ -56,19 +66,29 @@ impl ResponderRead {
             let reading = device::identity_only(reading);
             return (vec![ScannedPrinter { index: 0, reading, is_complete: false }], findings);
         }
-        let mut printers = vec![ScannedPrinter { index: 0, reading, is_complete: !findings.is_cut_short }];
+        script::omit_unread_counters(&mut reading, &findings.unread_counters, |_| false);
+        let is_complete = !findings.is_cut_short && !omits_alerts && finished.interruption.is_none();
+        let mut printers = vec![ScannedPrinter { index: 0, reading, is_complete }];
         for index in finished.plan.additional_indices() {
             printers.extend(self.read_additional(*index).await);
         }
         (printers, findings)
     }
 
-    async fn read_first(&self, plan: ReadPlan, findings: &mut WebFindings) -> ReadOutcome {
+    async fn read_first(
+        &self,
+        plan: ReadPlan,
+        history: &mut InterruptionHistory,
+        findings: &mut WebFindings,
+    ) -> ReadOutcome {
+        let plan = history.adjust(plan);
         let ResponderRead { snmp, peer, credential, scripts, .. } = self;
         let mut finished =
             device::read(snmp, *peer, credential, Some(plan), RetryPolicy::Normal, scripts.profiles()).await;
-        let asking = self.asking.after(findings);
+        let mut asking = self.asking.after(findings);
+        asking.skips_stalled_profiles = history.skips_stalled_profiles();
         findings.add(&script::apply_profiles(scripts, snmp, *peer, credential, &asking, &mut finished).await);
+        history.record(&finished);
         finished
     }
 

@@ -14,6 +14,7 @@ use super::answers::SnmpAnswers;
 use super::recovery::{Recovery, RecoveryOutcome, liveness_request};
 use super::usm_lockout::is_definite_refusal;
 use crate::mib::{brand, multi_device, oids};
+use crate::read_plan::AlertPolicy;
 use crate::script::ProfileSet;
 use crate::web::merge;
 use crate::{
@@ -99,15 +100,23 @@ async fn read_contexts(
     retry_policy: RetryPolicy,
     profiles: ProfileSet,
 ) -> ReadOutcome {
+    let omits_alerts = plan.as_ref().is_some_and(|plan| plan.alert_policy == AlertPolicy::OmitOnce);
+    let adjust = |plan: Option<ReadPlan>| {
+        let mut plan = plan.unwrap_or_default();
+        if omits_alerts {
+            plan.alert_policy = AlertPolicy::OmitOnce;
+        }
+        Some(plan)
+    };
     let (plan, behind) = split_plans(plan);
-    let card = read_context(snmp, peer, credential, plan, retry_policy, profiles.clone()).await;
+    let card = read_context(snmp, peer, credential, adjust(plan), retry_policy, profiles.clone()).await;
     let known = behind.is_some();
     let wanted = if known { card.complete } else { hides_a_printer(&card) };
     if !wanted {
         return card;
     }
     let Some(there) = credential.with_jetdirect_context() else { return card };
-    let mut printer = read_context(snmp, peer, &there, behind, retry_policy, profiles.clone()).await;
+    let mut printer = read_context(snmp, peer, &there, adjust(behind), retry_policy, profiles.clone()).await;
     // A card may ignore a context that it lacks. That is so only if it does it twice, and answers in between and after.
     for is_last in [false, true] {
         if known || printer.complete || printer.reading.is_some() || printer.usm_rejection.is_some() {

@@ -11,6 +11,7 @@ use crate::mib::classify::{DeviceClass, classify_answers, has_printer_mib};
 use crate::mib::family::MAX_TABLE_ROWS;
 use crate::mib::{brand, localization, multi_device, oids, standard, supply};
 use crate::prefetch::Prefetch;
+use crate::read_plan::AlertPolicy;
 
 /// A vendor's instances in one GET: names of private objects are longer, and their text too.
 const VENDOR_GET_WIDTH: usize = 24;
@@ -31,7 +32,7 @@ const NAMED_REPETITIONS: u8 = 20;
 impl DeviceRead {
     pub(super) fn start_over(&mut self) {
         (self.planned, self.ignored) = (false, 0);
-        self.plan.skip_alerts = false;
+        self.plan.alert_policy = AlertPolicy::Read;
         self.answers = self.plan.take_probe_answers().replace_profiles(self.answers.profiles().clone());
         let seen = |root: &[u32]| self.answers.first(root).is_some();
         let mut once: Vec<Oid> =

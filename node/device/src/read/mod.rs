@@ -18,6 +18,7 @@ pub(super) mod answers;
 pub(super) mod driver;
 mod full;
 pub(super) mod get;
+pub(super) mod interruption;
 pub(super) mod recovery;
 pub(super) mod usm_lockout;
 pub(super) mod walk;
@@ -35,11 +36,12 @@ use crate::prefetch::Prefetch;
 use crate::read::alert_scan::AlertScan;
 use crate::read::answers::{SnmpAnswers, has_value};
 use crate::read::get::BatchGet;
-use crate::read::recovery::{Recovery, RecoveryOutcome};
+use crate::read::interruption::ReadInterruption;
+use crate::read::recovery::{MAX_IGNORED, Recovery, RecoveryOutcome};
 use crate::read::walk::Walk;
-use crate::read_plan::PatchOutcome;
 pub use crate::read_plan::ReadPlan;
 use crate::read_plan::lazy_answers::{LazyAnswers, UndecodedResponses};
+use crate::read_plan::{AlertPolicy, PatchOutcome};
 use crate::script::{MatchSubject, ProfileSet};
 
 /// The most questions of one read: 4 to 6 are usual, GETNEXT over 14 supplies takes about 30, and over a vendor's table of
@@ -76,6 +78,9 @@ pub struct ReadOutcome {
     /// False if the device stopped answering, a script ran out of time, or the bound was reached. Only the
     /// identity in the reading may then be used, and the plan must not be kept.
     pub complete: bool,
+    /// What cut the read short, if more is known than that SNMP fell silent. In a complete read: why a profile
+    /// was skipped.
+    pub interruption: Option<ReadInterruption>,
     /// Why a device that is known to be there rejected the SNMPv3 user.
     pub usm_rejection: Option<RequestMiss>,
     /// A profile failed, or the device ignores a request: values are missing, or come from another source than usual.
@@ -132,10 +137,13 @@ pub struct DeviceRead {
     /// GETBULK brings nothing here, or silence; the plan remembers it.
     no_bulk: bool,
     complete: bool,
+    interruption: Option<ReadInterruption>,
     /// IEEE 1284 ids were asked for.
     named: bool,
     /// Whether the alerts are those that the plan knows, as far as this read has looked.
     same_alerts: Option<bool>,
+    /// See [`AlertPolicy::OmitOnce`].
+    omits_alerts: bool,
 }
 
 impl DeviceRead {
@@ -148,6 +156,10 @@ impl DeviceRead {
     pub fn with_profiles(via: Via, hint: Option<ReadPlan>, profiles: ProfileSet) -> DeviceRead {
         let mut plan = hint.unwrap_or_default();
         plan.check_profiles(&profiles);
+        let omits_alerts = plan.alert_policy == AlertPolicy::OmitOnce;
+        if omits_alerts {
+            plan.alert_policy = AlertPolicy::Read;
+        }
         // It may have been a packet that was lost: a read in full tries GETBULK again.
         let no_bulk = plan.no_bulk && !plan.is_expired() || via == Via::SnmpV1;
         let mut read = DeviceRead {
@@ -165,8 +177,10 @@ impl DeviceRead {
             retried: false,
             no_bulk,
             complete: true,
+            interruption: None,
             named: false,
             same_alerts: None,
+            omits_alerts,
         };
         if !read.planned {
             read.start_over();
@@ -176,8 +190,19 @@ impl DeviceRead {
         read
     }
 
-    fn alerts_phase(&self) -> Phase {
+    fn alerts_phase(&mut self) -> Phase {
+        if self.omits_alerts {
+            return self.end_without_alerts();
+        }
         Phase::Alerts(Box::new(AlertScan::new(!self.no_bulk, self.via == Via::SnmpV1)))
+    }
+
+    /// All else is known: a table that silences the device costs its alerts, not its counters. Alerts that a
+    /// planned read knows hold until the device says otherwise.
+    fn end_without_alerts(&mut self) -> Phase {
+        let skips = !self.planned || self.plan.known_alerts().is_empty();
+        self.plan.alert_policy = if skips { AlertPolicy::Skip } else { AlertPolicy::Read };
+        Phase::Done
     }
 
     fn get_phase(&self) -> Phase {
@@ -333,6 +358,7 @@ impl DeviceRead {
                 profile_failed: plan.ignores_objects,
                 plan,
                 complete,
+                interruption: self.interruption,
                 usm_rejection: None,
                 subject,
                 answers: fresh,
@@ -364,6 +390,7 @@ impl DeviceRead {
             reading,
             plan,
             complete: self.complete,
+            interruption: self.interruption,
             usm_rejection: None,
             profile_failed: self.ignored > 0,
             subject,
@@ -435,7 +462,7 @@ impl DeviceRead {
                 // As far as they were watched; else when they are due, or something is wrong since the last read.
                 let other = match self.same_alerts {
                     Some(same) => !same,
-                    None => due || thorough && ails && !self.plan.skip_alerts,
+                    None => due || thorough && ails && !self.plan.skips_alerts(),
                 };
                 if other { self.alerts_phase() } else { Phase::Done }
             }
@@ -514,13 +541,15 @@ impl DeviceRead {
         self.phase = std::mem::replace(phase, Phase::Done);
         match outcome {
             RecoveryOutcome::Answered(response) => self.handle_response(&response),
-            RecoveryOutcome::Ignored if self.is_reading_alerts() => {
-                // All else is known: a table that silences the device costs its alerts, not its counters.
-                // One that has told some does not choke on it: they hold until it says otherwise.
-                self.plan.skip_alerts = !self.planned || self.plan.known_alerts().is_empty();
-                self.phase = Phase::Done;
+            RecoveryOutcome::Ignored if self.is_reading_alerts() => self.phase = self.end_without_alerts(),
+            RecoveryOutcome::Ignored => {
+                self.interruption = (self.ignored > MAX_IGNORED).then_some(ReadInterruption::IgnoredObjects);
+                self.give_up();
             }
-            RecoveryOutcome::Ignored | RecoveryOutcome::Silent => self.give_up(),
+            RecoveryOutcome::Silent => {
+                self.interruption = self.is_reading_alerts().then_some(ReadInterruption::Alerts);
+                self.give_up();
+            }
         }
     }
 

@@ -16,7 +16,7 @@ const MISSES_TO_IGNORE: u8 = 4;
 /// Several cursors of a walk may lead to the same object, so an ignored GET counts as so many ignored GETNEXTs.
 const CURSORS_PER_OBJECT: u8 = 4;
 /// The limit for one read or script run: three objects. Each costs several timeouts.
-const MAX_IGNORED: u8 = 3 * CURSORS_PER_OBJECT;
+pub(crate) const MAX_IGNORED: u8 = 3 * CURSORS_PER_OBJECT;
 
 /// A request that every agent answers, if only with an error.
 pub(crate) fn liveness_request() -> SnmpRequest {

@@ -120,12 +120,22 @@ pub struct ReadPlanState {
     pub(super) no_bulk: bool,
     /// GETBULK brought something else than was expected: exact GETs until the device is read anew.
     pub(super) exact: bool,
-    /// The device did not answer a request for its alerts; they are skipped until the next full read.
-    pub(super) skip_alerts: bool,
+    pub(super) alert_policy: AlertPolicy,
     /// The device ignores requests for some objects. The plan's GETBULK might name one of them, so it is not used.
     pub(super) ignores_objects: bool,
     /// It did so under the plan before this one, too.
     ignored_before: bool,
+}
+
+/// Whether reads request prtAlertTable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum AlertPolicy {
+    #[default]
+    Read,
+    /// The device did not answer a request for its alerts; they are skipped until the next full read.
+    Skip,
+    /// Earlier attempts ended in the alerts, so the next read does not request them, even if it is a full one.
+    OmitOnce,
 }
 
 /// The instances that profile scripts request in addition to those of the reading.
@@ -261,7 +271,7 @@ impl ReadPlan {
     /// lacks something that was there before, or that nearly every printer has. Each further full read that
     /// finds no less doubles the allowed uses, so a device that really lacks the value costs little.
     pub(super) fn inherit_from(&mut self, before: &ReadPlan, reading: &Reading) {
-        (self.skip_alerts, self.ignored_before) = (before.skip_alerts, before.ignores_objects);
+        (self.alert_policy, self.ignored_before) = (before.alert_policy, before.ignores_objects);
         self.found_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
         let facts = &reading.facts;
         let is_whole =
@@ -411,7 +421,7 @@ impl ReadPlan {
 
     /// True if this read also checks prtAlertTable. Known rows are watched every time.
     pub(super) fn checks_alerts(&self) -> bool {
-        !self.skip_alerts && (self.alerts.is_some() || (self.uses + 1).is_multiple_of(ALERT_CHECK_EVERY))
+        !self.skips_alerts() && (self.alerts.is_some() || (self.uses + 1).is_multiple_of(ALERT_CHECK_EVERY))
     }
 
     /// The names in the GETBULK of every read whose successors show whether there are other alerts than before.
@@ -458,9 +468,13 @@ impl ReadPlan {
         self.prepared_bulk[1] = None;
     }
 
+    pub(super) fn skips_alerts(&self) -> bool {
+        self.alert_policy == AlertPolicy::Skip
+    }
+
     /// Adds the conditions that the alerts say to a reading.
     pub(super) fn add_alert_conditions(&self, reading: &mut Reading) {
-        if let Some(alerts) = self.alerts.as_ref().filter(|_| !self.skip_alerts) {
+        if let Some(alerts) = self.alerts.as_ref().filter(|_| !self.skips_alerts()) {
             alerts.add_to(reading);
         }
     }

@@ -23,7 +23,7 @@ use crate::mib::family::{COUNTERS, counter_mut};
 use crate::mib::oids;
 use crate::mib::text;
 use crate::read::answers::{SnmpAnswers, number, octets};
-use crate::read::recovery::{Recovery, RecoveryOutcome};
+use crate::read::recovery::{MAX_IGNORED, Recovery, RecoveryOutcome};
 use crate::read::walk::Walk;
 use crate::{DeviceListingInfo, MAX_REQUESTS, RequestMiss, device_json};
 
@@ -60,6 +60,8 @@ pub(super) struct ScriptHost {
     unanswered: Option<RequestMiss>,
     /// See [`Recovery::ignored`].
     ignored: u8,
+    /// An unanswered GETBULK is not recovered. It is still tried, because GETNEXTs may use up the script's requests.
+    no_bulk: bool,
     /// The requests that recoveries may still send. They are not charged to the script, or loss could make it fail.
     recovery_requests: Range<usize>,
     /// URLs of pages by the path that was asked for.
@@ -88,6 +90,7 @@ impl ScriptHost {
             exhausted: None,
             unanswered: None,
             ignored: 0,
+            no_bulk: known.no_bulk,
             recovery_requests: 0..MAX_REQUESTS,
             pages: Vec::new(),
             log: Vec::new(),
@@ -156,8 +159,12 @@ impl ScriptHost {
     /// The response to a request, or `None` if the device is there and ignores it.
     fn ask(&mut self, request: &SnmpRequest) -> RhaiResult<Option<SnmpResponse>> {
         self.charge_request()?;
+        if self.ignored > MAX_IGNORED {
+            return Err(ignores_too_much());
+        }
         let response = match self.send(request)? {
             Some(response) => Some(response),
+            None if self.no_bulk && matches!(request, SnmpRequest::GetBulk { .. }) => None,
             None => self.recover(request)?,
         };
         self.charge_bytes(response.iter().flat_map(|response| &response.varbinds).map(size).sum())?;
@@ -212,7 +219,10 @@ impl ScriptHost {
         while let Some(request) = walk.request() {
             match self.ask(&request)? {
                 Some(response) => walk.handle(&response, &mut self.answers),
-                None if walk.uses_bulk() => walk.disable_bulk(),
+                None if walk.uses_bulk() => {
+                    walk.disable_bulk();
+                    self.no_bulk = true;
+                }
                 None => return Err(ignores_too_much()),
             }
         }

@@ -16,7 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::sandbox::{self, ScriptFailure, ScriptRun};
+use super::sandbox::{self, ScriptBudget, ScriptFailure, ScriptRun};
+use super::unread_counters::counters_of;
 use super::{
     PriorAnswers, Profile, ProfileRegistry, Recording, RenderedScriptPage, ScriptDevice, ScriptPage,
     ScriptPageError, WebPath, apply_run,
@@ -27,7 +28,7 @@ use crate::web::browser::BrowserWait;
 use crate::web::http::{HttpResponse, WebError};
 use crate::web::request_log::AttemptVerdict;
 use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
-use crate::{ReadOutcome, RequestMiss};
+use crate::{ReadInterruption, ReadOutcome, RequestMiss};
 
 /// Size limit of a page for a script without SNMP, which meets web servers of any kind. A longer page could not
 /// be held in a script's string.
@@ -36,7 +37,7 @@ const MAX_PAGE_BYTES_WITHOUT_SNMP: usize = 250 * 1024;
 /// Runs the matching profiles over a complete reading, each on the result of the one before. A failure is
 /// counted, and logged once per version and device family; the reading stays as it was before that profile,
 /// and the outcome is marked. If the device stops answering or a script runs out of time, the outcome becomes
-/// incomplete. Returns what was learnt about the device's web server, for the caller to keep.
+/// incomplete, except as [`WebReadOptions::skips_stalled_profiles`] says. Returns what was learnt about the device's web server, for the caller to keep.
 pub async fn apply_profiles(
     scripts: &ProfileRegistry,
     snmp: &Snmp,
@@ -58,17 +59,25 @@ pub async fn apply_profiles(
         let agent = ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(&credential) };
         let device = (agent, PriorAnswers::of(finished));
         let live = Box::pin(run_to_verdict(scripts, &profile, &reading, device, asking, &mut learnt));
-        let Some(live) = live.await else {
-            finished.complete = false;
-            break;
-        };
+        let (live, stall) = live.await;
         match &live.run.result {
+            _ if matches!(stall, Some(ReadInterruption::WebServer | ReadInterruption::Browser)) => {}
             Ok(_) => scripts.count_run(&profile, None),
             // No fault of the profile's.
             Err(why) if live.browser_busy || matches!(why, ScriptFailure::Unanswered(_)) => {
                 tracing::debug!(profile = %profile.name, device = %peer, %why, "a profile got no answer");
             }
             Err(why) => report_failure(scripts, &profile, finished.subject.family(), &peer, why),
+        }
+        if stall.is_some() {
+            finished.interruption = stall;
+            if !asking.skips_stalled_profiles {
+                finished.complete = false;
+                break;
+            }
+            finished.profile_failed = true;
+            learnt.unread_counters.extend(counters_of(&profile));
+            continue;
         }
         // The script may have gone on without the page.
         finished.profile_failed |= live.web.miss.is_some();
@@ -82,7 +91,7 @@ pub async fn apply_profiles(
     learnt
 }
 
-/// Runs a profile, and once more if a page got no response. `None` if the web server stopped answering.
+/// Runs a profile, and once more if a page got no response. Also returns what stalled it, if that was not SNMP.
 async fn run_to_verdict(
     scripts: &ProfileRegistry,
     profile: &Arc<Profile>,
@@ -90,15 +99,20 @@ async fn run_to_verdict(
     device: (ScriptAgent, PriorAnswers),
     asking: &WebReadOptions,
     learnt: &mut WebFindings,
-) -> Option<LiveRun> {
+) -> (LiveRun, Option<ReadInterruption>) {
     let (ip, (asking, log)) = (device.0.peer.ip(), asking.with_new_log());
     // The log asks for one repeat at most.
     loop {
         let pages = DevicePages::new(ip, &asking.after(learnt));
         let live = run_live(scripts, profile, reading, Some(device.clone()), pages).await;
         learnt.add(&live.web.findings);
-        if live.run.result.as_ref().is_err_and(ScriptFailure::cuts_read_short) {
-            return Some(live);
+        match live.run.result {
+            Err(ScriptFailure::Unanswered(_)) => return (live, None),
+            Err(ScriptFailure::Budget(ScriptBudget::Seconds, _)) => {
+                return (live, Some(ReadInterruption::TimeLimit));
+            }
+            _ if log.is_out_of_time() => return (live, Some(ReadInterruption::Browser)),
+            _ => {}
         }
         if log.is_silent() {
             // The liveness request of a web server. Any response will do, and the log records it.
@@ -106,9 +120,11 @@ async fn run_to_verdict(
             drop(pages.fetch("/", MAX_PAGE_BYTES_WITHOUT_SNMP).await);
         }
         match log.end_attempt() {
-            AttemptVerdict::Complete => return Some(live),
+            AttemptVerdict::Complete => return (live, None),
             AttemptVerdict::Repeat => {}
-            AttemptVerdict::CutShort => return None,
+            AttemptVerdict::CutShort | AttemptVerdict::OutOfTimeAgain => {
+                return (live, Some(ReadInterruption::WebServer));
+            }
         }
     }
 }

@@ -13,7 +13,8 @@
 //! request is read-only and counted, and every value is validated as if the device had reported it. If a
 //! script fails in any way, all of its changes are dropped and the reading stays as it was. No other source
 //! then stands in for the counters that it usually gives; the coordinator's `metering::meters` enforces that. If
-//! the device stops answering or the script runs out of time, the read is incomplete.
+//! the device stops answering or the script runs out of time, the read is incomplete, unless the caller lets
+//! it skip a stalled profile (`unread_counters`).
 
 pub(super) mod fuzz;
 mod host;
@@ -27,6 +28,7 @@ mod recording;
 mod sandbox;
 mod scripts;
 mod supply_map;
+mod unread_counters;
 
 #[cfg(test)]
 mod escape_tests;
@@ -49,6 +51,7 @@ pub use profile::{MatchSubject, Profile, ProfileParseError};
 pub use recording::{DryRunEntry, DryRunReport, Recording, dry_run};
 pub use sandbox::{ScriptBudget, ScriptCost, ScriptFailure, ScriptLimits};
 pub use scripts::{ProfileRegistry, ProfileRunStats, ProfileSet};
+pub use unread_counters::omit_unread_counters;
 
 /// Runs a profile with nobody to stop it but its own limits.
 #[cfg(any(test, feature = "test-support"))]
@@ -87,11 +90,17 @@ pub(crate) struct PriorAnswers {
     pub(crate) answers: SnmpAnswers,
     /// What is known not to be there.
     pub(crate) absent: BTreeSet<Oid>,
+    /// GETBULK brought the read nothing.
+    pub(crate) no_bulk: bool,
 }
 
 impl PriorAnswers {
     pub(crate) fn of(finished: &ReadOutcome) -> PriorAnswers {
-        PriorAnswers { answers: finished.answers.decode(), absent: finished.plan.absent().clone() }
+        PriorAnswers {
+            answers: finished.answers.decode(),
+            absent: finished.plan.absent().clone(),
+            no_bulk: finished.plan.no_bulk,
+        }
     }
 }
 

@@ -100,10 +100,13 @@ async fn run(
     let scripts = registry(asking);
     let live = run_live(scripts, profile, reading, None, DevicePages::new(ip, asking)).await;
     learnt.add(&live.web.findings);
-    if let (Some(log), true) =
-        (&asking.log, live.run.result.as_ref().is_err_and(ScriptFailure::cuts_read_short))
-    {
+    let is_out_of_time = live.run.result.as_ref().is_err_and(ScriptFailure::cuts_read_short);
+    if let Some(log) = asking.log.as_ref().filter(|_| is_out_of_time) {
         log.record_out_of_time();
+    }
+    // A page reader is also run on devices that lack its pages, so it says nothing of their counters.
+    if (is_out_of_time || live.browser_busy) && profile.pages.is_empty() {
+        learnt.unread_counters.extend(super::unread_counters::counters_of(profile));
     }
     match (live.run.result, live.web.miss) {
         (Ok(reading), _) => {

@@ -166,7 +166,7 @@ impl ProfileRegistry {
         ProfileRegistry::new(Some(folder), ScriptLimits::default())
     }
 
-    pub(super) fn new(recordings: Option<PathBuf>, limits: ScriptLimits) -> ProfileRegistry {
+    pub(crate) fn new(recordings: Option<PathBuf>, limits: ScriptLimits) -> ProfileRegistry {
         let inner = Inner {
             active: RwLock::new(ProfileSet::default()),
             failures: Mutex::default(),

@@ -555,6 +555,36 @@ async fn a_read_whose_script_runs_out_of_time_is_incomplete() {
     let peer = "127.0.0.1:9".parse().unwrap();
     apply_profiles(&scripts, &snmp, peer, &public, &WebReadOptions::default(), &mut finished).await;
     assert!(!finished.complete && finished.reading.is_some());
+    assert!(finished.interruption.is_some_and(crate::ReadInterruption::is_costly));
+    let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
+    let asking = WebReadOptions { skips_stalled_profiles: true, ..WebReadOptions::default() };
+    apply_profiles(&scripts, &snmp, peer, &public, &asking, &mut finished).await;
+    assert!(finished.complete && finished.profile_failed);
+}
+
+/// The requests of a script that a device leaves unanswered, if it ignores those that `ignores` names.
+fn count_timeouts(body: &str, no_bulk: bool, ignores: fn(&quire_snmp::SnmpRequest) -> bool) -> usize {
+    let (timeouts, counted) = std::sync::mpsc::channel();
+    let device = MemoryResponder::parse(PRINTER)
+        .lossy(Via::SnmpV2c, move |request, _| ignores(request) && timeouts.send(()).is_ok());
+    let known = super::PriorAnswers { no_bulk, ..Default::default() };
+    let run = super::run(&profile("mine", 0, body), &Default::default(), known, Box::new(device));
+    assert!(run.result.is_ok(), "{:?}", run.result);
+    counted.try_iter().count()
+}
+
+#[test]
+fn a_script_waits_little_for_what_a_device_is_known_to_ignore() {
+    use quire_snmp::SnmpRequest::{Get, GetBulk};
+    let walk = "walk(`1.3.6.1.2.1.43.10`);";
+    assert_eq!(count_timeouts(walk, true, |request| matches!(request, GetBulk { .. })), 1);
+    let gets = "for n in 0..20 { try { get(`1.3.6.1.4.1.9.${n}`); } catch {} }";
+    let timeouts = count_timeouts(
+        gets,
+        false,
+        |request| matches!(request, Get(oids) if oids[0].arcs().starts_with(&[1, 3, 6, 1, 4])),
+    );
+    assert_eq!(timeouts, 4 * 4, "four objects, four times each");
 }
 
 #[test]

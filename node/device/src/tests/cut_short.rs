@@ -12,7 +12,7 @@ use super::faults::{PRINTER, SECOND, eight_supplies, with_alerts};
 use super::recordings::files;
 use crate::responder::{MemoryResponder, ResponderQuirk};
 use crate::script::ProfileRegistry;
-use crate::{ReadOutcome, ReadPlan, probe_oids};
+use crate::{InterruptionHistory, ReadInterruption, ReadOutcome, ReadPlan, probe_oids};
 
 const BROTHER_COUNTERS: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
 const BROTHER_SUPPLIES: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.8.0";
@@ -221,4 +221,38 @@ fn an_object_that_was_ignored_once_is_asked_for_by_the_next_read() {
     assert!(first.complete && first.profile_failed, "the usual meter gets no substitute");
     let (second, _) = device.read(Via::SnmpV2c, Some(first.plan));
     assert_eq!((second.reading.unwrap().counters.total, second.profile_failed), (Some(986), false));
+}
+
+#[test]
+fn an_agent_that_stalls_in_its_alerts_loses_only_them() {
+    let device = MemoryResponder::parse(&with_alerts(&brother(), &[(1, 13, 1, 8)]));
+    let read = |plan| {
+        let mut is_stalled = false;
+        let is_lost = move |request: &SnmpRequest, _: &SnmpResponse| {
+            is_stalled |= super::faults::asks_alerts(request);
+            is_stalled
+        };
+        device.read_losing(Via::SnmpV2c, Some(plan), is_lost).0
+    };
+    let mut history = InterruptionHistory::default();
+    for _ in 0..2 {
+        let outcome = read(history.adjust(ReadPlan::default()));
+        assert_eq!((outcome.complete, outcome.interruption), (false, Some(ReadInterruption::Alerts)));
+        history.record(&outcome);
+    }
+    let outcome = read(history.adjust(ReadPlan::default()));
+    history.record(&outcome);
+    assert_eq!(history, InterruptionHistory::default());
+    assert_eq!((outcome.complete, outcome.reading.unwrap().counters.total), (true, Some(986)));
+    assert!(outcome.plan.skips_alerts() && read(outcome.plan).complete);
+}
+
+#[test]
+fn plain_silence_makes_no_later_attempt_leave_anything_out() {
+    let (device, mut history) = (MemoryResponder::parse(&brother()), InterruptionHistory::default());
+    let start = (Via::SnmpV2c, &ReadPlan::default());
+    for answered in 0..read_with_outage(&device, start, 0, 0).1 {
+        history.record(&read_with_outage(&device, start, answered, usize::MAX).0);
+    }
+    assert!(history.attempts() > 1 && !history.omits_alerts() && !history.skips_stalled_profiles());
 }

@@ -260,7 +260,7 @@ fn the_first_alert_of_a_device_is_seen_soon() {
     assert_eq!((next.reading, cost.packets), (Some(whole(&jammed)), 3));
 }
 
-fn asks_alerts(request: &SnmpRequest) -> bool {
+pub(super) fn asks_alerts(request: &SnmpRequest) -> bool {
     let (SnmpRequest::Get(oids) | SnmpRequest::GetNext(oids) | SnmpRequest::GetBulk { oids, .. }) = request;
     oids[0].to_string().starts_with("1.3.6.1.2.1.43.18.")
 }

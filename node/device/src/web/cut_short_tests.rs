@@ -14,7 +14,7 @@ use quire_snmp::{Credential, Snmp, SnmpOptions};
 
 use super::*;
 use crate::responder::MemoryResponder;
-use crate::script::{Profile, apply_profiles};
+use crate::script::{Profile, ScriptLimits, apply_profiles};
 use crate::tests::faults::PRINTER;
 
 const USAGE: &str = "/DevMgmt/ProductUsageDyn.xml";
@@ -93,14 +93,18 @@ impl FaultyServer {
     }
 }
 
+fn hp_attributes() -> Vec<u8> {
+    let mut attributes = vec![1, 1, 0, 0, 0, 0, 0, 1, 4, 0x41, 0, 22];
+    attributes.extend(b"printer-make-and-model\0\x0bHP LaserJet");
+    attributes.extend(b"\x21\0\x1dprinter-impressions-completed\0\x04\0\0\0\x09\x03");
+    attributes
+}
+
 /// An HP whose pages count 7 impressions, and its IPP attributes 9.
 async fn hp() -> FaultyServer {
     let usage = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
     let config = "<ProductConfigDyn><ProductInformation><SerialNumber>CND8F5PF0F</SerialNumber></ProductInformation></ProductConfigDyn>";
-    let mut attributes = vec![1, 1, 0, 0, 0, 0, 0, 1, 4, 0x41, 0, 22];
-    attributes.extend(b"printer-make-and-model\0\x0bHP LaserJet");
-    attributes.extend(b"\x21\0\x1dprinter-impressions-completed\0\x04\0\0\0\x09\x03");
-    let pages = [(USAGE, usage.into()), (CONFIG, config.into()), ("/ipp/print", attributes)];
+    let pages = [(USAGE, usage.into()), (CONFIG, config.into()), ("/ipp/print", hp_attributes())];
     FaultyServer::start(pages.map(|(path, page)| (path.to_owned(), page)).into()).await
 }
 
@@ -161,8 +165,46 @@ async fn a_profile_cannot_go_on_without_a_page_that_was_missed() {
     };
     let read = async || read_at(&server.asking).await;
     assert_eq!(server.check("profile", read).await.counters.total, Some(986));
+    // After one such read the profile is skipped, and its counter is marked.
+    server.set(WebFault { outage: 0..usize::MAX, is_busy: true, ..WebFault::default() });
+    let mut history = crate::InterruptionHistory::default();
+    for is_skipped in [false, true, true] {
+        let skips_stalled_profiles = history.skips_stalled_profiles();
+        let asking = WebReadOptions { skips_stalled_profiles, ..server.asking.clone() };
+        let (mut finished, _) = MemoryResponder::parse(PRINTER).read(Via::SnmpV2c, None);
+        let learnt = apply_profiles(&scripts, &snmp, peer, &public, &asking, &mut finished).await;
+        assert_eq!((finished.complete, finished.profile_failed), (is_skipped, is_skipped));
+        assert_eq!(learnt.unread_counters == ["total"], is_skipped);
+        history.record(&finished);
+    }
     // The script's own fallback holds for a page that is always ignored, and for a device without a web server.
     server.set(WebFault { ignored: Some("/total"), ..WebFault::default() });
     assert_eq!(read().await.unwrap().counters.total, Some(1000));
     assert_eq!(read_at(&WebReadOptions::default()).await.unwrap().counters.total, Some(1000));
+}
+
+#[tokio::test]
+async fn ipp_stands_in_only_for_a_web_port_that_fails_twice() {
+    let mut pages = hp().await;
+    let ipp = FaultyServer::start([("/ipp/print".to_owned(), hp_attributes())].into()).await;
+    pages.asking.ports.extend(&ipp.asking.ports);
+    pages.asking.try_all_families = true;
+    for (end, total) in [(1, 7), (usize::MAX, 9)] {
+        pages.set(WebFault { outage: 0..end, ..WebFault::default() });
+        assert_eq!(pages.fill_gaps("HP").await.unwrap().counters.total, Some(total));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_visits_that_run_out_of_time_with_the_same_values_count() {
+    let server = hp().await;
+    let limits = ScriptLimits { seconds: 0, operations: u64::MAX, ..ScriptLimits::default() };
+    let scripts = ProfileRegistry::new(None, limits);
+    let source = "//! name: mine\n//! version: 1\n//! match: family hp\n\
+        loop {} meter(`scans`, count(http_get(`/scans`).body), `/scans`);";
+    scripts.set_overrides(vec![Profile::parse(source).unwrap()]);
+    let asking = WebReadOptions { profiles: Some(scripts), ..server.asking };
+    let (reading, learnt) = read_without_snmp(server.ip, &asking).await;
+    assert_eq!((learnt.is_cut_short, learnt.has_missed), (false, true));
+    assert_eq!((reading.unwrap().counters.total, learnt.unread_counters), (Some(7), vec!["scans"]));
 }

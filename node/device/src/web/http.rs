@@ -165,6 +165,8 @@ pub struct HttpSession {
     log: Arc<RequestLog>,
     /// Misses since the last whole response.
     misses_in_a_row: u32,
+    /// The server of the last request has responded in this read.
+    is_server_known: bool,
     new_cert: tls::NewCertSlot,
     start: u16,
     origin: Option<Origin>,
@@ -209,6 +211,7 @@ impl HttpSession {
             pacer: None,
             log: Arc::default(),
             misses_in_a_row: 0,
+            is_server_known: false,
             new_cert: seen,
             start: port,
             origin: None,
@@ -231,9 +234,10 @@ impl HttpSession {
         self.log = log;
     }
 
-    /// True if the last request was missed, and not the one before: the next page may be answered.
+    /// True if the last request was missed, and not the one before, by a server that has responded: the next page
+    /// may be answered.
     pub(super) fn may_ignore_one_page(&self) -> bool {
-        self.misses_in_a_row == 1
+        self.misses_in_a_row == 1 && self.is_server_known
     }
 
     fn record_miss(&mut self, url: &Url) {
@@ -523,10 +527,11 @@ impl HttpSession {
             self.client = client::build(&self.new_cert, self.bound)?;
             sent = self.client.execute(again).await;
         }
+        self.is_server_known = sent.is_ok() || self.log.knows_server(&url);
         sent.map_err(|error| {
             self.tls_problem = self.tls_problem.take().or_else(|| client::tls_problem(&error, &url));
             // Before its first response, only a connection that stays open shows that a server is there.
-            if error.is_timeout() && !error.is_connect() || self.log.knows_server(&url) {
+            if error.is_timeout() && !error.is_connect() || self.is_server_known {
                 self.record_miss(&url);
             }
             failure(&error)

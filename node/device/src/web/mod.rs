@@ -66,6 +66,8 @@ pub struct WebReadOptions {
     pub pacer: Option<Arc<dyn RequestPacer>>,
     /// Where sessions record their misses. Each read sets its own.
     pub log: Option<Arc<RequestLog>>,
+    /// A profile that the web server, the browser or its time limit stalls only fails, and the read stays complete.
+    pub skips_stalled_profiles: bool,
 }
 
 impl WebReadOptions {
@@ -133,6 +135,8 @@ pub struct WebFindings {
     pub has_missed: bool,
     /// The device stopped answering, or time ran out. The reading has no meters or supplies from this visit.
     pub is_cut_short: bool,
+    /// The counters that stalled profiles might have set, for `script::omit_unread_counters`.
+    pub unread_counters: Vec<&'static str>,
 }
 
 impl WebFindings {
@@ -145,6 +149,7 @@ impl WebFindings {
         self.profile_failed |= other.profile_failed;
         self.has_missed |= other.has_missed;
         self.is_cut_short |= other.is_cut_short;
+        self.unread_counters.extend(&other.unread_counters);
         self.tls_problem = self.tls_problem.take().or_else(|| other.tls_problem.clone());
     }
 }
@@ -179,9 +184,15 @@ async fn visit_to_verdict(
     let (asking, log) = asking.with_new_log();
     let (mut reading, mut learnt) = visit_once(standard, ip, &asking, &log).await;
     let mut verdict = log.end_attempt();
-    if verdict == AttemptVerdict::Repeat {
+    // A waking device may drop its first connection, which looks like a port without a server.
+    let may_have_substitute = learnt.has_missed && has_ipp_counter(&reading);
+    if verdict == AttemptVerdict::Repeat || verdict == AttemptVerdict::Complete && may_have_substitute {
         let (second, mut findings) = Box::pin(visit_once(standard, ip, &asking.after(&learnt), &log)).await;
-        verdict = log.end_attempt();
+        verdict = match log.end_attempt() {
+            AttemptVerdict::OutOfTimeAgain if second.sources == reading.sources => AttemptVerdict::Complete,
+            verdict => verdict,
+        };
+        learnt.unread_counters.clear();
         // The first attempt may have learnt who the device is.
         if findings.found || verdict == AttemptVerdict::Complete {
             (reading, learnt.found) = (second, findings.found);
@@ -193,6 +204,10 @@ async fn visit_to_verdict(
     learnt.has_missed |= learnt.is_cut_short;
     learnt.has_no_data &= !learnt.has_missed;
     (reading, learnt)
+}
+
+fn has_ipp_counter(reading: &Reading) -> bool {
+    reading.sources.iter().any(|(field, source)| field.starts_with("counters.") && source.starts_with("ipp"))
 }
 
 async fn visit_once(

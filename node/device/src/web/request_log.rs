@@ -4,7 +4,8 @@
 //! is closed or filtered has no server, and misses nothing. An attempt with a miss is made once more.
 //!
 //! Invariant: a result that follows a miss is used only if both attempts missed the same requests and got
-//! responses to others. The device then ignores those pages, and has not just stopped answering.
+//! responses to others. The device then ignores those pages, and has not just stopped answering. It is
+//! also used if both attempts got responses, ran out of time, and found the same values.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,6 +21,8 @@ pub(crate) enum AttemptVerdict {
     Repeat,
     /// Its result is dropped, and the read is incomplete.
     CutShort,
+    /// Both attempts ran out of time. Its result is used if it has the same sources as the first one's.
+    OutOfTimeAgain,
 }
 
 /// Shared by all sessions of one read, whose request limits bound it.
@@ -31,8 +34,8 @@ struct LogState {
     /// The schemes and ports that have responded, in either attempt.
     servers: BTreeSet<(String, Option<u16>)>,
     attempt: AttemptLog,
-    /// What the first attempt missed, during the second.
-    missed_before: Option<BTreeSet<String>>,
+    /// The first attempt, during the second.
+    first: Option<AttemptLog>,
 }
 
 #[derive(Debug, Default)]
@@ -78,19 +81,26 @@ impl RequestLog {
         !attempt.missed.is_empty() && !attempt.has_response
     }
 
+    /// True if this attempt has run out of time.
+    pub(crate) fn is_out_of_time(&self) -> bool {
+        self.lock().attempt.is_out_of_time
+    }
+
     /// Judges the attempt that has just ended. Only the first one is ever repeated.
     pub(crate) fn end_attempt(&self) -> AttemptVerdict {
         let mut state = self.lock();
-        let AttemptLog { missed, has_response, is_out_of_time } = std::mem::take(&mut state.attempt);
-        match &state.missed_before {
-            _ if missed.is_empty() && !is_out_of_time => AttemptVerdict::Complete,
-            _ if !has_response => AttemptVerdict::CutShort,
-            Some(before) if *before == missed && !is_out_of_time => AttemptVerdict::Complete,
-            Some(_) => AttemptVerdict::CutShort,
-            None => {
-                state.missed_before = Some(missed);
-                AttemptVerdict::Repeat
+        let attempt = std::mem::take(&mut state.attempt);
+        let verdict = match &state.first {
+            _ if attempt.missed.is_empty() && !attempt.is_out_of_time => AttemptVerdict::Complete,
+            _ if !attempt.has_response => AttemptVerdict::CutShort,
+            None => AttemptVerdict::Repeat,
+            Some(first) if first.is_out_of_time && attempt.is_out_of_time => AttemptVerdict::OutOfTimeAgain,
+            Some(first) if first.missed == attempt.missed && !attempt.is_out_of_time => {
+                AttemptVerdict::Complete
             }
-        }
+            Some(_) => AttemptVerdict::CutShort,
+        };
+        state.first.get_or_insert(attempt);
+        verdict
     }
 }

@@ -49,3 +49,48 @@ async fn a_read_that_is_cut_short_in_its_script_is_made_again() {
     assert_eq!((total, outages, device.misses), (Some(986), 1, 0));
     world.end().await;
 }
+
+/// The profile would take the total from a web server that is always busy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_that_keeps_stalling_costs_only_its_counters() {
+    let printer = MemoryResponder::parse(
+        "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
+         1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\
+         1.3.6.1.2.1.43.11.1.1.5.1.1|2|3\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Cartridge\n\
+         1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|61\n",
+    );
+    let source = "//! name: mine\n//! version: 1\n//! match: object-id E.99999\n\
+        try { meter(`total`, count(http_get(`/total`).body), `/total`); } catch {}";
+    let listener = tokio::net::TcpListener::bind("127.77.151.1:0").await.unwrap();
+    let http = format!("[http]\nports = [{}]", listener.local_addr().unwrap().port());
+    let busy = axum::Router::new().fallback(async || axum::http::StatusCode::SERVICE_UNAVAILABLE);
+    tokio::spawn(async move { axum::serve(listener, busy).await });
+    let mut net = SilentNetwork::new([127, 77, 151]);
+    let mut world = Fixture::new("127.77.151.0/28", &settings("127.77.151.0/28", net.port, &http)).await;
+    known_device(&world, &format!("127.77.151.1:{}", net.port), "", None).await;
+    let reporter = world.commit();
+    world.until("known and swept", finished).await;
+    let before = world.device();
+    let collector = world.collector(reporter).await;
+    collector.tools.scripts.set_overrides(vec![script::Profile::parse(source).unwrap()]);
+    world.tasks.spawn(collector.run(world.stop.clone()));
+    let mut changes = world.cluster.changes();
+    let metered = async {
+        while world.device().metered_at_ms == before.metered_at_ms {
+            changes.changed().await;
+            let _ = changes.take();
+        }
+    };
+    let socket = net.sockets.remove(&1).unwrap();
+    let read = async {
+        tokio::select! {
+            () = metered => (),
+            () = answer_at(socket, |datagram| serve(datagram, |request| Some(printer.answer(request)))) => (),
+        }
+    };
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", world.device());
+    let reading = convert::decode(&world.device().reading).unwrap();
+    assert_eq!((reading.counters.total, reading.supplies[0].level), (None, Some(61)));
+    assert!(world.device().meters.is_empty());
+    world.end().await;
+}

@@ -294,3 +294,11 @@ async fn any_status_is_fetched_and_a_redirect_may_be_left_alone() {
     visit.limit_page(3);
     assert_eq!(visit.fetch("/there").await.unwrap_err(), WebError::LimitExceeded);
 }
+
+#[test]
+fn a_port_that_has_never_responded_is_not_asked_for_a_second_page() {
+    let access = HttpAccess { ip: [127, 0, 0, 1].into(), ports: vec![80], login: None, pin: None };
+    let mut session = HttpSession::new(access, 80).unwrap();
+    session.record_miss(&Url::parse("http://127.0.0.1/").unwrap());
+    assert!(!session.may_ignore_one_page());
+}

@@ -1,0 +1,76 @@
+//! Counters that a skipped profile might have set. No other source may start a meter for them.
+
+use quire_proto::reading::{AlternativeValue, Reading};
+
+use super::Profile;
+use crate::mib::family::{COUNTERS, counter_mut};
+
+/// The counters that a profile's code may set or forget. A computed name stands for all that begin like it.
+pub(super) fn counters_of(profile: &Profile) -> impl Iterator<Item = &'static str> {
+    let may_name = |call: &str, field: &str| {
+        let code = profile.source.lines().filter(|line| !line.trim_start().starts_with("//"));
+        code.flat_map(|line| line.split(call).skip(1)).any(|arguments| {
+            let literal = arguments.trim_start().strip_prefix(['"', '`']).unwrap_or_default();
+            field.starts_with(literal.split(['"', '`', '$']).next().unwrap_or_default())
+        })
+    };
+    COUNTERS
+        .into_iter()
+        .filter(move |name| may_name("meter(", name) || may_name("forget(", &format!("counters.{name}")))
+}
+
+/// Moves the `unread` counters, and those derived from them, to `others`, except those that have a meter.
+pub fn omit_unread_counters(reading: &mut Reading, unread: &[&str], has_meter: impl Fn(&str) -> bool) {
+    let field_of = |name: &str| format!("counters.{name}");
+    let sources = unread.iter().filter(|name| !has_meter(name));
+    let sources: Vec<String> =
+        sources.filter_map(|name| reading.sources.get(&field_of(name)).cloned()).collect();
+    if sources.is_empty() {
+        return;
+    }
+    for name in COUNTERS.into_iter().filter(|name| !has_meter(name)) {
+        let field = field_of(name);
+        let is_substitute = |source: &String| sources.iter().any(|part| source.contains(part));
+        if reading.sources.get(&field).is_some_and(is_substitute)
+            && let Some(value) = counter_mut(&mut reading.counters, name).and_then(Option::take)
+        {
+            let source = reading.sources.remove(&field).unwrap_or_default();
+            let why = "a profile that may give it did not finish in this read".to_owned();
+            reading.others.push(AlternativeValue { field, value, source, why });
+        }
+    }
+    if reading.counters.total.is_none() {
+        reading.counters.unit = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_names_the_counters_that_it_may_change() {
+        let of = |code: &str| {
+            let source = format!("//! name: mine\n//! version: 1\n//! match: family hp\n{code}");
+            counters_of(&Profile::parse(&source).unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(of("meter(\"scans\", 1, `/`); forget(`counters.total`);"), ["total", "scans"]);
+        assert_eq!(of("let name = `total`; meter(name, 1, `/`);"), COUNTERS);
+        assert!(of("// meter(`total`)\nforget(`supplies.${1}`);").is_empty());
+    }
+
+    #[test]
+    fn only_a_counter_with_a_meter_outlasts_its_skipped_profile() {
+        let mut standard = Reading::default();
+        for (name, source) in [("total", "1.3.6.1"), ("mono", "1.3.6.1"), ("scans", "1.3.6.2")] {
+            *counter_mut(&mut standard.counters, name).unwrap() = Some(9);
+            standard.sources.insert(format!("counters.{name}"), source.to_owned());
+        }
+        let (mut known, mut new) = (standard.clone(), standard.clone());
+        omit_unread_counters(&mut known, &["total"], |name| name == "total");
+        assert_eq!(known, standard);
+        omit_unread_counters(&mut new, &["total"], |_| false);
+        assert_eq!((new.counters.total, new.counters.mono, new.counters.scans), (None, None, Some(9)));
+        assert_eq!(new.others.len(), 2);
+    }
+}
