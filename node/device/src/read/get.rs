@@ -45,6 +45,11 @@ impl BatchGet {
         self.width = SHORT_BATCH;
     }
 
+    /// Uses GET from now on: the GETNEXT for every missing instance may lead to the one object that is ignored.
+    pub(crate) fn use_get(&mut self) {
+        self.by_next = false;
+    }
+
     /// The next question; `None` when nothing is left to ask.
     pub(crate) fn request(&mut self) -> Option<SnmpRequest> {
         self.asked = self.pending.len().min(if self.refused > 0 { 1 } else { self.width });

@@ -481,7 +481,8 @@ impl DeviceRead {
     fn handle_silence(&mut self) {
         // Before its first answer, a full read has only the values of the probe.
         let was_probed = !self.planned && self.answers.first(&[]).is_some();
-        let is_there = self.heard || was_probed || self.plan.ignores_objects;
+        let is_there =
+            self.heard || was_probed || self.plan.ignores_objects || self.planned && self.plan.exact;
         let suspect = is_there || self.plan.is_empty() || self.plan.no_bulk;
         let retry = !self.retried && !self.no_bulk && suspect;
         match &mut self.phase {
@@ -518,6 +519,9 @@ impl DeviceRead {
     }
 
     fn start_recovery(&mut self) {
+        if let Phase::Vendor(fetch) | Phase::Colors(fetch) | Phase::Charsets(fetch) = &mut self.phase {
+            fetch.use_get();
+        }
         let Some(missed) = self.phase_request() else { return self.give_up() };
         let recovery = match self.is_reading_alerts() {
             true => Recovery::whole(missed),
@@ -539,6 +543,10 @@ impl DeviceRead {
         let Some(outcome) = outcome else { return };
         self.ignored = self.ignored.max(recovery.ignored());
         self.phase = std::mem::replace(phase, Phase::Done);
+        if self.planned && self.ignored > 0 {
+            // A full read follows, whose plan then keeps to exact GETs.
+            self.plan.invalidate();
+        }
         match outcome {
             RecoveryOutcome::Answered(response) => self.handle_response(&response),
             RecoveryOutcome::Ignored if self.is_reading_alerts() => self.phase = self.end_without_alerts(),

@@ -118,7 +118,7 @@ pub struct ReadPlanState {
     pub(super) card: Option<ReadPlan>,
     /// GETBULK brought nothing.
     pub(super) no_bulk: bool,
-    /// GETBULK brought something else than was expected: exact GETs until the device is read anew.
+    /// GETBULK brought something else than was expected, or never an answer: exact GETs until the plan has expired.
     pub(super) exact: bool,
     pub(super) alert_policy: AlertPolicy,
     /// The device ignores requests for some objects. The plan's GETBULK might name one of them, so it is not used.
@@ -261,6 +261,8 @@ impl ReadPlan {
         if self.card.is_some() {
             return ReadPlan::default();
         }
+        // The device may ignore a name in the plan's GETBULK, which it has never answered.
+        self.exact |= self.uses == 0 && !self.is_expired();
         self.invalidate();
         self.no_bulk = true;
         self
@@ -272,6 +274,7 @@ impl ReadPlan {
     /// finds no less doubles the allowed uses, so a device that really lacks the value costs little.
     pub(super) fn inherit_from(&mut self, before: &ReadPlan, reading: &Reading) {
         (self.alert_policy, self.ignored_before) = (before.alert_policy, before.ignores_objects);
+        self.exact = before.exact && before.uses == INVALIDATED;
         self.found_before = u8::try_from(before.script_oids().present.len()).unwrap_or(u8::MAX);
         let facts = &reading.facts;
         let is_whole =

@@ -158,6 +158,7 @@ fn read_ignoring(text: &str, via: Via, object: &str, hangs: bool) -> Vec<Reading
     let mut plan = first_plan(&ProfileRegistry::built_in(), &device);
     device.quirk = if via == Via::SnmpV1 { ResponderQuirk::V1 } else { ResponderQuirk::Good };
     let object: Oid = object.parse().unwrap();
+    let mut silences = 0;
     let read = |round| {
         let ignored = object.clone();
         let is_lost = move |request: &SnmpRequest, response: &SnmpResponse| {
@@ -166,11 +167,16 @@ fn read_ignoring(text: &str, via: Via, object: &str, hangs: bool) -> Vec<Reading
             oids.contains(&ignored) || hangs && response.varbinds.iter().any(|varbind| varbind.oid == ignored)
         };
         let outcome = device.read_losing(via, Some(plan.clone()), is_lost).0;
+        // The request of a repeated read may be the first to name the object. A node then tries again in a minute.
+        if round > 0 && outcome.reading.is_none() && silences == 0 {
+            (plan, silences) = (plan.clone().after_silence(), 1);
+            return None;
+        }
         assert!(outcome.complete, "read {round} without {object}, {via:?}, hangs: {hangs}");
         plan = outcome.plan;
-        *outcome.reading.unwrap()
+        Some(*outcome.reading.unwrap())
     };
-    (0..4).map(read).collect()
+    (0..6).filter_map(read).collect()
 }
 
 #[test]
