@@ -14,6 +14,12 @@ pub(crate) const DEFAULT_PORT: u16 = 7440;
 /// Time between two checks that the host still has a detected address.
 const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A link that is being reconfigured may lack its address for a moment.
+const POLLS_FOR_NEW_ADDRESS: u32 = 2;
+/// An hour, for an address that the host had at the node's start. While a switch restarts, the default route may
+/// fall to a second link, on which the other nodes may not reach this one.
+const POLLS_FOR_OTHER_LINK: u32 = 1_800;
+
 /// The bound listener, its address, and the address advertised to other nodes.
 pub(crate) struct NodeAddresses {
     pub(crate) listener: TcpListener,
@@ -71,17 +77,28 @@ pub(super) fn replacement_address(detected: &str) -> Option<String> {
 
 /// Waits until another address has taken the place of a detected one, and returns it.
 pub(in crate::cluster) async fn wait_for_replacement(detected: &str) -> String {
-    wait_until_stable(ADDRESS_POLL_INTERVAL, || replacement_address(detected)).await
+    let own = quire_platform::routes::addresses().into_iter().map(|address| address.network.addr());
+    let own: Vec<IpAddr> = own.collect();
+    let polls_needed = |address: &str| match address.parse::<SocketAddr>() {
+        Ok(at) if own.contains(&at.ip()) => POLLS_FOR_OTHER_LINK,
+        _ => POLLS_FOR_NEW_ADDRESS,
+    };
+    wait_until_stable(ADDRESS_POLL_INTERVAL, polls_needed, || replacement_address(detected)).await
 }
 
-/// Polls until `replacement` names the same address twice in a row. A link that is being reconfigured may lack its
-/// address for a moment.
-async fn wait_until_stable(interval: Duration, mut replacement: impl FnMut() -> Option<String>) -> String {
-    let mut before = None;
+/// Polls until `replacement` has named the same address as often in a row as that address needs.
+async fn wait_until_stable(
+    interval: Duration,
+    polls_needed: impl Fn(&str) -> u32,
+    mut replacement: impl FnMut() -> Option<String>,
+) -> String {
+    let (mut before, mut polls) = (None, 0);
     loop {
         tokio::time::sleep(interval).await;
-        match replacement() {
-            Some(address) if before.as_ref() == Some(&address) => return address,
+        let now = replacement();
+        polls = if now == before { u32::saturating_add(polls, 1) } else { 1 };
+        match now {
+            Some(address) if polls >= polls_needed(&address) => return address,
             now => before = now,
         }
     }
@@ -110,10 +127,9 @@ mod tests {
     #[tokio::test]
     async fn an_address_is_replaced_only_by_one_that_stays() {
         assert_eq!(replacement_address("127.0.0.1:7440"), None, "this host has it");
-        let mut seen = [Some("a:1"), None, Some("a:1"), Some("b:1"), Some("b:1")].into_iter();
-        assert_eq!(
-            wait_until_stable(Duration::ZERO, || seen.next().unwrap().map(str::to_owned)).await,
-            "b:1"
-        );
+        let mut seen = ["wlan", "wlan", "", "wlan", "wlan", "a", "", "a", "b", "b"].into_iter();
+        let next = || seen.next().filter(|address| !address.is_empty()).map(str::to_owned);
+        let polls_needed = |address: &str| if address == "wlan" { 3 } else { 2 };
+        assert_eq!(wait_until_stable(Duration::ZERO, polls_needed, next).await, "b");
     }
 }
