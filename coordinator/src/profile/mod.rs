@@ -159,7 +159,15 @@ pub(crate) fn report(
     let mut told = Vec::new();
     for runs in &report.runs {
         let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, runs.name.as_bytes())? else { continue };
+        let was_untested = is_waiting_for_run(&row);
         add_runs(&mut row, report, runs);
+        if was_untested
+            && !is_waiting_for_run(&row)
+            && let Some(trial) = &mut row.trial
+        {
+            // After a long wait, the first run alone would decide.
+            trial.since_ms = at_ms;
+        }
         told.extend(evaluate_rollout(tables, &mut row, at_ms)?);
         save(tables, &row)?;
     }
@@ -177,6 +185,13 @@ pub(crate) fn report(
     }
     audit_changes(tables, index, at_ms, &told);
     Ok(Answer::Done(true))
+}
+
+/// Whether a version is on trial for which there are devices, and has never run.
+fn is_waiting_for_run(row: &ScriptRow) -> bool {
+    let has_run =
+        |trial: &ScriptTrial| trial.version.iter().any(|version| total_runs(&version.counts).runs > 0);
+    row.trial.as_ref().is_some_and(|trial| !trial.matches.is_empty() && !has_run(trial))
 }
 
 fn knows_matches(tables: &Overlay<'_>) -> Result<bool, TableError> {
@@ -231,7 +246,7 @@ fn evaluate_rollout(
     let (new, old) = (total_runs(&version.counts), total_runs(&row.counts));
     let (name, number) = (row.name.clone(), version.version.clone());
     let (age_ms, matches) = (at_ms.saturating_sub(trial.since_ms), trial.matches);
-    let is_untested = new.runs == 0 && !matches.is_empty() && age_ms < rollout::MAX_UNTESTED_MS;
+    let is_untested = is_waiting_for_run(row) && age_ms < rollout::MAX_UNTESTED_MS;
     match if is_untested { RolloutVerdict::Wait } else { rollout::evaluate_trial(new, old, age_ms) } {
         RolloutVerdict::Keep => {
             row.trial = None;

@@ -126,6 +126,11 @@ fn a_version_is_tried_where_it_matches_and_waits_for_a_run() {
     world.at_ms += MAX_UNTESTED_MS;
     world.claim(&[1, 2, 3]);
     assert_eq!(world.running(), ["1", "1", "1"]);
+
+    world.apply(Kind::PutScript(PutScript { matches: on(3), ..script("a", "2") }));
+    world.at_ms += MAX_TRIAL_MS;
+    world.report(3, 2, "2", 1, 0);
+    assert_eq!(world.running(), ["1", "1", "2"], "its time counts from the first run");
 }
 
 #[test]
