@@ -270,6 +270,13 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         }
         let open = alert.is_some();
         let mut holds = rule.condition.holds(&|field| subject.value(field));
+        // The next evaluation raises it with the new reason.
+        if let Some(alert) =
+            alert.filter(|_| holds == Some(true) && matches!(subject, AlertSubject::Network(_)))
+            && alert.what != describe(rule, subject)
+        {
+            return forced_clear(alert, "the reason has changed");
+        }
         let mut is_covered = false;
         if let (Some(builtin), AlertSubject::Device(device)) = (&rule.builtin, subject) {
             let covers = |condition: &AlertCondition| {

@@ -13,6 +13,7 @@ use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{AddressOutcome, UnitRow};
 use quire_proto::upstream::ReportedOutcome;
 
+use crate::planner;
 use crate::schedule::sweep_result::{self, OutcomeRun, address_at};
 use crate::settings::{DiscoverySettings, Segment};
 
@@ -37,7 +38,8 @@ pub struct SearchedNetwork<'a> {
 pub enum AddressScope<'a> {
     /// For the site itself.
     All,
-    /// For the Web Admin. An address in these prefixes counts as silent, so that no gap reveals it.
+    /// For the Web Admin. An address in these prefixes counts as silent, so that no gap reveals it. Where a sweep asks
+    /// only known hosts, silent addresses are left out: they are those of real machines.
     Without(&'a [IpNet]),
     /// Only the addresses in these prefixes.
     Only(&'a [IpNet]),
@@ -76,6 +78,10 @@ pub fn searched<'a>(
 
 fn contains(prefixes: &[IpNet], ip: IpAddr) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&ip))
+}
+
+fn overlap(prefixes: &[IpNet], unit: IpNet) -> bool {
+    prefixes.iter().any(|prefix| prefix.contains(&unit) || unit.contains(prefix))
 }
 
 /// The addresses with one outcome.
@@ -126,6 +132,11 @@ impl SearchedNetwork<'_> {
         !prefixes.is_empty() && self.units.iter().all(|unit| unit.prefix.parse().is_ok_and(covers))
     }
 
+    fn overlaps(&self, prefixes: &[IpNet]) -> bool {
+        let overlaps = |unit: &&UnitRow| unit.prefix.parse().is_ok_and(|unit| overlap(prefixes, unit));
+        !prefixes.is_empty() && self.units.iter().any(overlaps)
+    }
+
     /// When the least recently swept unit was swept; 0 if one never was.
     pub fn swept_at_ms(&self) -> u64 {
         self.units.iter().map(|unit| unit.swept_at_ms).min().unwrap_or(0)
@@ -139,7 +150,8 @@ impl SearchedNetwork<'_> {
             found.entry((std::cmp::Reverse(run.outcome), run.reason)).or_default().add(run.first, run.count);
         }
         let is_swept = self.units.iter().all(|unit| unit.last_sweep.is_some());
-        let is_all_silent = is_swept && found.len() == 1;
+        let has_hidden = matches!(scope, AddressScope::Without(hide) if self.overlaps(hide));
+        let is_all_silent = is_swept && found.len() == 1 && !has_hidden;
         let reported =
             found.into_iter().map(|((std::cmp::Reverse(outcome), reason), addresses)| ReportedOutcome {
                 outcome: outcome_word(outcome).to_owned(),
@@ -152,7 +164,8 @@ impl SearchedNetwork<'_> {
         reported.collect()
     }
 
-    /// The rejected logins in words, for an alert; empty if there are none.
+    /// The reasons of rejected logins and their remedies; empty if there are none. An alert keeps its text, so this
+    /// has neither addresses, which may be hidden later, nor their number.
     pub fn describe_rejections(&self, exclude: &[IpNet], scope: AddressScope<'_>) -> String {
         let outcomes = if self.may_have_failures() { self.outcomes(exclude, scope) } else { Vec::new() };
         wording::rejections(&outcomes)
@@ -166,8 +179,9 @@ fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>)
     };
     let mut runs: Vec<OutcomeRun<'a>> = sweep_result::runs(result, prefix).collect();
     runs.sort_by_key(|run| run.first);
-    let overlaps =
-        |list: &[IpNet]| list.iter().any(|other| other.contains(&prefix) || prefix.contains(other));
+    let overlaps = |list: &[IpNet]| overlap(list, prefix);
+    let omits_silent = matches!(scope, AddressScope::Without(_)) && planner::is_neighbours_only(prefix);
+    runs.retain(|run| !omits_silent || run.outcome != AddressOutcome::Silent);
     match scope {
         AddressScope::Only(hide) if !overlaps(hide) => return Vec::new(),
         AddressScope::Without(hide) if !overlaps(hide) && !overlaps(exclude) => return runs,
@@ -179,7 +193,7 @@ fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>)
     let shown = |run: OutcomeRun<'a>| match scope {
         _ if contains(exclude, run.first) => None,
         AddressScope::Without(hide) if contains(hide, run.first) => {
-            Some(OutcomeRun { outcome: AddressOutcome::Silent, reason: "", ..run })
+            (!omits_silent).then_some(OutcomeRun { outcome: AddressOutcome::Silent, reason: "", ..run })
         }
         AddressScope::Only(hide) => contains(hide, run.first).then_some(run),
         _ => Some(run),

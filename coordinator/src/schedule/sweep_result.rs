@@ -86,7 +86,14 @@ impl UnitOutcomes {
 
     fn add_stored(&mut self, result: &SweepResult, prefix: IpNet) {
         for run in runs(result, prefix) {
-            run.addresses().for_each(|ip| self.set(ip, run.outcome, run.reason));
+            for ip in run.addresses() {
+                // A sweep that is resumed does not try the rejected user again.
+                if (self.get(ip), run.outcome)
+                    != (Some(AddressOutcome::Rejected), AddressOutcome::NeedsCredentials)
+                {
+                    self.set(ip, run.outcome, run.reason);
+                }
+            }
         }
     }
 
@@ -120,7 +127,12 @@ pub(crate) fn merge_mark(unit: &mut UnitRow, mark: &mut SweepMark) {
     if let Some(before) = unit.sweep.as_ref().filter(is_same_sweep) {
         // A node that has not seen its own last mark commit may finish the sweep again.
         let earlier = if before.finished { &unit.last_sweep } else { &before.result };
-        earlier.iter().for_each(|result| outcomes.add_stored(result, prefix));
+        match earlier {
+            Some(result) => outcomes.add_stored(result, prefix),
+            // It began before cluster version 11, and the rest alone would mislead.
+            None if before.covered.iter().any(|byte| *byte != 0) => return,
+            None => {}
+        }
     }
     outcomes.add_stored(&new, prefix);
     match mark.finished {
@@ -174,6 +186,10 @@ fn correct(
         outcomes.add_stored(&before, prefix);
         outcomes.set(at.ip(), outcome, reason);
         set_last_sweep(&mut unit, outcomes.encode(prefix));
+        // Only a read's rejection was known, and no sweep's result.
+        if outcomes.0.len() == 1 && !is_failure(outcome) && prefix.hosts().nth(1).is_some() {
+            unit.last_sweep = None;
+        }
         tables.put(Table::Units, unit.unit.as_bytes(), &unit);
     }
     Ok(())

@@ -235,6 +235,9 @@ impl EvaluationTask {
             }
         }
         self.watch.drop_due(now);
+        if changes.iter().any(|change| change.subject.starts_with(NETWORKS)) {
+            self.networks_due = Some(clock::monotonic());
+        }
         for change in &mut changes {
             change.targets = self.targets.of_rule(&change.rule).to_vec();
         }

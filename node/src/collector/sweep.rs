@@ -68,6 +68,8 @@ pub(super) struct UnitSweep {
     finished: BTreeSet<SocketAddr>,
     /// What this run has found. The state machine adds what earlier runs of the sweep found.
     outcomes: UnitOutcomes,
+    /// A login has failed since the last mark. The next owner would not repeat it to learn why.
+    has_unreported_login: bool,
     attempts: UsmAttempts,
     work: JoinSet<SweepStep>,
     /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
@@ -145,6 +147,7 @@ impl UnitSweep {
             busy,
             finished: BTreeSet::new(),
             outcomes: UnitOutcomes::default(),
+            has_unreported_login: false,
             attempts: trials,
             work,
             is_cross_sweep: false,
@@ -274,7 +277,7 @@ impl UnitSweep {
                 }
                 else => return complete.filter(|_| self.busy.is_empty()),
             }
-            if self.coverage.is_mark_due() {
+            if std::mem::take(&mut self.has_unreported_login) || self.coverage.is_mark_due() {
                 self.report_mark(tools, hosts);
             }
         }
@@ -485,7 +488,9 @@ impl UnitSweep {
         match step {
             SweepStep::Read(peer, credential, read, tries) => {
                 let (finished, pin) = *read;
-                if !finished.complete && tries < MAX_READ_ATTEMPTS {
+                let is_refused =
+                    matches!(finished.usm_rejection, Some(RequestMiss::Refused | RequestMiss::UnknownUser));
+                if !finished.complete && !is_refused && tries < MAX_READ_ATTEMPTS {
                     self.start_read(tools, peer, credential, None, tries + 1);
                 } else {
                     let outcome = match (finished.complete, &finished.reading) {
@@ -530,10 +535,18 @@ impl UnitSweep {
                     // It has heard the password as in a read, and devices do not tell the two apart.
                     tools.access.record_miss(peer, &offer.user, RequestMiss::Ignored, clock::monotonic());
                 }
+                // The reads of a printer that answered until now will tell lost packets from a changed password.
+                let is_answering = self.known.get(&peer).is_some_and(|resident| resident.is_answering);
+                let may_be_loss = was_right && is_answering && matches!(reason, UsmRejection::Ignored(_));
                 offer.fail(reason);
                 if !self.attempts.enqueue_next(&offer) {
-                    let (outcome, why) = offer.outcome();
+                    let (outcome, why) = if may_be_loss {
+                        (AddressOutcome::Incomplete, String::new())
+                    } else {
+                        offer.outcome()
+                    };
                     self.outcomes.set(peer.ip(), outcome, &why);
+                    self.has_unreported_login = true;
                     let refusal =
                         Refusal { reason: offer.reason(), engine_id: offer.engine_id, in_read: false };
                     let refusal = self.observation(tools, peer, What::Refusal(refusal));

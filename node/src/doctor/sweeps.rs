@@ -72,7 +72,7 @@ fn finding(outcome: &ReportedOutcome) -> DoctorFinding {
             return DoctorFinding::note(CHECK, what, fix);
         }
     };
-    DoctorFinding { addresses: networks::describe_addresses(outcome, usize::MAX), ..finding }
+    DoctorFinding { addresses: networks::describe_addresses(outcome), ..finding }
 }
 
 #[cfg(test)]

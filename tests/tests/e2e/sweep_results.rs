@@ -134,7 +134,7 @@ fn read_the_cause_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster)
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
     browser.click("Alerts");
-    browser.wait_for_text(&format!("2 devices reject {CAUSE}"));
+    browser.wait_for_text(&format!("{NETWORK}: {CAUSE}"));
     browser.inspect("admin-alerts-rejected");
     browser.click("Sites");
     browser.click(SITE);

@@ -63,7 +63,7 @@ fn a_range_is_one_network_with_the_sum_of_its_units() {
     );
     assert_eq!(
         networks[0].describe_rejections(&[], AddressScope::All),
-        "2 devices reject user meter: wrong authentication password (10.0.0.3-10.0.0.4). Correct the user's \
+        "user meter: wrong authentication password. Correct the user's \
          authentication password or its protocol in the settings."
     );
 }
@@ -88,9 +88,31 @@ fn hidden_addresses_look_silent_and_excluded_ones_are_left_out() {
         lines(&network.outcomes(&[], AddressScope::Only(&hide))),
         ["1 rejected 10.0.0.3", "1 printer 10.0.0.5"]
     );
+    assert_eq!(
+        network.outcomes(&[], AddressScope::Without(&hide))[0].fix,
+        "",
+        "its printers may all be hidden"
+    );
     assert_eq!(network.describe_rejections(&hide, AddressScope::All), "");
     let names = |hide: &[&str]| searched(&units, &discovery, &prefixes(hide)).len();
     assert_eq!([names(&["10.0.0.5/32"]), names(&["10.0.0.10/32"])], [1, 5], "a name shows no hidden address");
+}
+
+#[test]
+fn of_known_ipv6_hosts_the_web_admin_gets_neither_silent_nor_hidden_ones() {
+    let mut outcomes = UnitOutcomes::default();
+    for (ip, outcome) in [
+        ("fd00::1", AddressOutcome::Silent),
+        ("fd00::a:2", AddressOutcome::Printer),
+        ("fd00::b:3", AddressOutcome::Printer),
+    ] {
+        outcomes.set(ip.parse().unwrap(), outcome, "");
+    }
+    let last_sweep = Some(outcomes.encode("fd00::/64".parse().unwrap()));
+    let units = [UnitRow { prefix: "fd00::/64".into(), last_sweep, ..UnitRow::default() }];
+    let network = &searched(&units, &Settings::default().discovery, &[])[0];
+    let hide = prefixes(&["fd00::b:3/128"]);
+    assert_eq!(lines(&network.outcomes(&[], AddressScope::Without(&hide))), ["1 printer fd00::a:2"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use quire_proto::store::AddressOutcome;
 use quire_proto::upstream::ReportedOutcome;
 
-/// Reasons, and addresses or ranges for each, that an alert names.
+/// Reasons that an alert names.
 const MAX_IN_ALERT: usize = 3;
 
 /// The value of `ReportedOutcome.outcome`.
@@ -19,7 +19,7 @@ pub fn outcome_word(outcome: AddressOutcome) -> &'static str {
 }
 
 /// A part of the reason for a rejected login, and its remedy. The first match counts.
-const LOGIN_FIXES: [(&str, &str); 5] = [
+const LOGIN_FIXES: [(&str, &str); 6] = [
     (
         "wrong authentication password",
         "Correct the user's authentication password or its protocol in the settings.",
@@ -28,6 +28,10 @@ const LOGIN_FIXES: [(&str, &str); 5] = [
     (
         "unknown user",
         "Correct the user's name in the settings, or create the user on the device. If it is no printer, exclude its address.",
+    ),
+    (
+        "no answer to this user",
+        "Compare the user's passwords and protocols with those on the device. If they are right, packets were lost: sweep again.",
     ),
     (
         "security level",
@@ -61,21 +65,13 @@ pub(super) fn fix(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'sta
     }
 }
 
-/// The first `most` addresses or ranges of an outcome, and whether there are more.
-pub fn describe_addresses(outcome: &ReportedOutcome, most: usize) -> String {
-    let listed = outcome.addresses[..outcome.addresses.len().min(most)].join(", ");
-    if outcome.unlisted > 0 || outcome.addresses.len() > most { format!("{listed} and more") } else { listed }
+/// The listed addresses of an outcome, and whether there are more.
+pub fn describe_addresses(outcome: &ReportedOutcome) -> String {
+    format!("{}{}", outcome.addresses.join(", "), if outcome.unlisted > 0 { " and more" } else { "" })
 }
 
 pub(super) fn rejections(outcomes: &[ReportedOutcome]) -> String {
     let rejected = outcomes.iter().filter(|it| it.outcome == outcome_word(AddressOutcome::Rejected));
-    let describe = |it: &ReportedOutcome| {
-        let devices = if it.count == 1 {
-            "1 device rejects".to_owned()
-        } else {
-            format!("{} devices reject", it.count)
-        };
-        format!("{devices} {} ({}). {}", it.reason, describe_addresses(it, MAX_IN_ALERT), it.fix)
-    };
+    let describe = |it: &ReportedOutcome| format!("{}. {}", it.reason, it.fix);
     rejected.take(MAX_IN_ALERT).map(describe).collect::<Vec<_>>().join(" ")
 }

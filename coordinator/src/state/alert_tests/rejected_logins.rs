@@ -51,11 +51,14 @@ fn the_marks_of_one_sweep_add_up_and_the_next_sweep_replaces_them() {
     let mut world = StateFixture::new();
     world.record(1, &[mark(1, (7, false), &[(5, AddressOutcome::Rejected)])]);
     assert!(world.last_sweep().is_empty() && world.open_alerts().is_empty(), "it has not ended");
-    world.record(1, &[mark(2, (7, true), &[(6, AddressOutcome::Printer)])]);
+    world.record(
+        1,
+        &[mark(2, (7, true), &[(5, AddressOutcome::NeedsCredentials), (6, AddressOutcome::Printer)])],
+    );
     assert_eq!(world.last_sweep(), ["rejected 10.0.0.5", "printer 10.0.0.6"]);
     let open = world.open_alerts();
     assert_eq!((open.len(), open[0].rule.as_str(), open[0].upstream), (1, "login rejected", true));
-    let text = format!("network 10.0.0.0/24 in zone hq: 1 device rejects {WRONG} (10.0.0.5). Correct");
+    let text = format!("network 10.0.0.0/24 in zone hq: {WRONG}. Correct");
     assert!(open[0].what.starts_with(&text), "{}", open[0].what);
 
     world.record(1, &[mark(3, (8, false), &[(5, AddressOutcome::Printer)])]);
@@ -82,21 +85,39 @@ fn reads_correct_the_result_between_sweeps() {
 }
 
 #[test]
+fn an_alert_follows_the_reason_also_before_the_first_result_of_a_sweep() {
+    let mut world = StateFixture::new();
+    for (seq, reason) in [(1, WRONG), (2, "user meter: wrong privacy password")] {
+        let refusal = Refusal { reason: reason.into(), in_read: true, ..Refusal::default() };
+        world.record(1, &[Observation { what: Some(What::Refusal(refusal)), ..read(seq, 5, &[]) }]);
+        world.open_alerts();
+        assert!(world.open_alerts()[0].what.contains(reason), "{reason}");
+    }
+    world.record(1, &[Observation { credential: 1, ..read(3, 5, &[]) }]);
+    assert!(world.last_sweep().is_empty() && world.open_alerts().is_empty());
+}
+
+#[test]
 fn the_web_admin_hears_of_no_rejection_at_a_hidden_address() {
     let mut world = StateFixture::new();
     world.change_meta(|meta| meta.hide = vec!["10.0.0.5/32".into()]);
     world.record(1, &[mark(1, (7, true), &[(5, AddressOutcome::Rejected), (9, AddressOutcome::Rejected)])]);
     let open = world.open_alerts();
-    let shown: Vec<_> = open.iter().map(|row| (row.hidden, row.what.contains("10.0.0.5"))).collect();
-    assert_eq!((shown, world.news().len()), (vec![(false, false), (true, true)], 1));
+    let shown: Vec<_> = open.iter().map(|row| row.hidden).collect();
+    assert_eq!((shown, world.news().len()), (vec![false, true], 1));
 }
 
 #[test]
-fn nothing_is_stored_before_every_node_knows_results() {
+fn a_sweep_that_began_before_every_node_knew_results_has_none() {
     let mut world = StateFixture::new();
     world.change_meta(|meta| meta.cluster_version = VERSION_10);
-    world.record(1, &[mark(1, (7, false), &[(5, AddressOutcome::Rejected)])]);
+    let mut first = mark(1, (7, false), &[(5, AddressOutcome::Printer)]);
+    if let Some(What::Sweep(mark)) = &mut first.what {
+        mark.covered = vec![1 << 5].into();
+    }
+    world.record(1, &[first]);
     assert_eq!(world.unit().sweep.unwrap().result, None);
-    world.record(1, &[mark(2, (7, true), &[(5, AddressOutcome::Rejected)])]);
+    world.change_meta(|meta| meta.cluster_version = VERSION_11);
+    world.record(1, &[mark(2, (7, true), &[(6, AddressOutcome::Silent)])]);
     assert_eq!(world.unit().last_sweep, None);
 }
