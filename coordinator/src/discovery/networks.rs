@@ -38,7 +38,7 @@ pub struct SearchedNetwork<'a> {
 pub enum AddressScope<'a> {
     /// For the site itself.
     All,
-    /// For the Web Admin. An address in these prefixes counts as silent, so that no gap reveals it. Where a sweep asks
+    /// For the Web Admin. An address in these prefixes counts as silent, and silent ones are then not listed. Where a sweep asks
     /// only known hosts, silent addresses are left out: they are those of real machines.
     Without(&'a [IpNet]),
     /// Only the addresses in these prefixes.
@@ -152,6 +152,11 @@ impl SearchedNetwork<'_> {
         let is_swept = self.units.iter().all(|unit| unit.last_sweep.is_some());
         let has_hidden = matches!(scope, AddressScope::Without(hide) if self.overlaps(hide));
         let is_all_silent = is_swept && found.len() == 1 && !has_hidden;
+        if let Some(silent) =
+            found.get_mut(&(std::cmp::Reverse(AddressOutcome::Silent), "")).filter(|_| has_hidden)
+        {
+            (silent.ranges, silent.unlisted) = (Vec::new(), silent.count);
+        }
         let reported =
             found.into_iter().map(|((std::cmp::Reverse(outcome), reason), addresses)| ReportedOutcome {
                 outcome: outcome_word(outcome).to_owned(),

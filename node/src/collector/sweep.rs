@@ -47,7 +47,7 @@ use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
 use super::{explore, multi_device, without_snmp};
 use crate::clock;
-use crate::device::{self, DeviceClass, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
+use crate::device::{self, DeviceClass, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
 
 /// Concurrent reads of new devices in one unit. All sweeps together have [`super::MAX_SWEEP_READS`].
@@ -490,7 +490,8 @@ impl UnitSweep {
                 let (finished, pin) = *read;
                 let is_refused =
                     matches!(finished.usm_rejection, Some(RequestMiss::Refused | RequestMiss::UnknownUser));
-                if !finished.complete && !is_refused && tries < MAX_READ_ATTEMPTS {
+                let is_costly = finished.interruption.is_some_and(ReadInterruption::is_costly);
+                if !finished.complete && !is_refused && !is_costly && tries < MAX_READ_ATTEMPTS {
                     self.start_read(tools, peer, credential, None, tries + 1);
                 } else {
                     let outcome = match (finished.complete, &finished.reading) {

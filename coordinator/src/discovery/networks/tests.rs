@@ -83,7 +83,7 @@ fn silence_has_a_remedy_only_if_the_whole_network_was_swept_and_is_silent() {
 fn hidden_addresses_look_silent_and_excluded_ones_are_left_out() {
     let (discovery, units) = swept(&[(3, AddressOutcome::Rejected), (5, AddressOutcome::Printer)]);
     let (hide, network) = (prefixes(&["10.0.0.3/32", "10.0.0.5/32"]), &searched(&units, &discovery, &[])[0]);
-    assert_eq!(lines(&network.outcomes(&[], AddressScope::Without(&hide))), ["10 silent 10.0.0.1-10.0.0.10"]);
+    assert_eq!(lines(&network.outcomes(&[], AddressScope::Without(&hide))), ["10 silent "]);
     assert_eq!(
         lines(&network.outcomes(&[], AddressScope::Only(&hide))),
         ["1 rejected 10.0.0.3", "1 printer 10.0.0.5"]

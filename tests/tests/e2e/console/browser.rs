@@ -192,7 +192,7 @@ fn get_support(browser: &TestBrowser) -> Result<()> {
     browser.click("Download the bundle");
     let (name, bundle) = browser.download();
     let bundle = String::from_utf8_lossy(&zstd::decode_all(&bundle[..])?).into_owned();
-    ensure!(name.starts_with("quire-n1-") && name.ends_with(".tar.zst"), "{name}");
+    ensure!(name.starts_with("quire-acme-berlin-20") && name.ends_with(".tar.zst"), "{name}");
     ensure!(bundle.contains("manifest.json") && !bundle.contains("s3cret") && !bundle.contains("KX7730291"));
     Ok(())
 }
