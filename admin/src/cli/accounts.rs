@@ -209,7 +209,7 @@ pub(super) async fn run_user(place: StoreLocation<'_>, command: &UserCommand) ->
                     TotpNotice::NotNeeded => "two-step login was off already".to_owned(),
                     TotpNotice::Mailed => "two-step login is off, and the user was told by mail".to_owned(),
                     TotpNotice::NotMailed(why) => {
-                        format!("two-step login is off, but the user was not told: {why}")
+                        format!("two-step login is off, but the mail to the user failed: {why}")
                     }
                 };
                 print_line(io::stderr(), &said);

@@ -165,14 +165,14 @@ async fn renew_user_link(caller: AdminCaller, Path(email): Path<String>) -> Mana
     user_link(&caller, caller.store.user(&email).await?).await
 }
 
-/// Turn off a user's TOTP. The user is told by mail, if there is a relay.
+/// Turn off a user's TOTP. The Web Admin mails the user, if it has a mail relay.
 #[utoipa::path(delete, path = "/api/v1/users/{email}/totp", tag = "users",
     params(("email" = String, Path, description = "The user's email address")),
     responses((status = 204, description = "It is off")))]
 async fn remove_user_totp(caller: AdminCaller, Path(email): Path<String>) -> ManageResult<StatusCode> {
     let user = caller.store.user(&email).await?;
     if let TotpNotice::NotMailed(why) = turn_off_totp(&caller.store, &user).await? {
-        tracing::warn!(%why, "a user was not told that two-step login is off");
+        tracing::warn!(%why, "two-step login is off, but the mail to the user failed");
     }
     Ok(StatusCode::NO_CONTENT)
 }
