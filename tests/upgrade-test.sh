@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The commits of releases 0.1.0, 0.2.0 and 0.3.0.
-releases=(3c79560 51115114 2a4f7002)
+# The commits of releases 0.1.0 to 0.4.0.
+releases=(3c79560 51115114 2a4f7002 bd52ea1d)
 work=$PWD/target/upgrade-test
 
 build_release() {

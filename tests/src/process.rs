@@ -319,6 +319,12 @@ pub fn faketime() -> Option<PathBuf> {
     found
 }
 
+/// The machine's own time, from which libfaketime's offsets count, also while this process runs at another date.
+pub fn real_unix_seconds() -> Result<i64> {
+    let date = run(Path::new("/usr/bin/env"), &["-u", "LD_PRELOAD", "date", "+%s"], Duration::from_secs(30))?;
+    Ok(date.ok()?.trim().parse()?)
+}
+
 /// Copies a directory with all that belongs to it, as `cp -a` does.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     let args = [OsStr::new("-a"), OsStr::new("--"), from.as_os_str(), to.as_os_str()];
@@ -397,6 +403,12 @@ pub fn raise_file_limit(wanted: u64) {
     {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
+}
+
+/// Whether this program comes from Cargo's unoptimised profile.
+#[must_use]
+pub fn is_debug_build() -> bool {
+    std::env::current_exe().is_ok_and(|program| program.iter().any(|folder| folder == "debug"))
 }
 
 /// Whether a process exists.

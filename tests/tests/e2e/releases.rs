@@ -13,16 +13,17 @@ use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, Postgres, skip};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT};
 use quire_tests::lab::{CommandLine, DirectLab};
-use quire_tests::process::{ChildProcess, CommandOutput, faketime, run, wait};
+use quire_tests::process::{ChildProcess, CommandOutput, faketime, real_unix_seconds, run, wait};
 use serde_json::{Value, json};
 
 /// The fixture of one release.
 #[derive(Clone, Copy)]
 struct Release {
     folder: &'static str,
-    /// Shortly after the last entry of the data directories, and of the PostgreSQL dump.
+    /// Shortly after the last entry of the data directories, of the folder `postgres`, and of the folder `portal`.
     time: &'static str,
     postgres_time: &'static str,
+    portal_time: &'static str,
     /// The period of its listing of usage.
     period: [&'static str; 2],
 }
@@ -31,6 +32,7 @@ const V8: Release = Release {
     folder: "v8",
     time: "2026-12-26T08:00:00Z",
     postgres_time: "2026-12-26T08:00:00Z",
+    portal_time: "2026-12-26T21:02:00Z",
     period: ["2026-12-25", "2026-12-27"],
 };
 const V9: Release =
@@ -39,9 +41,19 @@ const V10: Release = Release {
     folder: "v10",
     time: "2026-12-28T03:40:30Z",
     postgres_time: "2026-12-28T03:40:30Z",
+    portal_time: "2026-12-28T03:40:30Z",
     period: ["2026-12-27", "2026-12-29"],
 };
-const RELEASES: [Release; 3] = [V8, V9, V10];
+const V11: Release = Release {
+    folder: "v11",
+    time: "2026-12-29T23:49:00Z",
+    postgres_time: "2026-12-29T23:50:00Z",
+    portal_time: "2027-01-07T23:56:11Z",
+    period: ["2026-12-28", "2026-12-30"],
+};
+const RELEASES: [Release; 4] = [V8, V9, V10, V11];
+/// The releases whose Web Admin makes backups.
+const RELEASES_WITH_BACKUPS: [Release; 2] = [V10, V11];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -150,22 +162,39 @@ fn the_web_admins_postgres_database_opens_whole() -> Result<()> {
 
 #[test]
 fn the_web_admins_encrypted_backup_restores_whole_into_both_databases() -> Result<()> {
-    restore_into_both_databases("postgres/backup-sealed", |site, data| {
-        let _server = site.start_admin(data)?;
-        site.compare_admin(data, "postgres/listings")
-    })
+    for release in RELEASES_WITH_BACKUPS {
+        restore_into_both_databases(
+            release,
+            release.postgres_time,
+            "postgres/backup-sealed",
+            |site, data| {
+                let _server = site.start_admin(data)?;
+                site.compare_admin(data, "postgres/listings")
+            },
+        )?;
+    }
+    Ok(())
 }
 
-/// Restores a Web Admin's backup of release 0.3.0, and passes each new data directory to `check`.
-fn restore_into_both_databases(backup: &str, check: impl Fn(&FixtureSite, &str) -> Result<()>) -> Result<()> {
-    let Some(mut site) = FixtureSite::unpack(V10)? else { return Ok(()) };
-    let (file, passphrase) = (site.fixture(backup), format!("--passphrase=@{}", site.fixture("passphrase")));
+/// Restores a Web Admin's backup at `time`, and passes each new data directory to `check`.
+fn restore_into_both_databases(
+    release: Release,
+    time: &str,
+    backup: &str,
+    check: impl Fn(&FixtureSite, &str) -> Result<()>,
+) -> Result<()> {
+    let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
+    site.set_time(time)?;
+
+    let file = site.fixture(backup);
+    let passphrase = format!("--passphrase=@{}", site.fixture("passphrase"));
     let mut command = vec!["restore", &file];
     command.extend(backup.ends_with("sealed").then_some(passphrase.as_str()));
-    let restore = |site: &FixtureSite, data: &'static str| {
+    let restore = |site: &FixtureSite, data: &str| {
         site.run("quire-admin", data, &command)?.ok()?;
-        check(site, data).context(data)
+        check(site, data).with_context(|| format!("{data}, with the fixture {}", release.folder))
     };
+
     restore(&site, "on-sqlite")?;
     let Some(_database) = site.use_postgres()? else { return Ok(()) };
     restore(&site, "on-postgres")
@@ -263,7 +292,7 @@ impl FixtureSite {
 
     /// Sets the clock of the programs that start from now on.
     fn set_time(&mut self, time: &str) -> Result<()> {
-        let offset = time.parse::<jiff::Timestamp>()?.as_second() - jiff::Timestamp::now().as_second();
+        let offset = time.parse::<jiff::Timestamp>()?.as_second() - real_unix_seconds()?;
         self.environment.insert("FAKETIME", format!("{offset:+}"));
         Ok(())
     }
@@ -275,6 +304,7 @@ impl FixtureSite {
         for file in ["ca.pem", "dump.sql"] {
             fs::copy(self.fixture(&format!("postgres/{file}")), to.join(file))?;
         }
+        self.set_time(self.release.postgres_time)?;
         self.load_dump(data)
     }
 
@@ -291,7 +321,6 @@ impl FixtureSite {
     fn use_postgres(&mut self) -> Result<Option<Postgres>> {
         let Some(server) = Postgres::start()? else { return Ok(None) };
         self.environment.insert("QUIRE_DATABASE", server.url("postgres"));
-        self.set_time(self.release.postgres_time)?;
         Ok(Some(server))
     }
 

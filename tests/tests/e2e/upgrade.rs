@@ -8,7 +8,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
-use quire_coordinator::version::VERSION_9;
+use quire_coordinator::version::{VERSION_9, VERSION_10};
 use quire_proto::CLUSTER_VERSION;
 use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
@@ -53,7 +53,8 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     let old_release = match old_version {
         ..VERSION_9 => "0.1.0",
         VERSION_9 => "0.2.0",
-        _ => "0.3.0",
+        VERSION_10 => "0.3.0",
+        _ => "0.4.0",
     };
     print_stderr(&format!("upgrading from release {old_release}"));
 

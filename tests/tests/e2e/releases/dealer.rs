@@ -1,4 +1,4 @@
-//! What a dealer's staff entered at a Web Admin from release 0.2.0 on: customers, users, bills, typed meters, orders and layouts.
+//! What a dealer's staff entered at a Web Admin from release 0.2.0 on: customers, users, bills, prices, typed meters, orders and layouts.
 //!
 //! An `expected.json` has the rows that the release gave for each question: a command, a path of the API, or a login.
 
@@ -13,11 +13,14 @@ use quire_tests::cluster::COMMAND_TIMEOUT;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{ADMIN_CONSOLE, FixtureSite, V9, V10, contains, restore_into_both_databases};
+use super::{
+    ADMIN_CONSOLE, FixtureSite, RELEASES_WITH_BACKUPS, V9, V10, V11, contains, restore_into_both_databases,
+};
 
 const LOGIN: &str = "email=clerk%40example.com&password=the+fixture%27s+password";
 /// Keys that describe the present or are an estimate, not what was stored.
-const LIVE_KEYS: [&str; 11] = [
+const LIVE_KEYS: [&str; 12] = [
+    "catching_up",
     "connected",
     "overdue",
     "problems",
@@ -45,8 +48,9 @@ struct Facts {
 
 #[test]
 fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
-    for release in [V9, V10] {
-        let Some(site) = FixtureSite::unpack(release)? else { return Ok(()) };
+    for release in [V9, V10, V11] {
+        let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
+        site.set_time(release.portal_time)?;
         site.extract("portal/data.tar.xz", "portal")?;
         compare(&site, "portal/admin", "portal/expected.json").context(release.folder)?;
     }
@@ -55,15 +59,25 @@ fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
 
 #[test]
 fn a_dealers_backup_restores_whole_into_both_databases() -> Result<()> {
-    restore_into_both_databases("portal/backup", |site, data| compare(site, data, "portal/expected.json"))
+    for release in RELEASES_WITH_BACKUPS {
+        restore_into_both_databases(release, release.portal_time, "portal/backup", |site, data| {
+            compare(site, data, "portal/expected.json")
+        })?;
+    }
+    Ok(())
 }
 
 #[test]
-fn a_dealers_data_in_postgres_of_v10_opens_whole() -> Result<()> {
-    let Some(mut site) = FixtureSite::unpack(V10)? else { return Ok(()) };
-    site.extract("portal/postgres.tar.xz", "on-postgres")?;
-    let Some(_database) = site.load_dump("on-postgres")? else { return Ok(()) };
-    compare(&site, "on-postgres", "portal/expected.json")
+fn a_dealers_data_in_postgres_opens_whole() -> Result<()> {
+    for release in [V10, V11] {
+        let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
+        site.set_time(release.portal_time)?;
+        site.extract("portal/postgres.tar.xz", "on-postgres")?;
+
+        let Some(_database) = site.load_dump("on-postgres")? else { return Ok(()) };
+        compare(&site, "on-postgres", "portal/expected.json").context(release.folder)?;
+    }
+    Ok(())
 }
 
 #[test]
