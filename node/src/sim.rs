@@ -5,9 +5,8 @@
 //! to the data directory that a stopped node left behind.
 
 pub use crate::cluster::sim::{
-    AdmissionReplies, AdmissionState, ChangeFeed, GuardedTypes, HealthHost, ReplicationGuard,
-    StoppedNodeDump, check_introduction, drop_later_commit, dump_stopped_node, raft_config, reply_counts,
-    run_health, should_remember, store_uncommitted_key,
+    AdmissionReplies, AdmissionState, ChangeFeed, HealthHost, StoppedNodeDump, check_introduction,
+    dump_stopped_node, raft_config, reply_counts, run_health, should_remember, store_uncommitted_key,
 };
 pub use crate::collector::Handover;
 pub use crate::upstream::outbox_batch;

@@ -8,7 +8,7 @@
 //! does not depend on these timeouts: claims are committed, and timed by the machine's own clock.
 //!
 //! The arithmetic, with a margin of 25% for rounding in the measurements:
-//! - openraft drops a heartbeat's reply that is not back before the next heartbeat, so a beat is as long as
+//! - The node drops a heartbeat's reply that is not back before the next heartbeat, so a beat is as long as
 //!   the 90th percentile of replies. A reply that waits for the follower's disk or for a paused host may be
 //!   dropped, because the lease lasts eight beats. (With the 99th percentile, three pauses would raise the
 //!   beat to 0.5 s for a minute, and the next fail-over would take 6 s.)
@@ -31,7 +31,7 @@ use std::time::Duration;
 use quire_proto::id::{Millis, NodeId};
 
 /// The beat on a healthy LAN whose disks sync in less than 160 ms: a silent host is given up after 1.2 to
-/// 1.6 s. openraft drops replies that take longer than a beat, and a leader without a reply for eight beats
+/// 1.6 s. The node drops replies that take longer than a beat, and a leader without a reply for eight beats
 /// stops sending. This value withstood six busy loops beside three nodes on two cores, which pause a process
 /// for some 100 ms at a time.
 pub const MIN_BEAT_MS: u64 = 100;
@@ -58,7 +58,7 @@ const OUTCOME_TTL_MS: u64 = 2 * ELECTION_BEATS.1 * MAX_BEAT_MS;
 const MIN_SAMPLES: u32 = 100;
 /// How long a shorter beat must have sufficed before the beat is shortened, in milliseconds.
 const SHORTEN_AFTER_MS: u64 = 60_000;
-/// The same for a beat that timeouts chose: their cause may have been an outage.
+/// The same for a beat that timeouts or the previous leader chose: the cause may have been an outage.
 const SHORTEN_AFTER_TIMEOUTS_MS: u64 = 5_000;
 
 /// The longest time that followers wait for a dead host before they request votes, in milliseconds.
@@ -302,7 +302,7 @@ impl LatencyTracker {
     /// A peer that has acknowledged nothing for this many milliseconds counts as dead for planning: fifteen
     /// heartbeats, about as long as followers wait for a silent leader. If the peer's own round-trip time
     /// needs a longer beat than the one in force, that beat is used: learners do not influence the beat, and
-    /// openraft drops the replies of a distant one.
+    /// the node drops the replies of a distant one.
     pub fn peer_timeout_ms(&mut self, peer: NodeId, in_force_ms: u64, now: Millis) -> u64 {
         15 * self.rtt(peer, now).map_or(0, |way| beat_ms(0, way)).max(in_force_ms)
     }
@@ -328,14 +328,14 @@ impl LatencyTracker {
 pub struct HeartbeatTuner {
     beat_ms: u64,
     calm_since: Option<Millis>,
-    /// Timeouts have lengthened the beat, and no measurement has confirmed it since.
-    is_from_timeouts: bool,
+    /// Timeouts or another leader chose the beat, and no measurement of this node has confirmed it since.
+    is_unmeasured: bool,
 }
 
 impl HeartbeatTuner {
     /// From what was in force before.
     pub fn new(beat_ms: u64) -> Self {
-        HeartbeatTuner { beat_ms: clamp_beat_ms(beat_ms), calm_since: None, is_from_timeouts: false }
+        HeartbeatTuner { beat_ms: clamp_beat_ms(beat_ms), calm_since: None, is_unmeasured: false }
     }
 
     /// What is in force.
@@ -345,13 +345,13 @@ impl HeartbeatTuner {
 
     /// The leader said so.
     pub fn handle_leader(&mut self, beat_ms: u64) {
-        *self = HeartbeatTuner::new(beat_ms);
+        *self = HeartbeatTuner { is_unmeasured: true, ..HeartbeatTuner::new(beat_ms) };
     }
 
     /// Moves towards the beat that this node, as the leader, measured. Called about once a second.
     pub fn handle_target(&mut self, wanted: Option<u64>, now: Millis) {
         let Some(wanted) = wanted else { return };
-        let calm_ms = if self.is_from_timeouts { SHORTEN_AFTER_TIMEOUTS_MS } else { SHORTEN_AFTER_MS };
+        let calm_ms = if self.is_unmeasured { SHORTEN_AFTER_TIMEOUTS_MS } else { SHORTEN_AFTER_MS };
         if wanted > self.beat_ms {
             *self = HeartbeatTuner::new(wanted.min(2 * self.beat_ms));
         } else if wanted == self.beat_ms || (wanted * 4 > self.beat_ms * 3 && wanted > MIN_BEAT_MS) {
@@ -366,7 +366,7 @@ impl HeartbeatTuner {
     /// for that, and never shortens it.
     pub fn handle_leaderless(&mut self, measured: Option<u64>, by_timeouts: Option<u64>) {
         let longer = measured.max(by_timeouts).unwrap_or(0).min(2 * self.beat_ms).max(self.beat_ms);
-        self.is_from_timeouts |= longer > self.beat_ms && by_timeouts > measured;
+        self.is_unmeasured |= longer > self.beat_ms && by_timeouts > measured;
         (self.beat_ms, self.calm_since) = (longer, None);
     }
 }
@@ -473,6 +473,17 @@ mod tests {
         pacemaker.handle_leaderless(None, None);
         pacemaker.handle_leader(120);
         assert_eq!(pacemaker.beat_ms(), 120);
+    }
+
+    #[test]
+    fn a_new_leader_soon_shortens_the_beat_of_an_outage() {
+        let mut tuner = HeartbeatTuner::new(MIN_BEAT_MS);
+        tuner.handle_leader(MAX_BEAT_MS);
+
+        for second in 0..20 {
+            tuner.handle_target(Some(MIN_BEAT_MS), Millis(second * 1_000));
+        }
+        assert_eq!(tuner.beat_ms(), MIN_BEAT_MS);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The cluster module's exports for the simulation and for tests of real nodes, re-exported by
 //! [`crate::sim`].
 //!
-//! They are the admission logic, the change feed, the health task, Raft's configuration and guard, and access to the
+//! They are the admission logic, the change feed, the health task, Raft's configuration, and access to the
 //! data directory of a stopped node.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,6 @@ use quire_coordinator::store::tables::{MemoryTables, Table};
 pub use super::admission::incarnations::{check_introduction, reply_counts, should_remember};
 pub use super::admission::{AdmissionReplies, AdmissionState};
 pub use super::health::task::{HealthHost, run_health};
-pub use super::raft::guard::{GuardedTypes, ReplicationGuard, drop_later_commit};
 pub use super::storage::change_feed::ChangeFeed;
 
 use super::lifecycle::node_identity::NodeIdentity;

@@ -12,9 +12,9 @@ use tempfile::TempDir;
 use super::raft::RaftTuning;
 use super::*;
 
-mod guard;
 mod isolation;
 mod members;
+mod races;
 mod resume;
 mod rotation;
 mod shutdown;

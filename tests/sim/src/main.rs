@@ -9,7 +9,7 @@
 //! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
 //!   outbox and its window, membership, fast elections and log retention.
 //! - From the node: admission (`cluster::admission`), the change feed, the handover of units, the reading
-//!   of outbox entries, the health task (`cluster::health`) and the guard around Raft (`cluster::raft::guard`).
+//!   of outbox entries, and the health task (`cluster::health`).
 //!
 //! Simulated, because the real parts need sockets or RocksDB:
 //!

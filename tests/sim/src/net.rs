@@ -74,7 +74,7 @@ impl SimRequest {
 /// A node's reply to an RPC.
 pub enum SimReply {
     /// To entries, how long its own writes take, and what its clock says.
-    Append(openraft::raft::AppendEntriesResponse<Types>, (u64, u64)),
+    Append(openraft::raft::AppendResult<Types>, (u64, u64)),
     /// To an asked vote.
     Vote(openraft::raft::VoteResponse<Types>),
     /// To a snapshot.

@@ -441,6 +441,14 @@ impl Instant for SimInstant {
         // Clocks of processes begin at a while after zero, so that subtracting does not saturate.
         SimInstant(monotonic() + Duration::from_secs(86_400))
     }
+
+    fn checked_add(&self, by: Duration) -> Option<SimInstant> {
+        self.0.checked_add(scale_to_heartbeat(by)).map(SimInstant)
+    }
+
+    fn checked_sub(&self, by: Duration) -> Option<SimInstant> {
+        self.0.checked_sub(scale_to_heartbeat(by)).map(SimInstant)
+    }
 }
 
 /// Sleeps by the clock of the process that asked: while that stands still, the end moves away.

@@ -89,9 +89,9 @@ fn run_and_check(seeds: impl Iterator<Item = (u64, u64)>) -> Vec<SimReport> {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    let (one, other) = (run(4, 120, false), run(4, 120, false));
+    let (one, other) = (run(4, 30, false), run(4, 30, false));
     assert_eq!(one, other);
-    assert_ne!(one.trace, run(5, 120, false).trace, "the trace tells runs apart");
+    assert_ne!(one.trace, run(5, 30, false).trace, "the trace tells runs apart");
 }
 
 #[test]

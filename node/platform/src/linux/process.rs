@@ -12,10 +12,15 @@ use crate::{ServiceManager, StopSignal};
 
 /// The node's heap. Under glibc's, three replicas commit a third fewer devices, and a node that knows 100,000 takes 80 MB
 /// more. RocksDB keeps glibc's: with one heap for all, programs hang beside libfaketime, by which tests make calendars jump.
+#[cfg(feature = "jemalloc")]
 pub use tikv_jemallocator::Jemalloc as Heap;
+
+#[cfg(not(feature = "jemalloc"))]
+pub use std::alloc::System as Heap;
 
 /// jemalloc's options, which it reads from this symbol. More than two arenas keep what a burst of reads has freed. Memory
 /// that stays unused for a second goes back to the kernel.
+#[cfg(feature = "jemalloc")]
 #[expect(unsafe_code, reason = "the name is jemalloc's, which declares it as a weak pointer to a C string")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]

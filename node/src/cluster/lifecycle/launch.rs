@@ -24,7 +24,6 @@ use crate::cluster::pki::node_keys::NodeKeys;
 use crate::cluster::pki::renewal::CertRenewer;
 use crate::cluster::pki::trust_roots::TrustRoots;
 use crate::cluster::raft::compaction::LogSize;
-use crate::cluster::raft::guard::ReplicationGuard;
 use crate::cluster::raft::log_writer::{LogWriter, LogWriterJoiner};
 use crate::cluster::raft::propose::Proposer;
 use crate::cluster::raft::snapshot::{IncomingSnapshot, OutgoingSnapshot};
@@ -210,7 +209,6 @@ struct RpcContext {
     startup: Arc<StartupState>,
     render_queue: PeerRenderQueue,
     timing: RaftTiming,
-    replication: ReplicationGuard,
     incoming_snapshot: IncomingSnapshot,
 }
 
@@ -233,7 +231,6 @@ impl RpcContext {
             member_table: MemberTable(proposer.store.clone()),
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
-            replication: self.replication.clone(),
             incoming_snapshot: self.incoming_snapshot.clone(),
             space_check: disk_space::SnapshotSpaceCheck::of(vault.path()),
             releases: crate::cluster::ReleaseCache::of(vault.path()),
@@ -308,7 +305,6 @@ pub(crate) async fn launch(
         startup: Arc::new(start),
         render_queue: PeerRenderQueue::new(),
         timing: timing.clone(),
-        replication: ReplicationGuard::default(),
         incoming_snapshot: IncomingSnapshot::default(),
     };
     let life = tuning.certificate_life;

@@ -12,11 +12,9 @@
 //! With openraft's default leader ids a term can have more than one leader, so a fencing token is always a
 //! log index, never a term.
 //!
-//! openraft is pinned to `=0.10.0-alpha.37`, and `guard` rules out two of its races. Outside `cluster`, the node
-//! uses it only through `Cluster`.
+//! Outside `cluster`, the node uses openraft only through `Cluster`.
 
 pub(super) mod compaction;
-pub(super) mod guard;
 pub(super) mod log_writer;
 pub(super) mod propose;
 pub(super) mod scaled_clock;
@@ -151,7 +149,7 @@ impl RaftTuning {
             max_payload_entries: 512,
             // Waiting proposals are bounded by their proposers' patience; 4096 of 256 KiB is 1 GiB at worst.
             api_channel_size: Some(4096),
-            backoff: "50ms 100ms 200ms ..1s".to_owned(),
+            backoff: Some("50ms 100ms 200ms ..1s".to_owned()),
             ..Config::default()
         }
     }

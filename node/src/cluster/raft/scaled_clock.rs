@@ -131,6 +131,14 @@ impl openraft::Instant for ScaledInstant {
     fn now() -> ScaledInstant {
         ScaledInstant(tokio::time::Instant::now())
     }
+
+    fn checked_add(&self, by: Duration) -> Option<ScaledInstant> {
+        self.0.checked_add(to_real_duration(by)).map(ScaledInstant)
+    }
+
+    fn checked_sub(&self, by: Duration) -> Option<ScaledInstant> {
+        self.0.checked_sub(to_real_duration(by)).map(ScaledInstant)
+    }
 }
 
 /// Tokio with scaled timeouts.

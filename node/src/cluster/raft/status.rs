@@ -156,7 +156,7 @@ fn compute_status(
         quorum,
         voters,
         settled_voters: settled_voters(metrics),
-        learners: membership.learner_ids().map(NodeId).collect(),
+        learners: membership.non_write_voter_ids().map(NodeId).collect(),
         changing: joint.len() > 1 || !agreed,
         joint_target: (joint.len() > 1 && agreed)
             .then(|| joint.last().into_iter().flatten().copied().map(NodeId).collect()),

@@ -24,7 +24,7 @@ use quire_coordinator::health::NodeHealth;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -43,7 +43,6 @@ use super::members::AddressOverrides;
 use super::remote_render;
 use crate::clock;
 use crate::cluster::pki::cluster_key::KeyBytes;
-use crate::cluster::raft::guard::drop_later_commit;
 use crate::cluster::raft::scaled_clock::to_real_duration;
 use crate::cluster::raft::snapshot::{OutgoingSnapshot, SnapshotPayload, SnapshotReader};
 use crate::cluster::raft::timing::RaftTiming;
@@ -424,7 +423,7 @@ impl PeerClient {
             envelope: self.envelope(),
             vote: Some(wire::vote(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(wire::log_id),
-            leader_transfer: rpc.leadership_transfer,
+            leader_transfer: rpc.leadership_transfer_from.is_some(),
         }
     }
 }
@@ -447,11 +446,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     async fn append_entries(
         &mut self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         self.ensure_not_resigned()?;
-        drop_later_commit(&mut rpc);
         let heartbeat = rpc.entries.is_empty();
         let request = proto::AppendRequest {
             envelope: self.envelope(),
@@ -473,19 +471,22 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }
             false => self.with_timeout(RPCTypes::AppendEntries, timeout, call).await?,
         };
+
         use proto::append_reply::Result as Kind;
         Ok(match reply.result() {
             Kind::Success => {
                 let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-                let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
-                self.net.0.outgoing_snapshot.acknowledged(self.target, last, committed);
-                AppendEntriesResponse::Success
+                let last_index = last.map_or(0, |id| id.index);
+                let committed_index = rpc.leader_commit.map_or(0, |id| id.index);
+                self.net.0.outgoing_snapshot.acknowledged(self.target, last_index, committed_index);
+                Ok(last)
             }
-            Kind::Partial => {
-                AppendEntriesResponse::PartialSuccess(reply.matching.as_ref().map(wire::to_log_id))
+            Kind::Partial => Ok(reply.matching.as_ref().map(wire::to_log_id)),
+            Kind::Conflict => {
+                let log_id = rpc.prev_log_id.ok_or_else(|| missing("an entry to conflict with"))?;
+                Err(AppendError::Conflict { log_id, hint: None })
             }
-            Kind::Conflict => AppendEntriesResponse::Conflict,
-            Kind::HigherVote => AppendEntriesResponse::HigherVote(vote_of(reply.vote)?),
+            Kind::HigherVote => Err(AppendError::HigherVote(vote_of(reply.vote)?)),
         })
     }
 

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
 use quire_proto::cluster as proto;
@@ -32,7 +33,6 @@ use crate::clock;
 use crate::cluster::admission::AdmissionState;
 use crate::cluster::admission::incarnations::IncarnationTable;
 use crate::cluster::pki::cluster_key::ClusterKeys;
-use crate::cluster::raft::guard::ReplicationGuard;
 use crate::cluster::raft::propose::stamp_leader_time;
 use crate::cluster::raft::snapshot::{IncomingSnapshot, SnapshotPayload, SnapshotStaging, StagedSnapshot};
 use crate::cluster::raft::status::RaftStatus;
@@ -84,7 +84,6 @@ pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     /// Told where members are.
     pub(crate) net: RpcClient,
-    pub(crate) replication: ReplicationGuard,
     pub(crate) incoming_snapshot: IncomingSnapshot,
     pub(crate) space_check: SnapshotSpaceCheck,
     pub(crate) releases: ReleaseCache,
@@ -220,6 +219,19 @@ impl RaftService {
         Ok(envelope.from)
     }
 
+    /// Decodes a candidate's request. A transfer does not name the leader that asked for it, so it counts as that of the
+    /// leader that this node follows.
+    fn vote_request(&self, request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
+        let vote = request.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
+        let own_vote = self.raft.metrics().borrow_watched().vote;
+
+        Ok(VoteRequest {
+            vote,
+            last_log_id: request.last.as_ref().map(wire::to_log_id),
+            leadership_transfer_from: request.leader_transfer.then_some(own_vote),
+        })
+    }
+
     async fn receive_snapshot(
         &self,
         mut parts: Streaming<proto::SnapshotPart>,
@@ -328,29 +340,22 @@ impl Service for RaftService {
         let request = request.into_inner();
         let beat_ms = request.beat_ms;
         let from = request.envelope.as_ref().map_or(0, |envelope| envelope.from);
-        let entries = request.entries.into_iter().map(wire::to_entry).collect::<Result<Vec<_>, _>>();
-        let rpc = AppendEntriesRequest::<TypeConfig> {
-            vote: request.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?,
-            prev_log_id: request.previous.as_ref().map(wire::to_log_id),
-            entries: entries.map_err(|reason| Status::invalid_argument(reason.to_string()))?,
-            leader_commit: request.committed.as_ref().map(wire::to_log_id),
-        };
+        let rpc = append_request(request)?;
         self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
+
         use proto::append_reply::Result as Kind;
-        let (kind, matching, vote) =
-            match self.replication.append(&self.raft, rpc).await.map_err(unavailable)? {
-                AppendEntriesResponse::Success => (Kind::Success, None, None),
-                AppendEntriesResponse::PartialSuccess(matching) => (Kind::Partial, matching, None),
-                AppendEntriesResponse::Conflict => (Kind::Conflict, None, None),
-                AppendEntriesResponse::HigherVote(vote) => (Kind::HigherVote, None, Some(vote)),
-            };
+        let (kind, vote) = match self.raft.append_entries(rpc).await.map_err(unavailable)? {
+            Ok(_) => (Kind::Success, None),
+            Err(AppendError::Conflict { .. }) => (Kind::Conflict, None),
+            Err(AppendError::HigherVote(vote)) => (Kind::HigherVote, Some(vote)),
+        };
         if kind != Kind::HigherVote {
             self.leader_contact.record(from);
             self.timing.heartbeat.set(beat_ms);
         }
         Ok(Response::new(proto::AppendReply {
             result: kind.into(),
-            matching: matching.as_ref().map(wire::log_id),
+            matching: None,
             vote: vote.as_ref().map(wire::vote),
             fsync_us: self.timing.own_measurements().fsync_us,
             at_ms: clock::now().0,
@@ -359,7 +364,7 @@ impl Service for RaftService {
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
-        let reply = self.raft.vote(vote_request(request.get_ref())?).await.map_err(unavailable)?;
+        let reply = self.raft.vote(self.vote_request(request.get_ref())?).await.map_err(unavailable)?;
         Ok(Response::new(vote_reply(&reply)))
     }
 
@@ -368,7 +373,7 @@ impl Service for RaftService {
         request: Request<proto::VoteRequest>,
     ) -> Result<Response<proto::VoteReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
-        let reply = self.raft.pre_vote(vote_request(request.get_ref())?).await.map_err(unavailable)?;
+        let reply = self.raft.pre_vote(self.vote_request(request.get_ref())?).await.map_err(unavailable)?;
         Ok(Response::new(vote_reply(&reply)))
     }
 
@@ -395,7 +400,7 @@ impl Service for RaftService {
         let staged = self.receive_snapshot(parts, staging).await?;
         self.check_snapshot_divergence((from, vote), meta.last_log_id, staged.family_number()).await?;
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotPayload::Staged(staged) };
-        let reply = self.replication.install(&self.raft, vote, snapshot).await.map_err(unavailable)?;
+        let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
     }
 
@@ -497,11 +502,14 @@ impl Service for RaftService {
     }
 }
 
-fn vote_request(request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
-    let vote = request.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
-    let mut rpc = VoteRequest::new(vote, request.last.as_ref().map(wire::to_log_id));
-    rpc.leadership_transfer = request.leader_transfer;
-    Ok(rpc)
+fn append_request(request: proto::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+    let entries = request.entries.into_iter().map(wire::to_entry).collect::<Result<Vec<_>, _>>();
+    Ok(AppendEntriesRequest {
+        vote: request.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?,
+        prev_log_id: request.previous.as_ref().map(wire::to_log_id),
+        entries: entries.map_err(|reason| Status::invalid_argument(reason.to_string()))?,
+        leader_commit: request.committed.as_ref().map(wire::to_log_id),
+    })
 }
 
 fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> proto::VoteReply {

@@ -75,7 +75,7 @@ impl SimNode {
         let agreed = metrics.membership_config == metrics.committed_membership_config;
         let changing = joint.len() > 1 || !agreed;
         let halfway = joint.last().filter(|_| joint.len() > 1 && agreed).cloned();
-        let learners = membership.learner_ids().collect();
+        let learners = membership.non_write_voter_ids().collect();
         SimRaftStatus { leads, term: metrics.current_term, quorum, voters, learners, changing, halfway }
     }
 

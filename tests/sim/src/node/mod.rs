@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::raft::divergence;
@@ -36,8 +36,8 @@ use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::MemoryTables;
 use quire_node::sim::{
-    AdmissionReplies, AdmissionState, ChangeFeed, ReplicationGuard, check_introduction, raft_config,
-    run_health, should_remember,
+    AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, raft_config, run_health,
+    should_remember,
 };
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
@@ -138,7 +138,6 @@ pub struct SimNode {
     pub health: Arc<Mutex<NodeHealth>>,
     /// It cannot apply the settings, and starts no work.
     pub has_unusable_settings: AtomicBool,
-    guard: ReplicationGuard,
     /// When its last packets went out, and how many; whoever has this is the next to send.
     pub last_turn: tokio::sync::Mutex<(Duration, u32)>,
     last_word: Mutex<Option<(Duration, u64)>>,
@@ -229,7 +228,6 @@ impl SimNode {
             packets_sent: AtomicU64::new(0),
             health,
             has_unusable_settings: AtomicBool::new(false),
-            guard: ReplicationGuard::default(),
             last_turn: tokio::sync::Mutex::default(),
             last_word: Mutex::default(),
             timing,
@@ -313,9 +311,9 @@ impl SimNode {
         }
         let broken = |fatal: String| SimReply::Refused(fatal);
         match ask {
-            SimRequest::Append(rpc, beat_ms) => match self.guard.append(&self.raft, rpc).await {
+            SimRequest::Append(rpc, beat_ms) => match self.raft.append_entries(rpc).await {
                 Ok(reply) => {
-                    if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+                    if !matches!(reply, Err(AppendError::HigherVote(_))) {
                         *lock(&self.last_word) = Some((monotonic(), envelope.from));
                         self.process.set_beat(beat_ms);
                     }
@@ -332,7 +330,7 @@ impl SimNode {
             SimRequest::Snapshot(vote, meta, copy) => {
                 self.check_history(meta.last_log_id.map_or(0, |last| last.index), &copy.tables);
                 let snapshot = openraft::Snapshot { meta, snapshot: copy };
-                let reply = self.guard.install(&self.raft, vote, snapshot).await;
+                let reply = self.raft.install_full_snapshot(vote, snapshot).await;
                 reply.map_or_else(|fatal| broken(fatal.to_string()), |reply| SimReply::Snapshot(reply.vote))
             }
             SimRequest::Transfer(rpc) => match self.raft.handle_transfer_leader(rpc).await {

@@ -10,13 +10,12 @@ use futures::future::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::store::rows;
-use quire_node::sim::drop_later_commit;
 use quire_proto::id::NodeId;
 
 use super::compaction::{SimCompaction, last_of};
@@ -183,10 +182,9 @@ impl RaftNetworkV2<Types> for SimConnection {
 
     async fn append_entries(
         &mut self,
-        mut rpc: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
-        drop_later_commit(&mut rpc);
+    ) -> RpcResult<AppendResult<Types>> {
         let heartbeat = rpc.entries.is_empty();
         let timeout = if heartbeat { scale_to_heartbeat(option.hard_ttl()) } else { APPEND_TIMEOUT };
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
@@ -196,7 +194,7 @@ impl RaftNetworkV2<Types> for SimConnection {
             .await?
         {
             SimReply::Append(reply, _) => {
-                if reply == AppendEntriesResponse::Success {
+                if reply.is_ok() {
                     self.links.volume.acknowledged(self.target, last, committed);
                 }
                 Ok(reply)

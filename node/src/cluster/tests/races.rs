@@ -1,26 +1,27 @@
-//! Each race of `raft::guard`, without the guard and with it. Once openraft passes alone, the guard can go.
+//! Two orders of events in which a follower must not apply entries that it is about to overwrite.
 
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine as _};
 use openraft::testing::log::StoreBuilder as _;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, LogState, RaftNetworkFactory, RaftSnapshotBuilder as _};
 
 use super::storage::Builder;
-use crate::cluster::raft::guard::ReplicationGuard;
 use crate::cluster::raft::log_writer::LogWriterJoiner;
 use crate::cluster::raft::snapshot::SnapshotPayload;
 use crate::cluster::raft::{
     Entry, LeaderId, LogId, LogReader, LogStore, Raft, RaftPeer, TypeConfig as C, Vote,
 };
+
+/// How long a test watches for entries that must not be applied.
+const APPLY_WAIT: Duration = Duration::from_millis(300);
 
 /// A learner sends nothing.
 struct NoNetwork;
@@ -38,7 +39,7 @@ impl RaftNetworkV2<C> for NoNetwork {
         &mut self,
         _: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         unreachable!()
     }
     async fn vote(&mut self, _: VoteRequest<C>, _: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
@@ -111,50 +112,46 @@ async fn stop(raft: Raft, stores: Builder) {
     tokio::task::spawn_blocking(|| joiners.into_iter().for_each(LogWriterJoiner::join)).await.unwrap();
 }
 
+/// A former leader of a release up to 0.3.0 can pair its old vote with a later leader's commit.
 #[tokio::test]
 async fn a_later_leaders_commit_does_not_commit_an_earlier_leaders_entries() {
-    let (stores, guard) = (Builder::default(), ReplicationGuard::default());
+    let stores = Builder::default();
     let (_dir, log, machine) = stores.build().await.unwrap();
     let raft = Raft::new(2, Arc::default(), NoNetwork, log, machine).await.unwrap();
-    guard.append(&raft, request(1, Some(id(1, 1)))).await.unwrap();
-    guard.append(&raft, request(2, Some(id(3, 5)))).await.unwrap();
+
+    raft.append_entries(request(1, Some(id(1, 1)))).await.unwrap().unwrap();
+    raft.append_entries(request(2, Some(id(3, 5)))).await.unwrap().unwrap();
+
     assert_eq!(accepted(&raft).await, Some(id(1, 1)));
-    raft.append_entries(request(2, Some(id(3, 5)))).await.unwrap();
-    assert_eq!(accepted(&raft).await, Some(id(1, 2)), "without the guard");
     stop(raft, stores).await;
 }
 
 #[tokio::test]
-async fn a_snapshot_is_not_accepted_while_earlier_requests_wait_for_the_disk() {
-    for is_guarded in [true, false] {
-        let (stores, guard, flush) = (Builder::default(), ReplicationGuard::default(), Arc::default());
-        let (_leader_dir, _, mut leader) = stores.build().await.unwrap();
-        let AppendEntriesRequest { vote, entries, .. } = request(9, None);
-        leader
-            .apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None)))))
-            .await
-            .unwrap();
-        let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
-        let (_dir, log, machine) = stores.build().await.unwrap();
-        let raft =
-            Raft::new(2, Arc::default(), NoNetwork, SlowLog(log, Arc::clone(&flush)), machine).await.unwrap();
-        // The leader cancels its request, which Raft still works on.
-        tokio::select! {
-            biased;
-            _ = guard.append(&raft, request(2, None)) => panic!("answered before the flush"),
-            _ = accepted(&raft) => {}
-        }
-        let installing = async {
-            match is_guarded {
-                true => guard.install(&raft, vote, snapshot).await.unwrap(),
-                false => raft.install_full_snapshot(vote, snapshot).await.unwrap(),
-            }
-        };
-        tokio::join!(installing, async {
-            assert_eq!(accepted(&raft).await, (!is_guarded).then_some(id(1, 9)));
-            flush.lock().unwrap().take().unwrap().io_completed(Ok(()));
-        });
-        assert_eq!(accepted(&raft).await, Some(id(1, 9)));
-        stop(raft, stores).await;
+async fn entries_below_a_snapshot_that_waits_for_the_disk_are_not_applied() {
+    let stores = Builder::default();
+    let (_leader_dir, _, mut leader) = stores.build().await.unwrap();
+    let AppendEntriesRequest { vote, entries, .. } = request(9, None);
+    leader.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
+    let snapshot = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+
+    let flush = Arc::default();
+    let (_dir, log, machine) = stores.build().await.unwrap();
+    let slow_log = SlowLog(log, Arc::clone(&flush));
+    let raft = Raft::new(2, Arc::default(), NoNetwork, slow_log, machine).await.unwrap();
+    // The leader cancels its request, which Raft still works on.
+    tokio::select! {
+        biased;
+        _ = raft.append_entries(request(2, None)) => panic!("answered before the flush"),
+        _ = accepted(&raft) => {}
     }
+
+    let (installed, ()) = tokio::join!(raft.install_full_snapshot(vote, snapshot), async {
+        assert_eq!(accepted(&raft).await, Some(id(1, 9)));
+        let applying = tokio::time::timeout(APPLY_WAIT, raft.wait(None).applied_index(Some(2), "")).await;
+        assert!(applying.is_err(), "entries below the snapshot were applied");
+        flush.lock().unwrap().take().unwrap().io_completed(Ok(()));
+    });
+    installed.unwrap();
+    raft.wait(None).applied_index(Some(9), "the snapshot").await.unwrap();
+    stop(raft, stores).await;
 }
