@@ -20,6 +20,8 @@ use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 
 /// A leader resigns after this many heartbeats without a claim.
 const RESIGN_AFTER_BEATS: u64 = 40;
+/// The same if it does not hear a majority besides itself.
+const RESIGN_UNHEARD_AFTER_BEATS: u64 = 80;
 /// It then stays silent for several election timeouts, unless another node leads sooner.
 const SILENT_BEATS: u64 = 60;
 
@@ -36,6 +38,9 @@ pub const MAX_HANDOVER_PAUSE_MS: u64 = 240_000;
 
 /// Time for a successor to get its vote and take over.
 const SUCCESSION_TIMEOUT_MS: u64 = 10_000;
+
+/// The only voter leads this long before it returns the vote to a preferred node, which may have given it up in order to stop.
+const STAND_IN_MS: u64 = 8_000;
 
 /// Why a leader wants to hand over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +116,7 @@ pub(super) struct LeadershipWatch {
     resigned: HoldDown,
     upload_stuck: Stopwatch,
     unreachable: Stopwatch,
+    with_claim: Stopwatch,
     upload_retry: RetryTimer,
     other_retry: RetryTimer,
     /// The chosen successor, and when the attempt ends.
@@ -153,7 +159,8 @@ impl HealthView {
 impl NodeHealth {
     /// Resigns if this node leads and cannot commit, and returns whether it just did. Call it with every tick.
     ///
-    /// It stays if the others need its vote: its log is the longest, so it would only be elected again.
+    /// The voters that it does not hear may be down, or only cut off from it. So it waits longer, and then resigns too: if
+    /// the others cannot elect a leader, it continues in its term.
     pub fn resign_if_stuck(&mut self, view: &HealthView, now: Millis) -> bool {
         let watch = &mut self.leadership;
         if view.leader.is_some_and(|leader| leader != view.me) {
@@ -162,10 +169,13 @@ impl NodeHealth {
         }
         let is_stuck = view.leader == Some(view.me) && !view.has_claim;
         let stuck_ms = watch.without_claim.track(is_stuck.then_some(view.term), now);
-        let others = view.voters.iter().filter(|voter| view.lags.contains_key(voter)).count();
-        let resigns = stuck_ms >= RESIGN_AFTER_BEATS * view.beat_ms
-            && others * 2 > view.voters.len()
-            && !watch.resigned.is_active(now);
+        let heard_voters = view.voters.iter().filter(|voter| view.lags.contains_key(voter)).count();
+        let hears_majority = heard_voters * 2 > view.voters.len();
+        let limit_beats = if hears_majority { RESIGN_AFTER_BEATS } else { RESIGN_UNHEARD_AFTER_BEATS };
+        let is_replaceable = view.voters.len() >= 3;
+
+        let resigns =
+            stuck_ms >= limit_beats * view.beat_ms && is_replaceable && !watch.resigned.is_active(now);
         if resigns {
             watch.silent_until = Millis(now.0 + SILENT_BEATS * view.beat_ms);
             watch.resigned.trip(2 * SILENT_BEATS * view.beat_ms, now);
@@ -185,11 +195,13 @@ impl NodeHealth {
         let waiting = (view.has_claim && view.is_upload_waiting()).then_some(view.meta.outbox_acked);
         let is_upload_stuck = watch.upload_stuck.track(waiting, now) >= UPLOAD_STUCK_MS;
         let is_unreachable = watch.unreachable.run_while(missing_paths > 0, now) >= NO_PATH_AFTER_MS;
+        let led_ms = watch.with_claim.run_while(view.has_claim, now);
         if !view.has_claim || watch.successor(now).is_some() {
             return None;
         }
         let own = view.members.iter().find(|member| member.id == view.me.0)?;
-        let is_stand_in = view.voters.len() == 1 && own.vote() != VotePreference::Prefer;
+        let is_stand_in =
+            view.voters.len() == 1 && own.vote() != VotePreference::Prefer && led_ms >= STAND_IN_MS;
         let may_move = !self.is_handover_paused(now);
         let wish = is_unreachable
             .then_some(HandoverReason::Unreachable)

@@ -128,9 +128,14 @@ impl NodeHealth {
         self.members.members.get(&node).is_some_and(|member| member.hold.is_active(now))
     }
 
+    /// Whether heartbeats arrive but renewals of the claim do not, so that what the tables say of the present is out of date.
+    pub fn is_claim_stale(&self) -> bool {
+        self.claim_unchanged.elapsed_ms() >= PULL_AFTER_MS
+    }
+
     /// What is stuck on this node, which the leader may be unable to tell it.
     pub fn own_stall(&self) -> Option<&'static str> {
-        if self.claim_unchanged.elapsed_ms() >= PULL_AFTER_MS {
+        if self.is_claim_stale() {
             Some("heartbeats arrive, but this node gets no new data of the cluster")
         } else {
             (self.results_waiting.elapsed_ms() >= LATE_AFTER_MS)

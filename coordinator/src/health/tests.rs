@@ -107,18 +107,41 @@ fn links_come_from_recent_reports_and_stay_the_same_while_nothing_changes() {
 }
 
 #[test]
-fn a_leader_without_a_claim_resigns_unless_the_others_need_its_vote() {
-    for (lost, resigns) in [(4, true), (3, false)] {
+fn a_leader_without_a_claim_resigns_later_if_it_misses_a_voter() {
+    for (lost, seconds_before) in [(4, 3), (3, 7)] {
         let mut leader = LeaderFixture::new();
         leader.view.has_claim = false;
         leader.view.lags.remove(&NodeId(lost));
-        leader.run(3);
+
+        leader.run(seconds_before);
         assert!(!leader.health.has_resigned(leader.now));
         leader.run(3);
-        assert_eq!(leader.health.has_resigned(leader.now), resigns);
+        assert!(leader.health.has_resigned(leader.now), "without node {lost}");
         leader.run(6);
         assert!(!leader.health.has_resigned(leader.now), "no other node took over");
     }
+}
+
+#[test]
+fn the_only_voter_never_resigns() {
+    let mut leader = LeaderFixture::new();
+    leader.view.has_claim = false;
+    leader.view.voters = [NodeId(1)].into();
+
+    for _ in 0..30 {
+        leader.run(1);
+        assert!(!leader.health.has_resigned(leader.now));
+    }
+}
+
+#[test]
+fn a_new_only_voter_waits_before_it_returns_the_vote_to_a_preferred_node() {
+    let mut leader = LeaderFixture::new();
+    leader.view.voters = [NodeId(1)].into();
+    leader.view.members[2].set_vote(VotePreference::Prefer);
+
+    assert_eq!(leader.run(7), None);
+    assert_eq!(leader.run(3), Some((HandoverReason::NotPreferred, vec![3])));
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn readings_pass_a_tunnel_that_drops_large_packets() -> Result<()> {
 
 #[test]
 fn a_leader_that_cannot_commit_is_replaced() -> Result<()> {
-    trials::run("leader-mtu-700").map(drop)
+    trials::run("leader-mtu-700-and-cut").map(drop)
 }
 
 #[test]

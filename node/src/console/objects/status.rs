@@ -161,6 +161,7 @@ impl StatusObject {
         // What the last leader said is old news.
         let clocks = if standing.quorum { wrong_clocks(&meta, &members) } else { Vec::new() };
         let members = members.iter().map(|m| member(cluster, m, &meta, &standing, &units)).collect();
+        let stale_reason = stale_link_reason(standing.quorum, cluster.health().is_claim_stale());
         Ok(StatusObject {
             cluster: meta.cluster_name.clone(),
             node: me.name.clone(),
@@ -181,7 +182,7 @@ impl StatusObject {
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,
             sweeps: SweepsObject::new(due, discovery, standing.quorum),
-            upstream: upstream(&meta, &names, standing.quorum),
+            upstream: upstream(&meta, &names, stale_reason),
             update: crate::update::status(cluster)?
                 .filter(|_| meta.upstream.is_some())
                 .map(UpdateObject::from),
@@ -226,11 +227,19 @@ fn role_word(role: RaftRole, witness: bool) -> &'static str {
     }
 }
 
-fn upstream(meta: &Meta, names: &NodeNames, quorum: bool) -> UpstreamObject {
+/// Why the state of the link in the tables is out of date, if it is.
+fn stale_link_reason(has_quorum: bool, is_claim_stale: bool) -> Option<&'static str> {
+    match (has_quorum, is_claim_stale) {
+        (false, _) => Some("no quorum"),
+        (true, true) => Some("this node gets no new data from the leader"),
+        (true, false) => None,
+    }
+}
+
+fn upstream(meta: &Meta, names: &NodeNames, stale_reason: Option<&str>) -> UpstreamObject {
     let mut link = meta.link.clone().unwrap_or_default();
-    if !quorum {
-        // What the last leader said is old news; nobody can hold a claim now, as far as this node sees.
-        link.detail = "no quorum".to_owned();
+    if let Some(reason) = stale_reason {
+        link.detail = reason.to_owned();
         if link.state == "connected" {
             link.state = "connecting".to_owned();
         }

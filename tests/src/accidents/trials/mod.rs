@@ -27,7 +27,8 @@ pub const TIMED: [(&str, Trial); 7] = [
     ("branch-cut-from-leader", paths::branch_cut_from_leader),
 ];
 
-const OTHERS: [(&str, Trial); 16] = [
+const OTHERS: [(&str, Trial); 17] = [
+    ("leader-mtu-700-and-cut", paths::stuck_leader_loses_a_follower),
     ("only-a-learner-reaches-web-admin", paths::only_a_learner_reaches_web_admin),
     ("successor-reaches-web-admin", paths::successor_reaches_web_admin),
     ("alerts", paths::alerts),

@@ -21,6 +21,19 @@ pub(super) fn large_packets_lost(victim: &str, max_bytes: usize) -> Result<Durat
     site.finish("n2").map(|()| took)
 }
 
+/// After a short cut, the leader's connection to `n3` never recovers: its retransmissions and handshakes are large packets.
+pub(super) fn stuck_leader_loses_a_follower() -> Result<Duration> {
+    let site = TrialSite::of_three(false)?;
+    site.cut("n1", "n3", true)?;
+    site.wires.impair("n1", &site.nodes, |link| link.max_packet_bytes = Some(700))?;
+    std::thread::sleep(Duration::from_secs(2));
+    site.cut("n1", "n3", false)?;
+
+    let took = site.await_readings()?;
+    site.await_leader("n2", &["n2", "n3"])?;
+    site.finish("n2").map(|()| took)
+}
+
 pub(super) fn leader_without_web_admin() -> Result<Duration> {
     let site = TrialSite::of_three(false)?;
     site.cut("n1", ADMIN, true)?;
