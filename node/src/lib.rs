@@ -377,6 +377,8 @@ type TaskExit = Result<(&'static str, anyhow::Result<()>), tokio::task::JoinErro
 /// Transfers leadership and waits until the spool is committed. The wait is short, because neither is
 /// possible without a quorum.
 async fn graceful_shutdown(cluster: &Cluster) {
+    cluster.hand_over_only_vote(VOTE_HANDOVER_TIMEOUT).await;
+
     let timeout = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
     cluster.hand_over(HANDOVER_TIMEOUT).await;
     let spool = cluster.spool();
@@ -386,7 +388,10 @@ async fn graceful_shutdown(cluster: &Cluster) {
     }
 }
 
-/// Time limit for `graceful_shutdown`.
+/// Time limit for moving the only vote, which takes two commits and an election.
+const VOTE_HANDOVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// Time limit for the rest of `graceful_shutdown`.
 const HANDOVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// How long tasks may take to stop.

@@ -96,6 +96,21 @@ fn a_removed_node_stops_by_itself() -> Result<()> {
     cluster.finish()
 }
 
+#[test]
+fn two_nodes_keep_their_quorum_when_the_voter_is_stopped() -> Result<()> {
+    let mut cluster = TestCluster::start(&["n1", "n2"])?;
+    for (stopped, other) in [("n1", "n2"), ("n2", "n1")] {
+        cluster.stop(stopped)?;
+        ensure!(another_leads(&cluster, stopped)? == other);
+        // Only a leader with a quorum commits a token.
+        cluster.token()?;
+
+        cluster.restart(stopped)?;
+        cluster.await_all_alive()?;
+    }
+    cluster.finish()
+}
+
 /// A cluster moves to another machine: the second node gets the vote and the lead, and the first one may go.
 #[test]
 fn the_only_voter_gives_its_vote_away_when_it_is_drained() -> Result<()> {

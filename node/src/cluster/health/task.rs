@@ -198,18 +198,34 @@ async fn choose_successor(host: &impl HealthHost, view: &HealthView, plan: &Hand
     plan.choose(test_route(host, view, view.me, timeout_ms).await, &others)
 }
 
+fn still_leads(before: &HealthView, now: &HealthView) -> bool {
+    now.leader == Some(before.me) && now.term == before.term
+}
+
 async fn hand_over(host: &impl HealthHost, view: HealthView, plan: HandoverPlan) {
-    let still_leads = |now: &HealthView| now.leader == Some(view.me) && now.term == view.term;
-    let Some(successor) = choose_successor(host, &view, &plan).await.filter(|_| still_leads(&host.view()))
-    else {
-        return;
-    };
-    host.health().begin_handover(plan.reason, successor, host.now());
-    while host.health().successor(host.now()).is_some()
-        && let Some(now) = Some(host.view()).filter(still_leads)
-    {
+    let successor = choose_successor(host, &view, &plan).await;
+    if let Some(successor) = successor.filter(|_| still_leads(&view, &host.view())) {
+        hand_over_to(host, &view, successor, plan.reason).await;
+    }
+}
+
+/// Has the voter selection give the successor a vote if it has none, and then transfers the leadership. Returns when this node
+/// no longer leads, or the attempt has timed out.
+pub(super) async fn hand_over_to(
+    host: &impl HealthHost,
+    view: &HealthView,
+    successor: NodeId,
+    reason: HandoverReason,
+) {
+    host.health().begin_handover(reason, successor, host.now());
+    while host.health().successor(host.now()).is_some() {
+        let now = host.view();
+        if !still_leads(view, &now) {
+            return;
+        }
+
         if now.voters.contains(&successor) && now.lags.contains_key(&successor) {
-            host.transfer_leader(successor, plan.reason).await;
+            host.transfer_leader(successor, reason).await;
         }
         host.sleep_ms(transfer_timeout_ms(now.beat_ms)).await;
     }
