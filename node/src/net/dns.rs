@@ -48,10 +48,28 @@ struct Entry {
 pub(crate) struct NameState {
     /// The last good addresses; empty if there never were any.
     pub(crate) addresses: Vec<IpAddr>,
+    /// Addresses at which a connection was accepted and then failed, the latest last.
+    demoted: Vec<IpAddr>,
     /// When the running lookup began.
     pub(crate) running_since: Option<Instant>,
     /// The last lookup that ended in this process.
     pub(crate) last: Option<FinishedLookup>,
+}
+
+impl NameState {
+    /// The addresses in the order in which to try them.
+    fn best_first(&self) -> Vec<IpAddr> {
+        let mut addresses = self.addresses.clone();
+        addresses.sort_by_key(|address| self.demoted.iter().position(|demoted| demoted == address));
+        addresses
+    }
+
+    fn demote(&mut self, failed: IpAddr) {
+        self.demoted.retain(|address| *address != failed && self.addresses.contains(address));
+        if self.addresses.contains(&failed) {
+            self.demoted.push(failed);
+        }
+    }
 }
 
 /// The result of one lookup.
@@ -96,7 +114,7 @@ pub(crate) async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Some(address) = literal(host) {
         return Ok(vec![address]);
     }
-    let cached = refresh(host, REFRESH_INTERVAL).borrow().addresses.clone();
+    let cached = refresh(host, REFRESH_INTERVAL).borrow().best_first();
     if !cached.is_empty() {
         return Ok(cached);
     }
@@ -125,6 +143,13 @@ pub(crate) async fn revalidate(host: &str) {
 pub(crate) fn report_failure(host: &str) {
     if literal(host).is_none() {
         refresh(host, RETRY_INTERVAL);
+    }
+}
+
+/// Puts an address last among those of its names, because its server accepts connections but does not work.
+pub(crate) fn demote(address: IpAddr) {
+    for entry in cache().names.values() {
+        entry.state.send_modify(|state| state.demote(address));
     }
 }
 
@@ -211,5 +236,26 @@ fn save() {
     if let Err(error) = write() {
         tracing::debug!(%error, "the DNS cache cannot be saved");
         cache().changed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_addresses_take_turns_and_a_working_one_stays_first() {
+        let [one, two, three] = [1, 2, 3].map(|host| IpAddr::from([127, 0, 0, host]));
+        let mut state = NameState { addresses: vec![one, two, three], ..NameState::default() };
+
+        state.demote(one);
+        assert_eq!(state.best_first(), [two, three, one]);
+        state.demote(two);
+        state.demote(three);
+        state.demote(one);
+        assert_eq!(state.best_first(), [two, three, one]);
+
+        state.addresses = vec![three, one, two];
+        assert_eq!(state.best_first(), [two, three, one], "round-robin DNS changed the order");
     }
 }

@@ -4,6 +4,7 @@
 //! route second, because a machine may have that variable for other programs.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -78,7 +79,22 @@ pub(crate) async fn dial(
     connector: &Connector,
     proxy: Option<&HttpProxy>,
 ) -> anyhow::Result<Channel> {
-    let mut stream = Some(open(url, connector, proxy).await.map_err(anyhow::Error::msg)?);
+    let stream = open(url, connector, proxy).await.map_err(anyhow::Error::msg)?;
+    open_channel(url, stream).await
+}
+
+/// The address of the Web Admin, or of the proxy, at the other end of a connection.
+pub(crate) fn peer_of(stream: &TlsStream<CountedStream<TcpStream>>) -> Option<IpAddr> {
+    let (CountedStream(tcp), _) = stream.get_ref();
+    tcp.peer_addr().ok().map(|peer| peer.ip())
+}
+
+/// The second half of [`dial`].
+pub(crate) async fn open_channel(
+    url: &str,
+    stream: TlsStream<CountedStream<TcpStream>>,
+) -> anyhow::Result<Channel> {
+    let mut stream = Some(stream);
     let service = service_fn(move |_: Uri| {
         std::future::ready(
             stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")),
@@ -145,6 +161,8 @@ async fn open_tls(
         .set_nodelay(true)
         .and_then(|()| quire_platform::tcp::limit_unsent_bytes(&stream, MAX_UNSENT_BYTES))
         .map_err(|error| error.to_string())?;
+    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
+
     let host = super::host_of(target);
     let handshake =
         connector.connect_to_host(host.trim_matches(['[', ']']), SERVER_NAME, CountedStream(stream));
@@ -153,6 +171,8 @@ async fn open_tls(
         Ok(Err(error)) => explain_handshake(&error, host, proxy),
         Err(_) => format!("{target} does not answer the TLS handshake"),
     };
+
+    super::dns::demote(peer.ip());
     super::dns::report_failure(proxy.map_or(host, HttpProxy::host));
     Err(why)
 }

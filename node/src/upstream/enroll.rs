@@ -13,9 +13,9 @@ use quire_proto::upstream::{CertificateRequest, RegisterRequest};
 use tonic::transport::{Channel, Uri};
 use tonic::{Code, Response, Status};
 
-use super::dial;
 use crate::cluster::Cluster;
 use crate::net::proxy::{self, HttpProxy};
+use crate::net::route::dial;
 use crate::net::{EnrollRequest, dns, host_of, route};
 use crate::tls::{Connector, pin};
 

@@ -46,7 +46,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::device::script::ProfileRegistry;
 
-use crate::net::route::dial;
+use crate::net::{dns, route};
 use crate::tls::{self, Connector, TlsIdentity, TrustStore};
 use crate::update::{self, ChunkQueue};
 
@@ -234,8 +234,19 @@ async fn run_session(
     let version = proxy_version(cluster);
     let linked = async {
         let proxy = cluster.upstream_proxy()?;
-        let channel = dial(&enroll.url, &connector, proxy.as_ref()).await?;
-        session.run(channel, connected).await
+        let stream =
+            route::open(&enroll.url, &connector, proxy.as_ref()).await.map_err(anyhow::Error::msg)?;
+        let server = route::peer_of(&stream);
+
+        let ended =
+            async { session.run(route::open_channel(&enroll.url, stream).await?, connected).await }.await;
+        let has_failed =
+            matches!(ended, Err(_) | Ok(UpstreamSessionEnd::Lost | UpstreamSessionEnd::Refused(..)));
+        // Another server of the same name may work.
+        if let Some(server) = server.filter(|_| has_failed) {
+            dns::demote(server);
+        }
+        ended
     };
     let proxy_changed = async {
         while proxy_version(cluster) == version {

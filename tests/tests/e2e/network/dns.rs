@@ -1,11 +1,12 @@
-//! A cluster that uses host names while the first name server is silent, and while all are.
+//! A cluster that uses host names while the first name server is silent, and while all are. And a Web Admin
+//! whose name has several addresses.
 //!
 //! The test's thread has its own network, mount and host name, which the programs inherit.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -42,12 +43,93 @@ fn fail_over_and_restart_do_not_depend_on_dns() -> Result<()> {
     std::thread::spawn(run_in_namespaces).join().unwrap()
 }
 
-fn run_in_namespaces() -> Result<()> {
+#[test]
+fn the_link_moves_past_a_frozen_server_and_one_without_the_database() -> Result<()> {
+    std::thread::spawn(try_three_servers).join().unwrap()
+}
+
+/// Returns false if the test is skipped.
+fn enter_namespaces() -> Result<bool> {
     if unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS).is_err() {
         skip(Need::Root, "no namespaces");
+        return Ok(false);
+    }
+
+    ip("link set lo up")?;
+    mount(&["--make-rprivate", "/"])?;
+    Ok(true)
+}
+
+fn try_three_servers() -> Result<()> {
+    if !enter_namespaces()? {
         return Ok(());
     }
-    ip("link set lo up")?;
+    let mut cluster = TestCluster::empty(HOST.into(), Ports::From(7000))?;
+    let hosts = cluster.scratch("hosts");
+    fs::write(&hosts, format!("{HOST} admin.corp.test\n"))?;
+    mount(&["--bind", &hosts.display().to_string(), "/etc/hosts"])?;
+
+    cluster.init("n1")?;
+    cluster.start_admin()?;
+    let connect = super::connect_file(&cluster, "site")?;
+    cluster
+        .quire_any(&["enroll", "--connect", &connect, "--upstream", "https://admin.corp.test:7010"])?
+        .ok()?;
+    cluster.await_upstream()?;
+
+    // The resolver puts these first, because they share a longer prefix with the source address 127.0.0.1.
+    let _frozen = TcpListener::bind("127.0.0.2:7010")?;
+    let _empty = start_admin_without_database(&cluster, "127.0.0.3:7010")?;
+    fs::write(
+        &hosts,
+        format!("127.0.0.2 admin.corp.test\n127.0.0.3 admin.corp.test\n{HOST} admin.corp.test\n"),
+    )?;
+    let dns_cache = cluster.node("n1")?.data.join("dns-cache.json");
+    wait("the node to know all addresses", TRANSITION_TIMEOUT, || {
+        // `doctor` looks the names up now.
+        cluster.quire_any(&["doctor"])?;
+        let known = fs::read_to_string(&dns_cache)?;
+        ensure!(known.contains(r#"["127.0.0.2","127.0.0.3","127.0.0.10"]"#), "{known}");
+        Ok(())
+    })?;
+
+    cluster.stop("n1")?;
+    cluster.restart("n1")?;
+    cluster.job("site", &["sweep"])?;
+    cluster.stop_all().map(drop)
+}
+
+/// A second server with the keys of the cluster's Web Admin, which does not know the site.
+fn start_admin_without_database(cluster: &TestCluster, listen: &str) -> Result<ChildProcess> {
+    let data = cluster.scratch("empty-admin");
+    fs::create_dir(&data)?;
+    for file in ["ca.pem", "server.key"] {
+        fs::copy(cluster.scratch("admin").join(file), data.join(file))?;
+    }
+
+    let args = [
+        "serve",
+        "--data-dir",
+        &data.display().to_string(),
+        "--listen",
+        listen,
+        "--console",
+        "127.0.0.3:7000",
+    ];
+    let program = cluster.programs().path("quire-admin");
+    let mut server =
+        ChildProcess::start("empty-admin", &program, &args, &cluster.scratch("empty-admin.log"))?;
+    wait("the second server to listen", TRANSITION_TIMEOUT, || {
+        server.ensure_running()?;
+        Ok(TcpStream::connect(listen)?)
+    })?;
+    Ok(server)
+}
+
+fn run_in_namespaces() -> Result<()> {
+    if !enter_namespaces()? {
+        return Ok(());
+    }
     nix::unistd::sethostname("collector")?;
     let mut cluster = TestCluster::empty(HOST.into(), Ports::From(7000))?;
     let resolv_conf = cluster.scratch("resolv.conf");
@@ -56,7 +138,6 @@ fn run_in_namespaces() -> Result<()> {
         fs::write(&resolv_conf, format!("search office.test\n{lines}"))
     };
     use_servers(&[GOOD_SERVER])?;
-    mount(&["--make-rprivate", "/"])?;
     mount(&["--bind", &resolv_conf.display().to_string(), "/etc/resolv.conf"])?;
     let _silent = UdpSocket::bind((SILENT_SERVER, 53))?;
     let zone = start_name_server()?;
