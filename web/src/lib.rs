@@ -14,6 +14,7 @@
 //! - `columns`: the columns of listings.
 //! - `http_security`: request checks, response headers and the login cookie.
 //! - `api`: the errors of both HTTP APIs, and the common parts of their OpenAPI documents.
+//! - `routing`: routes whose handlers compile quickly.
 //! - `csrf`: the cross-site check of every form.
 //! - `notice`: the result of an action, shown once after a redirect.
 //! - `settings_form`: the settings editor, from forms to the reviewed change.
@@ -44,6 +45,7 @@ mod options;
 pub mod outgoing;
 pub mod packaging;
 mod reading_pager;
+pub mod routing;
 mod row;
 pub mod search;
 mod server;

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use axum::response::IntoResponse;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::bundles::BundleLine;
 use crate::clock;

@@ -9,11 +9,11 @@ use axum::extract::{Path, Query};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 use crate::bundles::open_bundle;
 use crate::clock;

@@ -104,7 +104,7 @@ fn route_table() -> RouteTable {
         .merge(jobs::routes())
         .merge(jobs_api::routes())
         .merge(settings::routes())
-        .api(RouteAccess::Public, utoipa_axum::routes!(get_openapi))
+        .api(RouteAccess::Public, quire_web::routes!(get_openapi))
         .get("/events", RouteAccess::Viewer, live::events)
         .get("/metrics", RouteAccess::Viewer, metrics::show)
         .get("/livez", RouteAccess::Public, || async { "ok\n" })

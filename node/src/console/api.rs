@@ -12,20 +12,22 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, get};
+use axum::routing::any;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
 use quire_web::api::{ApiDescription, ApiErrorBody, errors_as_json, refuse_parameters};
+use quire_web::routes;
+use quire_web::routing::get;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::control::{ApiError, JsonResult, bad_request};
+use super::devices::{__path_list_events, list_events};
 use super::listing::{TableListing, list_response, order};
 use super::objects::{
     AlertObject, AuditEntryObject, DeviceObject, MemberObject, NetworkObject, ReachabilityObject,
@@ -85,7 +87,7 @@ fn documented_listings() -> DocumentedRoutes {
         .layer(middleware::from_fn(refuse_parameters))
         .routes(routes!(list_devices))
         .routes(routes!(readings))
-        .routes(routes!(devices::list_events))
+        .routes(routes!(list_events))
 }
 
 /// Extracts a listing's query parameters. `T` must deny unknown ones: a response that ignores a filter would

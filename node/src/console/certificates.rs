@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::routing::{get, post};
 use axum::{Json, Router, extract::State};
 use data_encoding::HEXLOWER;
 use quire_coordinator::raft::rotation;
@@ -12,6 +11,7 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::rotate::What;
 use quire_proto::store::{Member, Meta, Rotate, RotationRow};
 use quire_web::api::ApiTime;
+use quire_web::routing::{get, post};
 
 use super::ConsoleState;
 use super::control::messages::{

@@ -10,7 +10,6 @@ use std::time::Duration;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures::future::BoxFuture;
 use quire_coordinator::identity::lookup;
@@ -20,6 +19,7 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Ask, UnitRow};
+use quire_web::routing::{get, post};
 
 use self::messages::{ChangesReply, EnrollReply, ReadOptions, SweepOptions, SweepReply};
 use super::api::error_response;
@@ -45,7 +45,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/members/{name}/{verb}", post(super::members::act))
         .route("/control/enroll", post(enroll))
         .route("/control/proxy", post(super::proxy::change))
-        .route("/control/sweep", post(sweep).get(sweep_progress))
+        .route("/control/sweep", post(sweep).merge(get(sweep_progress)))
         .route("/control/read", post(read))
         .route("/control/read/wait", post(read_and_wait))
         .route("/control/segments", post(segments::decide))
@@ -55,7 +55,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/backup", post(recovery::backup))
         .route("/control/doctor", get(doctor))
         .route("/control/bundle", post(bundle::serve))
-        .route("/control/scripts", get(scripts::list).post(scripts::put))
+        .route("/control/scripts", get(scripts::list).merge(post(scripts::put)))
         .route("/control/scripts/{name}/remove", post(scripts::remove))
         .route("/control/scripts/{name}/stop", post(scripts::stop))
         .merge(devices::control_routes())

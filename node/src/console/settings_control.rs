@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use quire_coordinator::settings;
 use quire_coordinator::store::rows;
 use quire_proto::store::SettingsVersion;
 use quire_web::api::ApiTime;
+use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
@@ -17,7 +17,7 @@ use crate::cluster::{PutSettingsError, SettingsChange, SettingsOrigin, SettingsO
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/control/settings", get(show).post(apply))
+        .route("/control/settings", get(show).merge(post(apply)))
         .route("/control/settings/validate", post(validate))
         .route("/control/settings/history", get(history))
         .route("/control/settings/rollback/{version}", post(rollback))

@@ -19,8 +19,8 @@ use askama::Template;
 use axum::extract::{DefaultBodyLimit, Form, Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::get;
 use axum::{Router, middleware};
+use quire_web::routing::{get, post};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -176,7 +176,7 @@ pub(crate) fn remove_setup_link(data_dir: &Path) {
 
 fn router(state: Arc<SetupState>) -> Router {
     Router::new()
-        .route("/setup", get(show).post(submit))
+        .route("/setup", get(show).merge(post(submit)))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(|| async { (StatusCode::SERVICE_UNAVAILABLE, "not set up\n") }))
         .merge(pages::asset_routes())

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::routing::{get, post};
 use axum::{Json, Router, extract::State};
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ApiTokenRow, CreateApiToken, RevokeToken, TokenRow};
 use quire_web::api::ApiTime;
+use quire_web::routing::{get, post};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
@@ -28,9 +28,9 @@ use crate::clock;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/control/token", get(list).post(create))
+        .route("/control/token", get(list).merge(post(create)))
         .route("/control/token/revoke", post(revoke))
-        .route("/control/api-token", get(list_api).post(create_api))
+        .route("/control/api-token", get(list_api).merge(post(create_api)))
         .route("/control/login-link", post(create_login_link))
 }
 

@@ -6,9 +6,9 @@ use axum::extract::{Multipart, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse as _;
 use quire_web::Notice;
+use quire_web::routes;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::pages::{FormResult, refuse_at, render};

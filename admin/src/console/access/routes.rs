@@ -11,8 +11,9 @@ use axum::handler::Handler;
 use axum::http::Method;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::{MethodRouter, get, post};
+use axum::routing::MethodRouter;
 use quire_web::api::{ApiDescription, refuse_array_body, refuse_parameters};
+use quire_web::routing::{get, post};
 use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
@@ -109,7 +110,7 @@ impl RouteTable {
         })
     }
 
-    /// Adds the result of `utoipa_axum::routes!`: the documented handlers of one path.
+    /// Adds the result of `quire_web::routes!`: the documented handlers of one path.
     pub(crate) fn api(mut self, access: RouteAccess, routes: UtoipaMethodRouter<AdminConsoleState>) -> Self {
         assert_eq!(routes.1.paths.len(), 1, "the handlers of one `routes!` must share their path");
         for (path, item) in &routes.1.paths {

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use quire_web::api::ApiErrorBody;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::alerts::work::AlertActionResult;
 use crate::alerts::{self, AlertAction, AlertFilter, AlertLine, filtered_alerts};

@@ -3,9 +3,9 @@
 use axum::Json;
 use axum::http::StatusCode;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::alert_rules::draft::AlertRuleDraft;
 use crate::alert_rules::preview::AlertRulePreview;

@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
 use quire_web::api::ApiErrorBody;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::billing::checks::{CheckAcceptance, CheckLine, accept_check, billing_checks};
 use crate::billing::manual_devices::{ManualDeviceLine, NewManualDevice, manual_devices};

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use quire_web::api::ApiErrorBody;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::billing::adjustments::{NewAdjustment, adjust};
 use crate::billing::changes::{MachineChange, change_machine};

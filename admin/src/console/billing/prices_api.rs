@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use quire_web::api::ApiErrorBody;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::billing::month_end::{DoneMark, mark_done};
 use crate::billing::prices::book::AmountSum;

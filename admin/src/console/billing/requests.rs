@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use jiff::tz::TimeZone;
 use quire_web::api::ApiErrorBody;
 use quire_web::columns::Column;
+use quire_web::routes;
 use quire_web::{Notice, counted};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::billing::checks::devices_without_meter;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};

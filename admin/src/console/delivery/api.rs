@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::list::{CustomerParams, ListRequest, ListResult, PageParams};

@@ -3,9 +3,9 @@
 use axum::Json;
 use axum::extract::Path;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::billing::changes::{self, ChangeDate};
 use crate::clock;

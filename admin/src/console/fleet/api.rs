@@ -2,9 +2,9 @@
 
 use axum::Json;
 use axum::extract::{Path, Query};
+use quire_web::routes;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::AdminApiError;

@@ -3,7 +3,7 @@
 use askama::Template;
 use axum::response::{Html, IntoResponse as _, Response};
 use quire_web::exposure::{ExposureLine, ExposureSummary};
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::clock;
 use crate::console::list::{ListRequest, ListResult, PageParams, TableColumn, TableView};

@@ -5,9 +5,9 @@ use std::fmt;
 
 use axum::Json;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::{Deserialize, Deserializer, de};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;

@@ -6,8 +6,8 @@ use axum::extract::{Form, Path, Query};
 use axum::http::StatusCode;
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::Deserialize;
-use utoipa_axum::routes;
 
 use crate::billing::machine::notes::{NewServiceNote, ServiceNoteLine, add_note, remove_note, service_notes};
 use crate::billing::machine::refresh::try_refresh_machines;

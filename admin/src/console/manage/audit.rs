@@ -24,7 +24,7 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/audit", RouteAccess::Admin, show)
         .get("/audit.csv", RouteAccess::Admin, download)
-        .api(RouteAccess::Admin, utoipa_axum::routes!(list_audit))
+        .api(RouteAccess::Admin, quire_web::routes!(list_audit))
 }
 
 #[derive(Template)]

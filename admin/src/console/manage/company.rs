@@ -4,9 +4,9 @@ use askama::Template;
 use axum::Json;
 use axum::extract::{Form, State};
 use quire_web::Notice;
+use quire_web::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::billing::schedule::set_time_zone;
 use crate::console::error::ManageResult;

@@ -4,7 +4,7 @@ use askama::Template;
 use axum::Json;
 use axum::extract::{Form, Path};
 use quire_web::Notice;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;

@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::alerts::{OverdueDelay, overdue_delay, set_overdue_delay};
 use crate::billing::changes::ChangeDate;

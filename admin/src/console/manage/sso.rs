@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::{Form, Json};
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::pages::{FormResult, render, render_again};

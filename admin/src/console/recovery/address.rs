@@ -5,10 +5,10 @@ use axum::Json;
 use axum::extract::Form;
 use axum::http::StatusCode;
 use quire_web::columns::Column;
+use quire_web::routes;
 use quire_web::{Notice, counted};
 use serde::Deserialize;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;

@@ -8,7 +8,7 @@ use axum::extract::Form;
 use quire_proto::id::Millis;
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;

@@ -7,10 +7,10 @@ use axum::http::{StatusCode, Uri};
 use quire_proto::id::Millis;
 use quire_web::api::ApiErrorBody;
 use quire_web::columns::Column;
+use quire_web::routes;
 use quire_web::{Notice, counted};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;

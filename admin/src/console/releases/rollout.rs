@@ -6,9 +6,9 @@ use axum::extract::Form;
 use axum::http::StatusCode;
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::ManageResult;

@@ -5,10 +5,10 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use quire_coordinator::settings::{self, BadSettings};
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use quire_web::settings_form::unified_diff;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::AdminApiError;

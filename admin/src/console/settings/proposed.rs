@@ -5,7 +5,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect};
 use ipnet::IpNet;
 use quire_web::Notice;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::job_view::with_job;

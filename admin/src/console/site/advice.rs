@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::http::StatusCode;
 use quire_web::Notice;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::site::SiteResult;

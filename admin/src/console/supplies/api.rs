@@ -2,9 +2,9 @@
 
 use axum::Json;
 use quire_web::api::ApiErrorBody;
+use quire_web::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use crate::clock;
 use crate::console::error::AdminApiError;

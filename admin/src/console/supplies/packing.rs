@@ -6,9 +6,9 @@ use axum::extract::Form;
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
 use quire_web::columns::Column;
+use quire_web::routes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 use super::{NOTHING_SELECTED, PostedSupplies, SUPPLIES_PATH, posted_supplies};
 use crate::clock;

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
 use quire_web::columns::Column;
-use utoipa_axum::routes;
+use quire_web::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, ListResult, PageParams, TableColumn, TableView};

@@ -6,11 +6,11 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
 use axum::response::Response;
-use axum::routing::{get, post};
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ApiTokenRow, RevokeToken};
+use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, PageResult, render_page, show_result};
@@ -24,7 +24,7 @@ const ROLES: [(&str, &str); 2] =
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/access", get(show).post(create_token))
+        .route("/access", get(show).merge(post(create_token)))
         .route("/access/revoke", post(revoke_token))
         .route("/access/end-session", post(end_session))
 }

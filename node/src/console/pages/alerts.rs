@@ -5,11 +5,11 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::{Query, State};
-use axum::routing::get;
 use quire_coordinator::alert;
 use quire_coordinator::store::{alert_keys, rows};
 use quire_proto::id::Millis;
 use quire_web::JsonRow;
+use quire_web::routing::get;
 
 use super::{PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page};
 use crate::clock;

@@ -8,13 +8,13 @@ use axum::Router;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use axum::routing::{get, post};
 use quire_coordinator::health;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
 use quire_proto::upstream::ReportedNode;
+use quire_web::routing::{get, post};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
@@ -35,7 +35,7 @@ const JOIN_LINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/", get(show))
-        .route("/nodes/add", get(explain_adding).post(add))
+        .route("/nodes/add", get(explain_adding).merge(post(add)))
         .route("/nodes/drain", post(drain))
         .route("/nodes/resume", post(resume))
         .route("/nodes/remove", post(remove))

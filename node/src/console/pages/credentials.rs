@@ -9,12 +9,12 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
 use axum::response::Response;
-use axum::routing::get;
 use ipnet::IpNet;
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::settings::{Settings, SnmpCredential};
 use quire_coordinator::store::rows;
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
+use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, render_page, sentence};
@@ -38,7 +38,7 @@ const KEY_EXTENSIONS: [(&str, &str); 2] =
     [("blumenthal", "Blumenthal (net-snmp)"), ("reeder", "Reeder (Cisco)")];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/credential-test", get(show).post(test))
+    Router::new().route("/credential-test", get(show).merge(post(test)))
 }
 
 #[derive(Default, Deserialize)]

@@ -8,13 +8,13 @@ use axum::Router;
 use axum::extract::{Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::store::{reading_index, rows};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
+use quire_web::routing::{get, post};
 use quire_web::{Chart, JsonRow, ReadingPager};
 use serde::Deserialize;
 
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/devices", get(list))
         .route("/devices/{id}", get(show))
         .route("/devices/{id}/read", post(read_now))
-        .route("/devices/{id}/edit", get(edit).post(save))
+        .route("/devices/{id}/edit", get(edit).merge(post(save)))
 }
 
 /// The row of the device that `text` names, as the API finds it: a merge may have retired an id.

@@ -8,13 +8,13 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, Path, Query, State};
 use axum::response::Response;
-use axum::routing::{get, post};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::decide_identity::What;
 use quire_proto::store::{DecisionRow, FaceRow, ReviewRow, Split};
 use quire_web::JsonRow;
+use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::devices::{as_json, find, not_found};

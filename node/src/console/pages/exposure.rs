@@ -8,15 +8,15 @@ use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
 use quire_coordinator::exposure;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::input::csv_text;
 use quire_proto::store::DeviceRow;
 use quire_web::exposure::{EXPOSURE, ExposureLine, ExposureSummary, FindingsByDevice};
+use quire_web::routes;
+use quire_web::routing::get;
 use quire_web::{JsonRow, search};
 use serde::Deserialize;
-use utoipa_axum::routes;
 
 use super::{PAGE_ROWS, PageHeader, PageResult, render_page};
 use crate::clock;

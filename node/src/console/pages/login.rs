@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
+use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{MessagePage, PageHeader, render_page};
@@ -25,10 +25,10 @@ const LOCAL_FORM: &str = "/segments";
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/login", get(login_page).post(log_in_by_token))
-        .route("/login/link", get(link_page).post(log_in_by_link))
+        .route("/login", get(login_page).merge(post(log_in_by_token)))
+        .route("/login/link", get(link_page).merge(post(log_in_by_link)))
         .route("/logout", post(log_out))
-        .route("/setup", get(used_setup_link).post(used_setup_link))
+        .route("/setup", get(used_setup_link).merge(post(used_setup_link)))
         .layer(DefaultBodyLimit::max(MAX_LOGIN_BYTES))
 }
 

@@ -27,10 +27,10 @@ use axum::extract::{DefaultBodyLimit, FromRequestParts, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
-use axum::routing::get;
 use axum::{Router, middleware};
 use data_encoding::BASE64URL_NOPAD;
 use quire_web::Notice;
+use quire_web::routing::get;
 use quire_web::sidebar::{ALERTS, DEVICES, NavigationLink, Sidebar};
 use serde::Deserialize;
 

@@ -8,13 +8,13 @@ use axum::extract::{Form, Query, State};
 use axum::http::Uri;
 use axum::http::uri::PathAndQuery;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post};
 use axum::{Extension, Router};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::Member;
 use quire_web::JsonRow;
+use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{
@@ -36,7 +36,7 @@ const MATRIX_ROWS: usize = 100;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/segments", get(list).post(decide))
+        .route("/segments", get(list).merge(post(decide)))
         .route("/segments/sweep", post(sweep))
         .route("/units", get(units))
         .route("/reachability", get(reachability))

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use askama::Template;
 use axum::extract::{Path, Query, State};
-use axum::routing::get;
 use axum::{Json, Router};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::privacy::PrivacyMask;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::store::DeviceRow;
+use quire_web::routes;
+use quire_web::routing::get;
 use serde::Deserialize;
-use utoipa_axum::routes;
 
 use super::{PageHeader, PageResult, render_page};
 use crate::console::ConsoleState;

@@ -7,7 +7,6 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post};
 use quire_coordinator::discovery::credential_scope;
 use quire_coordinator::settings::{self, history};
 use quire_coordinator::store::rows;
@@ -16,6 +15,7 @@ use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::store::{Meta, SettingsVersion};
 use quire_web::Notice;
+use quire_web::routing::{get, post};
 use quire_web::settings_form::{
     self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
 };
@@ -40,7 +40,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         )
         .route("/settings/adopt", post(adopt))
         .route(HISTORY_PATH, get(list_versions))
-        .route("/settings/history/{version}", get(show_version).post(roll_back))
+        .route("/settings/history/{version}", get(show_version).merge(post(roll_back)))
 }
 
 #[derive(Template)]

@@ -10,11 +10,11 @@ use axum::Router;
 use axum::extract::{Form, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse as _;
-use axum::routing::get;
 use ipnet::IpNet;
 use quire_coordinator::settings::Settings;
 use quire_proto::id::Millis;
 use quire_proto::input::{TargetKind, parse_targets};
+use quire_web::routing::{get, post};
 use quire_web::{JsonRow, Notice};
 use zeroize::Zeroizing;
 
@@ -30,7 +30,9 @@ const MAX_DEVICES: usize = 10;
 const MAX_NETWORKS: usize = 3;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/start", get(show).post(add)).route("/segments/add", get(show).post(add))
+    Router::new()
+        .route("/start", get(show).merge(post(add)))
+        .route("/segments/add", get(show).merge(post(add)))
 }
 
 /// What the admin entered.

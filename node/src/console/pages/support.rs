@@ -8,8 +8,8 @@ use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
 use quire_coordinator::store::rows;
+use quire_web::routing::get;
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 

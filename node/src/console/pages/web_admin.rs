@@ -7,9 +7,9 @@ use axum::Router;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use axum::routing::get;
 use quire_coordinator::store::rows;
 use quire_web::JsonRow;
+use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
@@ -18,7 +18,7 @@ use crate::console::objects::StatusObject;
 use crate::net::EnrollRequest;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/web-admin", get(show).post(connect))
+    Router::new().route("/web-admin", get(show).merge(post(connect)))
 }
 
 #[derive(Default, Deserialize)]

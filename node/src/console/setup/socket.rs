@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::routing::{get, post};
 use axum::{Json, Router};
+use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::SetupState;
