@@ -2,7 +2,8 @@
 # Cargo with a compiled RocksDB, because the crate's own build of it takes half an hour. ROCKSDB_LIB_DIR names another.
 #
 # With --release, the programs link RocksDB statically and contain no path of this machine, so that every release build can be
-# packaged and is reproducible. Other builds link Debian's RocksDB where it is installed.
+# packaged and is reproducible. Other builds link Debian's RocksDB where it is installed, and compile the workspace with clippy's
+# driver. One pass then both lints and builds, and tests and programs share what is compiled.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 [ -n "${ROCKSDB_LIB_DIR:-}" ] || unset ROCKSDB_LIB_DIR
@@ -24,6 +25,12 @@ if [[ " $* " == *" --release "* ]]; then
 else
     library=/usr/lib/$(uname -m)-linux-gnu/librocksdb.so
     if [ -z "${ROCKSDB_LIB_DIR:-}" ] && [ -e "$library" ]; then export ROCKSDB_LIB_DIR=${library%/*}; fi
+    export RUSTC_WORKSPACE_WRAPPER=${RUSTC_WORKSPACE_WRAPPER-clippy-driver}
+    # Optimised crates compile sooner without it. As a profile's setting, it would give a crate another hash whenever a
+    # selection of targets uses it only in macros, and Cargo would compile the dependencies again.
+    [[ " $* " == *" --profile "* ]] || export RUSTFLAGS="${RUSTFLAGS:-} -C lto=off"
+    # jemalloc's own flags ask for all debug information.
+    export CFLAGS="-g0 ${CFLAGS:-}"
 fi
 # On ARM a page has up to 64 KB, and jemalloc must be built for the largest.
 if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi

@@ -521,11 +521,13 @@ fn apply_and_check(view: &mut PlanView) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Not a test of speed but its record: `cargo test --release -p quire-coordinator planner::tests::large -- --nocapture`.
+/// Not a test of speed but its record:
+/// `QUIRE_LARGE_PLAN=1 cargo test --release -p quire-coordinator planner::tests::large -- --nocapture`.
 #[test]
 #[allow(clippy::print_stdout, clippy::disallowed_methods)]
 fn large_plans_are_even_and_small_changes_small() {
-    let (nodes, segments) = if cfg!(debug_assertions) { (20, 2_000) } else { (100, 100_000) };
+    let (nodes, segments) =
+        if std::env::var_os("QUIRE_LARGE_PLAN").is_some() { (100, 100_000) } else { (20, 2_000) };
     let mut view = PlanView { now: NOW, ..PlanView::default() };
     view.nodes = (1..=nodes).map(|id| node(id, "hq")).collect();
     for n in 0..segments {

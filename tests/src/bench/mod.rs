@@ -148,7 +148,7 @@ pub fn describe_machine(lab: &DirectLab, load_before: &str) -> String {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let build = if cfg!(debug_assertions) { ", DEBUG BUILD: not comparable" } else { "" };
+    let build = if crate::process::is_debug_build() { ", DEBUG BUILD: not comparable" } else { "" };
     let place = if lab.uses_namespaces() { "in network namespaces" } else { "on loopback" };
     format!(
         "{place}, {cores} cores of {}, load {load_before} before and {} after (this run itself included){build}; delay and \

@@ -337,7 +337,7 @@ fn owners(node: &TestNode) -> Result<BTreeMap<String, String>> {
 
 fn machine(options: &Options) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let build = if cfg!(debug_assertions) { ", DEBUG BUILD" } else { "" };
+    let build = if quire_tests::process::is_debug_build() { ", DEBUG BUILD" } else { "" };
     format!(
         "{cores} cores, {} burners at nice {}, {} writers, load {} at the end{build}",
         options.burners,

@@ -187,7 +187,7 @@ impl EncodedPdu {
 
     /// Appends the PDU with this request-id.
     pub(crate) fn write(&self, out: &mut Vec<u8>, id: u32) {
-        debug_assert!(id >= MIN_REQUEST_ID && id <= i32::MAX as u32);
+        assert!(id >= MIN_REQUEST_ID && id <= i32::MAX as u32);
         let id_at = out.len() + self.id_at();
         out.extend_from_slice(&self.0);
         out[id_at..id_at + 4].copy_from_slice(&id.to_be_bytes());
