@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint lint-sources fmt clean containers deny
+.PHONY: help demo check test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
 
 # Cargo with a compiled RocksDB: Debian's, or with --release a static one.
 CARGO := deploy/cargo.sh
@@ -18,16 +18,16 @@ help: ## list the targets
 
 demo: ## a whole cluster on this machine: printers, three nodes, a Web Admin; Ctrl-C ends it
 	@deploy/setup.sh demo
-	@$(CARGO) build --locked --no-default-features --bin quire --bin quire-admin --bin quire-demo
+	@deploy/build-demo.sh --bin quire-demo
 	@exec target/debug/quire-demo
 
-check: lint-sources ## for every change: lint, and the tests without real clusters
+check: ## for every change: lint, and the tests without real clusters
 	@deploy/setup.sh test
-	NEXTEST_PROFILE=check tests/run.sh --clippy
+	NEXTEST_PROFILE=check tests/run.sh --lint
 
-test: lint-sources ## everything that CI runs
+test: ## everything that CI runs
 	@deploy/setup.sh test
-	tests/run.sh --clippy
+	tests/run.sh --lint
 
 upgrade-test: ## upgrade a cluster of each release node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
@@ -102,16 +102,10 @@ setup: ## install what `make test` needs
 	@deploy/setup.sh test
 	@tests/python-setup.sh
 
-lint: lint-sources ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
+lint: ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
+	@deploy/setup.sh lint
+	tests/lint.sh
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
-
-# What compiles nothing.
-lint-sources: deny
-	$(CARGO) fmt --all --check
-	shellcheck .ci/run deploy/dist/debian/post* deploy/dist/debian/*.preinst $$(find deploy tests -name '*.sh' -not -path '*/target/*')
-	@tests/python-setup.sh
-	target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
-	target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows
 
 fmt: ## format the sources
 	$(CARGO) fmt --all

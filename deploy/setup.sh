@@ -5,6 +5,8 @@
 #
 # Takes well under a second when nothing is missing, and then needs neither root nor the network. It must never
 # start a system service (snmpd's package would), and never touch a package that is already there.
+#
+# Without root or sudo, `test` and `lint` go on if only their tools are missing. The checks that need those are then skipped.
 set -euo pipefail
 
 # A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour.
@@ -13,7 +15,7 @@ build=(make g++ libclang-dev librocksdb-dev jq)
 dist=(dpkg-dev xz-utils python3 gnupg openssl jq)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
 # PostgreSQL, of which the tests start a server of their own.
-test=(snmpd snmp chromium cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
+test=(snmpd snmp chromium chromium-headless-shell cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
 # A reverse proxy, an ACME server and an OpenID provider.
 test+=(curl nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
@@ -26,7 +28,8 @@ windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
 windows_test=(wine wine64 iproute2 openssl zstd python3-venv)
 optional=()
 
-case "${1:-build}" in
+target=${1:-build}
+case "$target" in
     build | demo) wanted=("${build[@]}") ;;
     dist) wanted=("${build[@]}" "${dist[@]}") ;;
     dist-test) wanted=("${build[@]}" "${dist[@]}" lintian jq ansible-core) ;;
@@ -99,6 +102,18 @@ not_at_boot() {
     "${as_root[@]}" systemctl disable "${@:3}" >/dev/null 2>&1 || true
 }
 
+# Asks for the password where there is a terminal.
+may_sudo() { command -v sudo >/dev/null && { sudo -n true 2>/dev/null || sudo -v; }; }
+
+# usage: can_go_on_without PACKAGE...
+can_go_on_without() {
+    local package
+    for package in "$@"; do
+        [[ $target == test || $target == lint ]] || return 1
+        [[ " ${build[*]} " != *" $package "* ]] || return 1
+    done
+}
+
 install_packages() {
     command -v dpkg-query >/dev/null || {
         echo "setup: not a Debian machine; left out: ${wanted[*]} (a bundled RocksDB is compiled instead)" >&2
@@ -120,11 +135,11 @@ install_packages() {
 
     as_root=()
     if [ "$(id -u)" != 0 ]; then
-        command -v sudo >/dev/null || {
-            echo "setup: neither root nor sudo; install by hand: ${missing[*]} ${absent[*]}" >&2
-            [ ${#missing[@]} -gt 0 ] || return 0
-            exit 1
-        }
+        if ! may_sudo; then
+            echo "setup: neither root nor sudo; as root, run: apt-get install ${missing[*]} ${absent[*]}" >&2
+            can_go_on_without "${missing[@]}" || exit 1
+            return 0
+        fi
         as_root=(sudo)
     fi
 
@@ -165,15 +180,15 @@ install_packages() {
 
 # The packages come first: the Cargo tools need a C compiler.
 install_packages
-case "${1:-build}" in
+case "$target" in
     lint | test) prebuilt_cargo_tool deny 0.19.0 ;;
     fuzz) cargo_tool fuzz ;;
     windows | windows-test) windows_std ;;
 esac
-case "${1:-build}" in
+case "$target" in
     test | dist-test) prebuilt_cargo_tool nextest 0.9.132 --no-default-features --features default-no-update ;;
 esac
 # It calls the system's xz and gzip, so it needs no optimised compressor of its own.
-case "${1:-build}" in
+case "$target" in
     dist | dist-test) cargo_tool deb --version 3.8.0 --no-default-features --config profile.dev.package.zopfli.opt-level=0 ;;
 esac

@@ -4,6 +4,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+if ! python3 -c 'import ensurepip' 2>/dev/null; then
+    echo "setup: Python's venv module is not installed, so the checks that need Python are skipped" >&2
+    exit 0
+fi
+
 # usage: install_venv DIR PACKAGE...
 install_venv() {
     local venv=$1

@@ -1,8 +1,8 @@
 #!/bin/bash
 # PostgreSQL for tests. The server, or the database, lasts until this script's standard input closes, however its user ends.
 #
-#     postgres.sh server FSYNC          starts a server that listens on a Unix socket only
-#     postgres.sh database DIR NAME     creates a database on the server in DIR
+#     postgres.sh server FSYNC                   starts a server that listens on a Unix socket only
+#     postgres.sh database DIR NAME TEMPLATE     creates a database on the server in DIR
 #
 # The one line of output is `ready DIR`, or `missing` where PostgreSQL is not installed. DIR has the socket, and the programs in `bin`.
 set -euo pipefail
@@ -25,7 +25,7 @@ server() {
     fi
     "${as[@]}" "$dir/bin/initdb" -D "$dir/data" -U quire -A trust --no-locale -E UTF8 --no-sync >/dev/null
     # Each of the tests that run at once may have two Web Admins with their pools.
-    "${as[@]}" "$dir/bin/postgres" -D "$dir/data" -k "$dir" -p 5432 -c listen_addresses= -c max_connections=400 -c fsync="$1" \
+    "${as[@]}" "$dir/bin/postgres" -D "$dir/data" -k "$dir" -p 5432 -c listen_addresses= -c max_connections=1000 -c fsync="$1" \
         -c full_page_writes="$1" </dev/null >"$dir/log" 2>&1 &
     postgres=$!
     for _ in {1..1200}; do
@@ -40,13 +40,13 @@ server() {
 database() {
     dir=$1 name=$2
     export PGHOST=$dir PGPORT=5432 PGUSER=quire
-    "$dir/bin/createdb" --template template0 "$name"
+    "$dir/bin/createdb" --template "$3" "$name"
     trap '"$dir/bin/dropdb" --force "$name" 2>/dev/null' EXIT
 }
 
 case $#:${1:-} in
-    2:server | 3:database) "$@" ;;
-    *) echo "usage: postgres.sh server FSYNC | database DIR NAME" >&2; exit 2 ;;
+    2:server | 4:database) "$@" ;;
+    *) echo "usage: postgres.sh server FSYNC | database DIR NAME TEMPLATE" >&2; exit 2 ;;
 esac
 echo "ready $dir"
 read -r _ || true

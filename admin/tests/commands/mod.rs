@@ -17,7 +17,13 @@ use crate::suite::delivery::DeliveryWorld;
 
 fn command(dir: &Path, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quire-admin"));
-    command.env_clear().current_dir(dir).args(["--data-dir", "."]).args(line.split(' ')).kill_on_drop(true);
+    command
+        .env_clear()
+        .envs(crate::site::test_clock())
+        .current_dir(dir)
+        .args(["--data-dir", "."])
+        .args(line.split(' '))
+        .kill_on_drop(true);
     command
 }
 

@@ -1,14 +1,16 @@
 //! Choice of the test database: SQLite or PostgreSQL.
 
 use std::cell::Cell;
-use std::path::Path;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use futures::future::LocalBoxFuture;
 use quire_admin::database::DatabaseUrl;
+use quire_admin::store::AdminStore;
 use quire_test_support::Postgres;
 use sqlx::sqlite::SqliteConnectOptions;
-use sqlx::{Connection as _, Executor as _, PgConnection, SqliteConnection};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqliteConnection};
 
 thread_local! {
     /// Whether the test on this thread uses PostgreSQL. Its tasks run on the same thread.
@@ -16,6 +18,9 @@ thread_local! {
 }
 
 static SERVER: OnceLock<Option<Postgres>> = OnceLock::new();
+
+/// The migrated database that the tests of one run copy.
+const POSTGRES_TEMPLATE: &str = "admin_template";
 
 /// Runs a test on SQLite.
 pub fn on_sqlite(test: LocalBoxFuture<'_, ()>) {
@@ -40,6 +45,51 @@ pub async fn url_for(data_dir: &Path) -> Option<DatabaseUrl> {
     if on_postgres { Some(url(data_dir).parse().unwrap()) } else { None }
 }
 
+/// Like [`url_for`], but a new database is a copy of a migrated one, which saves most of a short test's time. Without
+/// `tests/run.sh` there is no directory for templates, and the database is empty.
+pub async fn migrated_url_for(data_dir: &Path) -> Option<DatabaseUrl> {
+    let Some(templates) = std::env::var_os("QUIRE_TEST_TEMPLATES").map(PathBuf::from) else {
+        return url_for(data_dir).await;
+    };
+
+    if IS_ON_POSTGRES.get() == Some(true) {
+        make_postgres_template(&templates).await;
+        server().url_of_copy(&data_dir.display().to_string(), POSTGRES_TEMPLATE);
+    } else if data_dir.is_dir() && !data_dir.join("admin.db").exists() {
+        make_sqlite_template(&templates).await;
+        fs::copy(templates.join("admin.db"), data_dir.join("admin.db")).unwrap();
+    }
+    url_for(data_dir).await
+}
+
+/// Runs `make` in the first test that gets here. The others wait for it.
+async fn make_once(marker: &Path, make: impl Future<Output = ()>) {
+    let lock = File::create(marker.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
+
+    if !marker.exists() {
+        make.await;
+        File::create(marker).unwrap();
+    }
+}
+
+async fn make_sqlite_template(templates: &Path) {
+    let migrate = async { AdminStore::open(templates, None).await.unwrap().close().await };
+    make_once(&templates.join("sqlite"), migrate).await;
+}
+
+async fn make_postgres_template(templates: &Path) {
+    let migrate = async {
+        let mut connection = PgConnection::connect(&server().shared_url("postgres")).await.unwrap();
+        let create = format!("CREATE DATABASE {POSTGRES_TEMPLATE} TEMPLATE template0");
+        connection.execute(AssertSqlSafe(create)).await.unwrap();
+
+        let url = server().shared_url(POSTGRES_TEMPLATE).parse().unwrap();
+        AdminStore::open(templates, Some(&url)).await.unwrap().close().await;
+    };
+    make_once(&templates.join("postgres"), migrate).await;
+}
+
 /// A connection to the PostgreSQL database of a data directory.
 pub async fn connect(data_dir: &Path) -> PgConnection {
     PgConnection::connect(&url(data_dir)).await.unwrap()
@@ -58,6 +108,9 @@ pub async fn execute(data_dir: &Path, statements: &'static str) {
 
 /// The URL of the PostgreSQL database of a data directory, which is created where it is missing.
 pub fn url(data_dir: &Path) -> String {
-    let server = SERVER.get().and_then(Option::as_ref).expect("the test runs on PostgreSQL");
-    server.url(&data_dir.display().to_string())
+    server().url(&data_dir.display().to_string())
+}
+
+fn server() -> &'static Postgres {
+    SERVER.get().and_then(Option::as_ref).expect("the test runs on PostgreSQL")
 }

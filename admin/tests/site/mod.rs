@@ -52,7 +52,7 @@ pub struct AdminFixture {
 
 impl AdminFixture {
     pub async fn start(dir: &Path) -> AdminFixture {
-        AdminFixture::start_on(dir, database::url_for(dir).await).await
+        AdminFixture::start_on(dir, database::migrated_url_for(dir).await).await
     }
 
     pub async fn start_on(dir: &Path, database: Option<DatabaseUrl>) -> AdminFixture {
@@ -107,12 +107,17 @@ pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
 
 /// A store of its own on the same database, as the command line has it.
 pub async fn open(dir: &Path) -> AdminStore {
-    AdminStore::open(dir, database::url_for(dir).await.as_ref()).await.unwrap()
+    AdminStore::open(dir, database::migrated_url_for(dir).await.as_ref()).await.unwrap()
 }
 
 pub fn now() -> quire_proto::id::Millis {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     quire_proto::id::Millis(since.as_millis() as u64)
+}
+
+/// The variables by which `tests/run.sh` moves the clock. A program that starts with an empty environment needs them too.
+pub fn test_clock() -> impl Iterator<Item = (String, String)> {
+    std::env::vars().filter(|(name, _)| name == "LD_PRELOAD" || name == "TEST_CLOCK_OFFSET")
 }
 
 /// Accepts a server if the last certificate of its chain has the pinned hash and the chain is valid.

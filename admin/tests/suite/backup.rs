@@ -53,7 +53,11 @@ impl Installation {
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quire-admin"));
-        command.env_clear().envs(self.url.iter().map(|url| ("QUIRE_DATABASE", url))).kill_on_drop(true);
+        command
+            .env_clear()
+            .envs(crate::site::test_clock())
+            .envs(self.url.iter().map(|url| ("QUIRE_DATABASE", url)))
+            .kill_on_drop(true);
         command.current_dir(&self.scratch).arg("--data-dir").arg(&self.dir).args(line.split(' '));
         command
     }

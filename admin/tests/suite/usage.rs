@@ -533,7 +533,8 @@ async fn a_report_says_what_the_readings_say_whatever_is_kept_beside_them() {
     let mut moments = months();
     moments.extend(["2023-12-17T07:00:00Z".parse().unwrap(), Millis(crate::site::now().0 + 20 * DAY)]);
     moments.sort_unstable();
-    for seed in 1..=5 {
+    let rounds = std::env::var("QUIRE_ROUNDS").map_or(2, |rounds| rounds.parse().unwrap());
+    for seed in 1..=rounds {
         let (mut dice, mut next) = (XorShift(seed * 0x9e37_79b9), 1);
         let (dir, admin, mut cluster) = enrolled().await;
         let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

@@ -17,8 +17,12 @@ use tempfile::TempDir;
 
 use devtools::DevTools;
 
-const PROGRAMS: [&str; 3] =
-    ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
+const PROGRAMS: [&str; 4] = [
+    "/usr/lib/chromium/chromium-headless-shell",
+    "/usr/lib/chromium/chromium",
+    "/usr/bin/chromium",
+    "/usr/bin/google-chrome-stable",
+];
 const PAGE_SCRIPT: &str = include_str!("page.js");
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);

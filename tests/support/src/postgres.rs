@@ -57,15 +57,28 @@ impl Postgres {
     /// # Panics
     /// When the database cannot be created.
     pub fn url(&self, database: &str) -> String {
+        self.url_of_copy(database, "template0")
+    }
+
+    /// Like [`Postgres::url`], but a new database is a copy of `template`.
+    ///
+    /// # Panics
+    /// When the database cannot be created.
+    pub fn url_of_copy(&self, database: &str, template: &str) -> String {
         let dir = self.dir.display().to_string();
         let mut databases = self.databases.lock().unwrap_or_else(PoisonError::into_inner);
         // Each map hashes with random keys of its own.
         let name = format!("test_{:x}", databases.hasher().hash_one(database));
         databases.entry(name.clone()).or_insert_with(|| {
-            let created = RunningScript::start(&["database", &dir, &name]);
+            let created = RunningScript::start(&["database", &dir, &name, template]);
             created.expect("create a database").expect("PostgreSQL is installed")
         });
-        format!("postgres://quire@{}/{name}", dir.replace('/', "%2F"))
+        self.shared_url(&name)
+    }
+
+    /// The URL of the database that has this name on the server, and so is the same for all tests.
+    pub fn shared_url(&self, name: &str) -> String {
+        format!("postgres://quire@{}/{name}", self.dir.display().to_string().replace('/', "%2F"))
     }
 
     /// The path of the server's `psql`.

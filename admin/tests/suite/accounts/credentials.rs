@@ -48,7 +48,16 @@ async fn is_stored(dir: &Path, secret: &[u8]) -> bool {
 async fn run_command(dir: &Path, args: &[&str]) {
     let url = database::url_for(dir).await.map(|_| ("QUIRE_DATABASE", database::url(dir)));
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quire-admin"));
-    let output = command.env_clear().envs(url).arg("--data-dir").arg(dir).args(args).output().await.unwrap();
+    let output = command
+        .env_clear()
+        .envs(crate::site::test_clock())
+        .envs(url)
+        .arg("--data-dir")
+        .arg(dir)
+        .args(args)
+        .output()
+        .await
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 

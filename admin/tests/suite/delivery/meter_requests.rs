@@ -194,7 +194,16 @@ async fn the_schedule_asks_once_in_a_period_and_a_refused_mail_is_shown() {
 async fn run_on(dir: &Path, args: &[&str]) -> String {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_quire-admin"));
     let url = database::url_for(dir).await.map(|_| ("QUIRE_DATABASE", database::url(dir)));
-    let output = command.env_clear().envs(url).arg("--data-dir").arg(dir).args(args).output().await.unwrap();
+    let output = command
+        .env_clear()
+        .envs(crate::site::test_clock())
+        .envs(url)
+        .arg("--data-dir")
+        .arg(dir)
+        .args(args)
+        .output()
+        .await
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

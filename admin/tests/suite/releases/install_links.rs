@@ -40,7 +40,11 @@ async fn run_command(page: &str, dir: &Path) -> (bool, String) {
         std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     let mut shell = tokio::process::Command::new("/bin/sh");
-    shell.args(["-c", &command]).env_clear().env("PATH", format!("{}:/usr/bin:/bin", dir.display()));
+    shell
+        .args(["-c", &command])
+        .env_clear()
+        .envs(crate::site::test_clock())
+        .env("PATH", format!("{}:/usr/bin:/bin", dir.display()));
     let output = shell.stdin(std::process::Stdio::null()).output().await.unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }

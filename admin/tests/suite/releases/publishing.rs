@@ -7,7 +7,11 @@ use quire_release::{PublisherKey, read_directory};
 /// Runs a shell line, in which `admin` is the program. Checks its exit code, and returns its stdout and stderr.
 async fn shell(dir: &Path, line: &str, code: i32) -> (String, String) {
     let mut shell = tokio::process::Command::new("/bin/sh");
-    shell.args(["-ec", &format!(r#"admin() {{ "$ADMIN" "$@"; }}; {line}"#)]).current_dir(dir).env_clear();
+    shell
+        .args(["-ec", &format!(r#"admin() {{ "$ADMIN" "$@"; }}; {line}"#)])
+        .current_dir(dir)
+        .env_clear()
+        .envs(crate::site::test_clock());
     shell.env("ADMIN", env!("CARGO_BIN_EXE_quire-admin")).env("PATH", "/usr/bin:/bin");
     let output = shell.output().await.unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");

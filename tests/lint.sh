@@ -1,0 +1,26 @@
+#!/bin/bash
+# The checks that compile nothing: dependency policy, formatting, shellcheck, ruff and mypy.
+#
+# A check whose tool is missing is skipped, and noted in the file that QUIRE_SKIP_LOG names. With QUIRE_REQUIRE_ALL=1 it fails.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+# usage: if_installed PROGRAM ARGUMENT...
+if_installed() {
+    if command -v "$1" >/dev/null; then
+        "$@"
+        return
+    fi
+    printf 'lint %s\ttool: %s is not installed\n' "${1##*/}" "${1##*/}" | tee -a "${QUIRE_SKIP_LOG:-/dev/null}"
+    [ "${QUIRE_REQUIRE_ALL:-}" != 1 ]
+}
+
+cargo deny --locked check licenses bans sources
+cargo fmt --all --check
+
+mapfile -t scripts < <(find deploy tests -name '*.sh' -not -path '*/target/*')
+if_installed shellcheck .ci/run deploy/dist/debian/post* deploy/dist/debian/*.preinst "${scripts[@]}"
+
+tests/python-setup.sh
+if_installed target/ruff-venv/bin/ruff check --no-cache tests/openapi tests/windows deploy/dist
+if_installed target/ruff-venv/bin/mypy --strict --cache-dir target/mypy-cache deploy/dist tests/windows
