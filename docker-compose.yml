@@ -1,7 +1,10 @@
 # A whole cluster in containers: three nodes and sixty simulated printers on two networks with a router between them,
 # and a Web Admin behind a third leg of it.
 #
-#     docker compose up        (needs only the image quire-compose, which `make image` builds from the packages)
+#     docker compose up --build
+#
+# That compiles the sources in a container, on the images that QUIRE_RUST_BASE and QUIRE_BASE name. Without --build, it runs
+# the image quire-compose as it is, such as the one that `make image` builds from the packages.
 #
 # Consoles: http://127.0.0.1:9081 to 9083, Web Admin: http://127.0.0.1:9080. `down -v` forgets everything. A command:
 #
@@ -30,6 +33,8 @@ x-healthcheck: &healthcheck
 x-node: &node
   <<: *image
   depends_on: [router]
+  # The router's service builds the image for all.
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 10s
   healthcheck: *healthcheck
@@ -37,6 +42,12 @@ x-node: &node
 services:
   router:
     <<: *image
+    build:
+      context: .
+      dockerfile: deploy/compose/Dockerfile
+      args:
+        RUST_BASE: ${QUIRE_RUST_BASE:-rust:1.95.0-slim-bookworm}
+        BASE: ${QUIRE_BASE:-debian:12-slim}
     command: [router]
     healthcheck: { disable: true }
     restart: unless-stopped

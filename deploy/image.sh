@@ -25,7 +25,8 @@ else
     docker build --force-rm --build-arg "BASE=$base" --tag "$name" "$work/runtime"
 fi
 if [ "$2" = compose ]; then
-    cp "$deploy"/compose/{Dockerfile,start.sh,settings.toml} "$work/compose"
+    cp "$deploy"/compose/{start.sh,settings.toml} "$work/compose"
+    cp "$deploy/compose/packaged.Dockerfile" "$work/compose/Dockerfile"
     strip -o "$work/compose/quire-fleet" "$3"
     docker build --force-rm --build-arg "IMAGE=$name" --tag "$name-compose" "$work/compose"
 fi
