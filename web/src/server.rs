@@ -48,7 +48,15 @@ async fn serve_within(
 ) {
     let router = router.layer(from_fn_with_state(timeout, limit_upload_time)).with_state(());
     let connections = TaskTracker::new();
-    while let Some((stream, peer)) = stop.run_until_cancelled(listener.accept()).await {
+    loop {
+        // The stop comes first: a connection that is accepted after it would be closed unanswered, although the next server
+        // on this socket could answer it.
+        let (stream, peer) = tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            accepted = listener.accept() => accepted,
+        };
+
         let stream = WriteTimeout { stream, timeout, stalled: None };
         connections.spawn(serve_connection(stream, peer, router.clone(), stop.clone()));
     }
@@ -257,6 +265,24 @@ mod tests {
         };
         let _open = send(Router::new().route("/", get(endless)), GET).await;
         assert!(tokio::time::timeout(TEST_LIMIT, released.cancelled()).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_connection_after_the_stop_is_left_for_the_next_server() {
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let listener = TcpListener::from_std(socket.try_clone().unwrap()).unwrap();
+        let stop = CancellationToken::new();
+        let mut serving = pin!(serve(listener, echo(), stop.clone()));
+        assert!(futures::poll!(serving.as_mut()).is_pending());
+
+        // On a busy machine, the server's task runs only after the client has connected.
+        stop.cancel();
+        let _client = TcpStream::connect(socket.local_addr().unwrap()).await.unwrap();
+        sleep(TIMEOUT / 10).await;
+        serving.await;
+
+        assert!(socket.accept().is_ok(), "the stopped server took the connection");
     }
 
     #[tokio::test]
