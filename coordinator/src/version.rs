@@ -20,3 +20,6 @@ pub const VERSION_10: u32 = 10;
 /// abandoned update trials, sweep results, profile trials on a node with matching devices, probes of silent units,
 /// and the exposure report.
 pub const VERSION_11: u32 = 11;
+
+/// Release 0.5.0. The changelog lists what it adds.
+pub const VERSION_12: u32 = 12;
