@@ -67,7 +67,6 @@ use console::bundle::BundleOptions;
 use device::script::ProfileRegistry;
 use device::web::browser::Browser;
 use doctor::CheckContext;
-use leader::Leader;
 use snmp::Snmp;
 
 #[global_allocator]
@@ -137,7 +136,6 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         recover: recover.clone(),
     });
     console::describe_metrics();
-    let leader = Leader::new(cluster.clone(), held, link);
     let tools = upstream::UpstreamContext {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
@@ -147,13 +145,14 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     };
 
     let mut tasks = Tasks::default();
-    tasks.spawn("leader", leader.run(stop.clone()));
+    tasks.spawn("leader", leader::run(cluster.clone(), held, link, stop.clone()));
     tasks.spawn("health", cluster.clone().watch_health(claim.clone(), stop.clone()));
     tasks.spawn(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), tools.chunks.clone(), stop.clone()));
     tasks.spawn("upstream", upstream::run(tools, claim.clone(), tell_link, stop.clone()));
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), claim.clone(), stop.clone()));
     tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), claim, stop.clone()));
+    tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
     tasks.spawn("proposer", proposer.run(stop.clone()));
     tasks.spawn("console", console::serve(Arc::clone(&site), console_address, console_socket));

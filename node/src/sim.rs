@@ -9,4 +9,5 @@ pub use crate::cluster::sim::{
     dump_stopped_node, raft_config, reply_counts, run_health, should_remember, store_uncommitted_key,
 };
 pub use crate::collector::Handover;
+pub use crate::leader::task::{COMMIT_TIMEOUT, LeaderHost, MemberContact, run_leader};
 pub use crate::upstream::outbox_batch;

@@ -262,8 +262,9 @@ impl NodeHealth {
 
     /// Records the chosen successor. The voter selection gives it a vote if it has none.
     pub fn begin_handover(&mut self, reason: HandoverReason, successor: NodeId, now: Millis) {
+        let timeout_ms = SUCCESSION_TIMEOUT_MS + 4 * self.commit_delay_ms;
         let watch = &mut self.leadership;
-        watch.successor = Some((successor, Millis(now.0 + SUCCESSION_TIMEOUT_MS)));
+        watch.successor = Some((successor, Millis(now.0 + timeout_ms)));
         if matches!(reason, HandoverReason::NoWebAdmin | HandoverReason::Unreachable) {
             watch.handovers.retain(|at| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
             watch.handovers.push(now);
@@ -298,8 +299,9 @@ impl NodeHealth {
     }
 
     fn is_handover_paused(&self, now: Millis) -> bool {
-        let ages = self.reports.0.values().flat_map(|(report, at)| {
-            report.handover_ages_ms.iter().map(|age| age.saturating_add(now.0.saturating_sub(at.0)))
+        let ages = self.reports.0.values().flat_map(|known| {
+            let since_ms = now.0.saturating_sub(known.at.0);
+            known.report.handover_ages_ms.iter().map(move |age| age.saturating_add(since_ms))
         });
         let recent: Vec<u64> = ages.filter(|age| *age < FORGET_AFTER_MS).collect();
         let pause_ms =

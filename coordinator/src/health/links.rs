@@ -36,9 +36,9 @@ impl NodeHealth {
     }
 
     fn recent_report(&self, node: NodeId, now: Millis) -> Option<&HealthReport> {
-        let (report, at) = self.reports.0.get(&node)?;
-        if self.paths.works_directly(node) || self.paths.relay_to(node).is_some() {
-            (now.0.saturating_sub(at.0) < ANSWERING_REPORT_TTL_MS).then_some(report)
+        let known = self.reports.0.get(&node)?;
+        if self.paths.works(node) {
+            (now.0.saturating_sub(known.confirmed_at.0) < ANSWERING_REPORT_TTL_MS).then_some(&known.report)
         } else {
             self.reports.fresh(node, now)
         }

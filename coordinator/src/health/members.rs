@@ -7,6 +7,7 @@ use quire_proto::store::heard::Stall;
 use quire_proto::store::{Member, Meta};
 
 use super::damping::{HoldDown, Stopwatch};
+use super::steady::SUSPECT_AFTER_MS;
 use super::{HealthView, NodeHealth, Reports};
 use crate::raft::membership::{MembershipView, REPLACE_AFTER_MS, VoterLinks};
 use crate::store::rows;
@@ -63,6 +64,13 @@ pub(super) struct MemberWatch {
 }
 
 impl MemberWatch {
+    /// Whether a member is stalled or late, or was stalled a moment ago.
+    pub(super) fn has_suspect(&self, now: Millis) -> bool {
+        // The log's progress comes with renewals, which are a second apart.
+        let is_late = |member: &MemberProgress| member.log_late.elapsed_ms() >= 2 * SUSPECT_AFTER_MS;
+        self.members.values().any(|member| member.hold.is_active(now) || is_late(member))
+    }
+
     pub(super) fn tick(&mut self, view: &HealthView, reports: &Reports, now: Millis) {
         if view.leader != Some(view.me) {
             self.members.clear();
@@ -72,6 +80,7 @@ impl MemberWatch {
         let live: BTreeSet<NodeId> = view.live_nodes().collect();
         self.members.retain(|node, _| live.contains(node));
         let committed = view.meta.heard.iter().map(|heard| heard.acked).max().unwrap_or(0);
+        let late_after_ms = LATE_AFTER_MS + 3 * view.commit_delay_ms;
         for heard in &view.meta.heard {
             let node = NodeId(heard.node);
             let (member, report) = (self.members.entry(node).or_default(), reports.fresh(node, now));
@@ -87,8 +96,8 @@ impl MemberWatch {
             let stalls = [
                 (Stall::Settings, report.is_some_and(|it| it.has_unusable_settings)),
                 (Stall::NoPath, no_path_ms >= NO_PATH_AFTER_MS),
-                (Stall::Results, waiting_ms >= LATE_AFTER_MS),
-                (Stall::Log, member.log_late.track(awaited, now) >= LATE_AFTER_MS),
+                (Stall::Results, waiting_ms >= late_after_ms),
+                (Stall::Log, member.log_late.track(awaited, now) >= late_after_ms),
             ];
             member.stall = stalls.iter().find(|(_, holds)| *holds).map_or(Stall::None, |(stall, _)| *stall);
             if member.stall != Stall::None {
@@ -130,7 +139,7 @@ impl NodeHealth {
 
     /// Whether heartbeats arrive but renewals of the claim do not, so that what the tables say of the present is out of date.
     pub fn is_claim_stale(&self) -> bool {
-        self.claim_unchanged.elapsed_ms() >= PULL_AFTER_MS
+        self.claim_unchanged.elapsed_ms() >= PULL_AFTER_MS + 3 * self.commit_delay_ms
     }
 
     /// What is stuck on this node, which the leader may be unable to tell it.
@@ -138,16 +147,17 @@ impl NodeHealth {
         if self.is_claim_stale() {
             Some("heartbeats arrive, but this node gets no new data of the cluster")
         } else {
-            (self.results_waiting.elapsed_ms() >= LATE_AFTER_MS)
+            (self.results_waiting.elapsed_ms() >= LATE_AFTER_MS + 3 * self.commit_delay_ms)
                 .then_some("this node's readings do not reach the leader")
         }
     }
 
     /// The members whose results the leader should fetch.
     pub fn nodes_to_pull(&self, view: &HealthView, now: Millis) -> Vec<NodeId> {
+        let pull_after_ms = PULL_AFTER_MS + view.commit_delay_ms;
         let needs_help = |node: &NodeId| {
             let waiting_ms = self.reports.fresh(*node, now).map_or(0, |it| it.results_waiting_ms);
-            waiting_ms >= if self.reports.lacks_path(*node, view.me, now) { 1 } else { PULL_AFTER_MS }
+            waiting_ms >= if self.reports.lacks_path(*node, view.me, now) { 1 } else { pull_after_ms }
         };
         view.live_nodes().filter(|node| view.has_claim && *node != view.me).filter(needs_help).collect()
     }

@@ -18,7 +18,7 @@ use crate::settings::Settings;
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::update::health::is_linked;
-use crate::version::VERSION_11;
+use crate::version::{VERSION_11, VERSION_12};
 
 /// Devices examined in one step: 100,000 in thirteen minutes.
 const SCAN_BATCH: usize = 256;
@@ -36,7 +36,8 @@ pub struct WorkWatch {
     plan_epoch: Option<u64>,
     owners: BTreeSet<u64>,
     unowned_units: u64,
-    saturated: BTreeSet<NodeId>,
+    /// The nodes that wanted the whole rate, and those with units, at the last call of `has_demand_changed`.
+    demand: [BTreeSet<u64>; 2],
     /// The read interval and hours, and when this leader saw them change.
     schedule: Option<(u64, WorkingHours)>,
     rescheduled: Option<Millis>,
@@ -139,10 +140,10 @@ impl WorkWatch {
         Ok(())
     }
 
-    /// Whether other nodes want the whole rate than at the last call. The claim should then be renewed early.
+    /// Whether other nodes own units or want the whole rate than at the last call. The claim should then be renewed early.
     pub fn has_demand_changed(&mut self, health: &NodeHealth) -> bool {
-        let saturated = health.saturated_nodes();
-        std::mem::replace(&mut self.saturated, saturated) != self.saturated
+        let saturated = health.saturated_nodes().iter().map(|node| node.0).collect();
+        std::mem::replace(&mut self.demand, [saturated, self.owners.clone()]) != self.demand
     }
 
     /// Adds stalls, rate weights and overdue readings to a claim, if all members know these fields.
@@ -158,6 +159,10 @@ impl WorkWatch {
             return;
         }
         health.amend_heard(&mut claim.heard, members, &self.owners, now);
+        if meta.cluster_version >= VERSION_12 {
+            let is_unheard = |node: &u64| claim.heard.iter().all(|heard| heard.node != *node);
+            claim.stopped = health.stopped.iter().map(|node| node.0).filter(is_unheard).collect();
+        }
         if self.plan_epoch.is_none() {
             return claim.overdue.clone_from(&meta.overdue);
         }

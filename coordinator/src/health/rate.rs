@@ -117,7 +117,7 @@ impl NodeHealth {
         self.reports
             .0
             .iter()
-            .filter(|(_, (it, _))| it.rate_demand == WHOLE_RATE)
+            .filter(|(_, known)| known.report.rate_demand == WHOLE_RATE)
             .map(|(node, _)| *node)
             .collect()
     }

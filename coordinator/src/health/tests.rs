@@ -5,6 +5,8 @@ use quire_proto::store::heard::Stall;
 use quire_proto::store::member::VotePreference;
 use quire_proto::store::{Claim, DeviceRow, Enroll, Heard, Link, ServiceRow, UnitRow};
 
+mod steady;
+
 use super::RouteVerdict::{Fails, Unknown, Works};
 use super::overdue::WorkWatch;
 use super::weak_points::{SiteGraph, WeakPoint};
@@ -57,7 +59,7 @@ impl LeaderFixture {
         for _ in 0..seconds {
             self.now.0 += 1_000;
             for route in self.health.tick(&self.view, self.now) {
-                self.health.paths.handle_probe(route, answers(route), self.now);
+                self.health.handle_probe(route, answers(route), self.now);
                 self.health.handle_report(
                     route.peer,
                     self.reports.get(&route.peer.0).cloned().unwrap_or_default(),
@@ -102,7 +104,7 @@ fn links_come_from_recent_reports_and_stay_the_same_while_nothing_changes() {
     assert_eq!(links(&leader)[0].lossy, [3]);
     leader.now.0 += 30_000;
     assert_eq!(links(&leader)[1], before[1]);
-    leader.health.paths.handle_probe(ProbeRoute { peer: NodeId(2), via: None }, false, leader.now);
+    leader.health.handle_probe(ProbeRoute { peer: NodeId(2), via: None }, false, leader.now);
     assert!(links(&leader)[1].direct.is_empty(), "a silent node's old report is shown");
 }
 
@@ -227,6 +229,27 @@ fn a_relay_stays_while_the_direct_path_flaps() {
     }
     leader.run(15);
     assert_eq!(leader.health.paths.relay_to(NodeId(4)), None);
+}
+
+#[test]
+fn a_relay_stays_after_one_failed_probe_unless_the_peer_has_restarted() {
+    for (uptime_ms, relay) in [(3_600_000, Some(NodeId(3))), (500, None)] {
+        let mut leader = LeaderFixture::new();
+        leader.run(4);
+        let direct = ProbeRoute { peer: NodeId(4), via: None };
+        leader.health.handle_probe(direct, false, leader.now);
+
+        leader.now.0 += 1_000;
+        leader.health.handle_report(
+            NodeId(4),
+            HealthReport { uptime_ms, ..HealthReport::default() },
+            leader.now,
+        );
+        leader.health.handle_probe(ProbeRoute { via: Some(NodeId(3)), ..direct }, true, leader.now);
+        leader.run(25);
+
+        assert_eq!(leader.health.paths.relay_to(NodeId(4)), relay, "after an uptime of {uptime_ms} ms");
+    }
 }
 
 #[test]

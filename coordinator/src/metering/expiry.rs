@@ -24,7 +24,7 @@ use crate::upstream::device_updates;
 /// Stands in for a node id when a clock follows the cluster's served time.
 const CLUSTER_CLOCK: u64 = NodeId::UNASSIGNED.0;
 
-/// Claims are renewed every second. A longer gap than this means that the quorum was lost.
+/// Claims are renewed every one to eight seconds. A longer gap than this means that the quorum was lost.
 const MAX_RENEWAL_GAP_MS: u64 = 10_000;
 
 /// Six weeks. Applies until settings are first applied.

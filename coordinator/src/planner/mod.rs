@@ -34,6 +34,7 @@ pub mod cost;
 mod cross_sweep;
 mod explain;
 pub mod rate_share;
+mod stand_in;
 mod trial;
 pub mod unit_index;
 pub mod unit_probes;

@@ -3,7 +3,8 @@
 //! Invariant: a zone's packets a second are a ceiling for all of its nodes together, under any network
 //! partition. The nodes that the leader hears share the rate. Every other node has a small reserve until it
 //! is removed. Renewals of the claim say which nodes are heard: a node that gets none for five seconds falls
-//! back to its reserve, and after seven the others get the rest of its share. [`RateShare`] lists the
+//! back to its reserve, and after seven the others get the rest of its share. The heartbeats of a steady cluster count as
+//! renewals. [`RateShare`] lists the
 //! exceptions. With `rate_per = "node"` the ceiling holds for each node and each unit instead.
 
 use std::collections::BTreeMap;
@@ -42,7 +43,8 @@ const RESERVE_DELAY_MS: u64 = 15_000;
 /// - The last renewal of the claim, which all nodes have from the log, says which nodes are heard. A share
 ///   shrinks at once, and grows only after seven seconds: by then the nodes that had more have less.
 ///
-/// Three cases skip that delay. If no node was lost meanwhile, it ends once all have acknowledged the new weights.
+/// Three cases skip that delay. If no node was lost meanwhile, except by an orderly stop, it ends once all have
+/// acknowledged the new weights.
 /// No node sends before there are settings, so the first settings give each node
 /// its full share. And a process that restarts within five seconds continues with its previous share.
 ///
@@ -100,7 +102,7 @@ impl RateShare {
     ) {
         let before = self.renewed_ms.replace(meta.claim_renewed_at_ms);
         if before != self.renewed_ms {
-            self.follow_acks(members, meta, zone, now);
+            self.follow_acks(members, meta, (me, zone), now);
         }
         if before != self.renewed_ms && rows::node_liveness(meta, me).is_some() {
             // What a process finds when it starts may be as old as its disk.
@@ -120,6 +122,11 @@ impl RateShare {
         self.sends = meta.settings_index > 0;
     }
 
+    /// Records that the cluster was steady at that time, so that the last renewal still held.
+    pub fn handle_steady(&mut self, at: Millis) {
+        self.heard_until = self.heard_until.max(Millis(at.0 + SHARE_LEASE_MS));
+    }
+
     /// This node's weight relative to the zone's mean; `None` if the claim has no weights.
     fn weight_factor(&self, meta: &Meta, me: u64) -> Option<f64> {
         let mates = meta.heard.iter().filter(|heard| self.acked.contains_key(&heard.node));
@@ -128,13 +135,17 @@ impl RateShare {
         (sum > 0.0).then(|| (f64::from(own) / sum).min(1.0) * self.acked.len() as f64)
     }
 
-    fn follow_acks(&mut self, members: &[Member], meta: &Meta, zone: &str, now: Millis) {
+    fn follow_acks(&mut self, members: &[Member], meta: &Meta, (me, zone): (u64, &str), now: Millis) {
         let mates = members.iter().filter(|member| member.zone == zone && !member.witness);
         let heard = mates.clone().filter_map(|mate| rows::node_liveness(meta, mate.id));
         let before = std::mem::replace(&mut self.acked, heard.map(|it| (it.node, it.acked)).collect());
-        let may_have_missed_loss =
-            meta.settings_index > 0 && now >= self.heard_until && self.acked.len() < mates.count();
-        if may_have_missed_loss || before.keys().any(|node| !self.acked.contains_key(node)) {
+
+        let may_still_send =
+            |node: u64| node != me && !self.acked.contains_key(&node) && !meta.stopped.contains(&node);
+        let may_have_missed_loss = meta.settings_index > 0
+            && now >= self.heard_until
+            && mates.map(|mate| mate.id).any(may_still_send);
+        if may_have_missed_loss || before.into_keys().any(may_still_send) {
             self.lost_until = Millis(now.0 + GROW_DELAY_MS);
         }
         self.confirmation = match self.confirmation {
@@ -298,6 +309,42 @@ mod tests {
         assert_eq!(part(&mut share, &both(DAY + 9_000), DAY + 9_000), 0.5);
         assert_eq!(part(&mut share, &renewed(DAY + 10_000, 2..=2), DAY + 10_000), 0.5, "a moment's silence");
         assert_eq!(part(&mut RateShare::default(), &both(DAY), DAY + 60_000), 0.1, "that was long ago");
+    }
+
+    /// Milliseconds until node 1, which has just restarted, gets the rate for the units of node 3, which is gone.
+    fn time_to_take_over(stopped: &[u64]) -> u64 {
+        let members: Vec<_> = (1..=3).map(member).collect();
+        let mut share = RateShare::default();
+        let mut renew = |step: u64, weights: &[u32], stopped: &[u64]| {
+            let now = Millis(DAY + step * 200);
+            let heard = (1..).zip(weights).map(|(node, weight)| Heard {
+                node,
+                acked: step,
+                rate_weight: *weight,
+                ..Heard::default()
+            });
+            let meta = Meta { heard: heard.collect(), stopped: stopped.to_vec(), ..renewed(now.0, 0..0) };
+            share.handle_tables(&members, &meta, (1, "hq"), (now, now));
+            share.fraction(now)
+        };
+
+        assert!(renew(0, &[2, 49, 49], &[]) < 0.03);
+        200 * (1..100).find(|step| renew(*step, &[50, 50], stopped) > 0.45).unwrap()
+    }
+
+    #[test]
+    fn the_share_of_a_node_that_announced_its_stop_moves_within_a_second() {
+        assert_eq!(time_to_take_over(&[3]), 600);
+        assert_eq!(time_to_take_over(&[]), 200 + GROW_DELAY_MS, "it may only be cut off");
+    }
+
+    #[test]
+    fn steady_heartbeats_keep_the_share_between_renewals() {
+        let mut share = RateShare::default();
+        assert_eq!(part(&mut share, &renewed(DAY, 1..=2), DAY), 0.5);
+        share.handle_steady(Millis(4_000));
+
+        assert_eq!([8_999, 9_000].map(|now| share.fraction(Millis(now))), [0.5, 0.1]);
     }
 
     /// A zone's nodes and what the leader commits, by the quarter of a second.

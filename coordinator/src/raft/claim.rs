@@ -6,7 +6,10 @@
 //!
 //! Invariant: there is no plan and no upstream link without a claim. It is renewed by commits, and holds for
 //! [`LEASE_MS`] from the moment its last committed renewal was *sent*. So a partitioned leader loses it by
-//! its own clock, and the Web Admin refuses its epoch once it has seen a later one.
+//! its own clock, and the Web Admin refuses its epoch once it has seen a later one. Slow disks lengthen the lease.
+//!
+//! A steady cluster (`health`) skips renewals that would say nothing new, for up to [`MAX_SKIPPED_MS`]. A majority has just
+//! answered this leader's heartbeats then, which extends the lease in their place.
 //!
 //! Several times a second, the caller:
 //! 1. reports with `handle_leadership` whether this node leads;
@@ -18,16 +21,33 @@
 //! the server checks epochs too.
 
 use quire_proto::id::{Epoch, Millis};
+use quire_proto::store::{Claim, Heard, Link, Meta};
 
 /// Milliseconds for which a committed renewal holds, from when it was sent. Three renewals fit, so one
 /// lost and one slow commit don't close the link; a leader that lost quorum stops within it.
 pub const LEASE_MS: u64 = 3_000;
 /// Milliseconds between two renewals.
 pub const RENEW_EVERY_MS: u64 = 1_000;
+/// The longest time without a committed renewal. It is below the gap that `metering::expiry` takes for an outage.
+pub const MAX_SKIPPED_MS: u64 = 8_000;
 /// Milliseconds after a refusal or failure before the next attempt.
 pub const RETRY_AFTER_MS: u64 = 100;
 /// Timeout for an unanswered proposal, in milliseconds. A late answer still counts.
 pub const PROPOSAL_TIMEOUT_MS: u64 = 1_000;
+
+/// Whether a renewal would change nothing but times and measurements, and no work waits that renewals drive.
+pub fn repeats_last_claim(claim: &Claim, meta: &Meta) -> bool {
+    let state = |it: &Heard| (it.node, it.lag, it.stall, it.rate_weight, it.clock_off_ms != 0);
+    let link_state = |link: &Link| Link { clock_off_ms: link.clock_off_ms.signum(), ..link.clone() };
+
+    claim.heard.iter().map(state).eq(meta.heard.iter().map(state))
+        && claim.heard.iter().all(|heard| heard.lag == 0)
+        && claim.link.as_ref().map(link_state) == meta.link.as_ref().map(link_state)
+        && claim.overdue == meta.overdue
+        && claim.stopped == meta.stopped
+        && meta.trials == 0
+        && meta.news_cursor.is_none()
+}
 
 /// What to propose. Handed back with its outcome, so that late ones find their place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +64,7 @@ pub struct ProposeClaim {
 #[derive(Clone, Debug, Default)]
 pub struct ClaimLease {
     leadership: Option<Leadership>,
+    commit_delay_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -53,6 +74,8 @@ struct Leadership {
     held: Option<(Epoch, Millis)>,
     in_flight: Option<ProposeClaim>,
     next_at: Millis,
+    /// When the last proposal was sent, if it was committed.
+    renewed_at: Option<Millis>,
     /// Renewals that do not wait for their time.
     early_renewals: u8,
 }
@@ -69,8 +92,14 @@ impl ClaimLease {
             (None, _) => self.leadership = None,
             (Some(term), Some(current)) if current.term == term => {}
             (Some(term), _) => {
-                self.leadership =
-                    Some(Leadership { term, held: None, in_flight: None, next_at: now, early_renewals: 0 });
+                self.leadership = Some(Leadership {
+                    term,
+                    held: None,
+                    in_flight: None,
+                    next_at: now,
+                    renewed_at: None,
+                    early_renewals: 0,
+                });
             }
         }
     }
@@ -79,6 +108,29 @@ impl ClaimLease {
     pub fn renew_early(&mut self) {
         if let Some(leadership) = &mut self.leadership {
             leadership.early_renewals = 3;
+        }
+    }
+
+    /// Sets the time that slow disks add to a commit.
+    pub fn set_commit_delay(&mut self, delay_ms: u64) {
+        self.commit_delay_ms = delay_ms;
+    }
+
+    /// Whether `poll` may have something to propose.
+    pub fn is_due(&self, now: Millis) -> bool {
+        self.leadership.as_ref().is_some_and(|it| now >= it.next_at || it.early_renewals > 0)
+    }
+
+    /// Skips the renewal that is due, if the last one is recent. Call it before `poll`, and only in a steady cluster.
+    pub fn skip_renewal(&mut self, now: Millis) {
+        let Some(epoch) = self.held(now) else { return };
+        let Some(leadership) = &mut self.leadership else { return };
+        let Some(renewed_at) = leadership.renewed_at else { return };
+
+        let next_at = Millis(now.0 + RENEW_EVERY_MS);
+        if leadership.next_at <= now && next_at.0 <= renewed_at.0 + MAX_SKIPPED_MS {
+            leadership.next_at = next_at;
+            leadership.held = Some((epoch, Millis(now.0 + LEASE_MS)));
         }
     }
 
@@ -97,6 +149,7 @@ impl ClaimLease {
         let renews = leadership.held.map_or(0, |(epoch, _)| epoch.0);
         let proposal = ProposeClaim { renews, sent_at: now, term: leadership.term };
         leadership.in_flight = Some(proposal);
+        leadership.renewed_at = None;
         Some(proposal)
     }
 
@@ -110,6 +163,7 @@ impl ClaimLease {
             Some((held, _)) if *held > epoch => return,
             held => *held = Some((epoch, until)),
         }
+        leadership.renewed_at = Some(proposal.sent_at);
         leadership.next_at =
             leadership.next_at.max(Millis(proposal.sent_at.0.saturating_add(RENEW_EVERY_MS)));
     }
@@ -142,7 +196,8 @@ impl ClaimLease {
     /// The epoch under which this node may plan and send at `now`; `None` is no.
     pub fn held(&self, now: Millis) -> Option<Epoch> {
         let (epoch, until) = self.leadership.as_ref()?.held?;
-        (now < until).then_some(epoch)
+        // From one renewal until the next is committed, the leader may wait for three commits.
+        (now.0 < until.0.saturating_add(3 * self.commit_delay_ms)).then_some(epoch)
     }
 }
 
@@ -298,5 +353,35 @@ mod tests {
                 now = now.max(Millis(proposal.sent_at.0 + RENEW_EVERY_MS));
             }
         }
+    }
+
+    fn holder() -> ClaimLease {
+        let mut lease = ClaimLease::new();
+        lease.handle_leadership(Some(1), Millis(0));
+        let proposal = lease.poll(Millis(0)).unwrap();
+        lease.handle_committed(proposal, Epoch(7));
+        lease
+    }
+
+    #[test]
+    fn slow_disks_lengthen_the_lease() {
+        let mut lease = holder();
+        lease.set_commit_delay(4_400);
+
+        assert_eq!([16_199, 16_200].map(|now| lease.held(Millis(now))), [Some(Epoch(7)), None]);
+    }
+
+    #[test]
+    fn skipped_renewals_extend_the_lease_until_one_must_be_committed() {
+        let mut lease = holder();
+        let renewed_at = (1..100).map(|step| Millis(step * 200)).find(|now| {
+            lease.skip_renewal(*now);
+            assert_eq!(lease.held(*now), Some(Epoch(7)));
+            lease.poll(*now).is_some()
+        });
+        assert_eq!(renewed_at, Some(Millis(MAX_SKIPPED_MS)));
+
+        lease.skip_renewal(Millis(9_000));
+        assert_eq!(lease.held(Millis(10_000)), None, "that renewal was not committed");
     }
 }

@@ -19,5 +19,6 @@ pub mod liveness;
 pub mod log_retention;
 pub mod membership;
 pub mod rotation;
+pub mod slow_disk;
 pub mod timing;
 pub mod upgrade;

@@ -23,24 +23,30 @@
 //! therefore lengthen the beat only while no quorum exists and no majority answers in time. They also keep a
 //! learner from getting a vote.
 //!
-//! This module reads no clock, and never reacts to a single slow write.
+//! While a write takes half a second or more (`slow_disk`), no election could finish at these beats. The beat then follows
+//! the disks, up to [`MAX_DISK_BEAT_MS`], and returns within a minute.
+//!
+//! This module reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_proto::id::{Millis, NodeId};
 
+use super::slow_disk::DiskLatency;
+
 /// The beat on a healthy LAN whose disks sync in less than 160 ms: a silent host is given up after 1.2 to
 /// 1.6 s. The node drops replies that take longer than a beat, and a leader without a reply for eight beats
 /// stops sending. This value withstood six busy loops beside three nodes on two cores, which pause a process
 /// for some 100 ms at a time.
 pub const MIN_BEAT_MS: u64 = 100;
-/// The longest beat that is chosen for the sake of votes, which wait for disks: 2.4 s of silence. Slower
-/// disks cause no elections but make them last longer, and `doctor` reports that. (If one heartbeat reply in
-/// ten waits for a disk, that counts as round-trip time.)
+/// The longest beat that is chosen for the sake of votes, which wait for disks: 2.4 s of silence. (If one heartbeat
+/// reply in ten waits for a disk, that counts as round-trip time.)
 pub const MAX_VOTE_BEAT_MS: u64 = 150;
 /// The longest beat, for links on which a reply takes half a second: 8 s of silence.
 pub const MAX_BEAT_MS: u64 = 500;
+/// The longest beat while disks are slow: three beats then allow a vote two writes of six seconds.
+pub const MAX_DISK_BEAT_MS: u64 = 4_000;
 /// The beat while nothing has been measured.
 pub const DEFAULT_BEAT_MS: u64 = MIN_BEAT_MS;
 
@@ -68,7 +74,7 @@ pub fn max_silence_ms(beat_ms: u64) -> u64 {
 
 /// One candidate's turn, milliseconds: a round trip and a synced write of each vote, at the beat that these ask for.
 pub fn turn_ms(beat_ms: u64) -> u64 {
-    beat_ms * 6 / 5
+    if beat_ms > MAX_BEAT_MS { 4 * beat_ms } else { beat_ms * 6 / 5 }
 }
 
 /// Timeout of a leadership transfer, election included, in milliseconds: five heartbeats. Then another node
@@ -105,7 +111,12 @@ impl RttPercentiles {
 
 /// Clamps a reported beat to the allowed range; 0 means unknown.
 pub fn clamp_beat_ms(beat_ms: u64) -> u64 {
-    beat_ms.clamp(MIN_BEAT_MS, MAX_BEAT_MS)
+    beat_ms.clamp(MIN_BEAT_MS, MAX_DISK_BEAT_MS)
+}
+
+/// The beat at which an election can finish with writes this slow.
+fn disk_beat_ms(write_ms: u64) -> u64 {
+    (write_ms * 3 / 4).min(MAX_DISK_BEAT_MS)
 }
 
 /// Buckets of a histogram: four an octave from 64 us on, the last from 57 s.
@@ -180,6 +191,8 @@ impl LatencyHistogram {
 /// This node's latency measurements, and the fsync times that its peers reported.
 #[derive(Clone, Debug, Default)]
 pub struct LatencyTracker {
+    /// The latest writes.
+    pub disks: DiskLatency,
     fsync: LatencyHistogram,
     peers: BTreeMap<NodeId, PeerLatency>,
     /// Learners that are about to vote, and until when they count.
@@ -229,6 +242,7 @@ impl LatencyTracker {
     /// A write here was on disk after so long.
     pub fn handle_fsync(&mut self, took: Duration, now: Millis) {
         self.fsync.record(took, now);
+        self.disks.handle_write_ended(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), now);
     }
 
     /// A peer answered after so long.
@@ -252,7 +266,7 @@ impl LatencyTracker {
         let in_time = 1 + peers().filter(|peer| peer.answers_in_time(now)).count();
         let waited = peers().filter_map(|peer| peer.recent_timeout(now)).max()?;
         let doubled_ms = u64::try_from(2 * waited.as_millis()).unwrap_or(u64::MAX);
-        (2 * in_time <= voters.len()).then(|| clamp_beat_ms(doubled_ms))
+        (2 * in_time <= voters.len()).then(|| doubled_ms.clamp(MIN_BEAT_MS, MAX_BEAT_MS))
     }
 
     /// A peer says how long its own writes take; 0 is not known.
@@ -263,6 +277,7 @@ impl LatencyTracker {
     /// Forgets those who are no members.
     pub fn retain(&mut self, member: impl Fn(NodeId) -> bool) {
         self.peers.retain(|peer, _| member(*peer));
+        self.disks.retain(member);
     }
 
     /// This node's own.
@@ -274,6 +289,20 @@ impl LatencyTracker {
     pub fn of_peer(&mut self, peer: NodeId, now: Millis) -> NodeLatency {
         let rtt_us = self.rtt(peer, now).map_or(0, |way| way.p99_us);
         NodeLatency { fsync_us: self.peers.get(&peer).map_or(0, |peer| peer.fsync_us), rtt_us }
+    }
+
+    /// A node's latencies for display. An idle cluster gives too few samples for percentiles, so the latest stand in.
+    pub fn displayed(&mut self, node: NodeId, me: NodeId, now: Millis) -> NodeLatency {
+        let or = |usual: u64, latest: u64| if usual > 0 { usual } else { latest };
+        if node == me {
+            return NodeLatency { fsync_us: or(self.own(now).fsync_us, self.disks.own_us(now)), rtt_us: 0 };
+        }
+
+        let usual = self.of_peer(node, now);
+        NodeLatency {
+            fsync_us: or(usual.fsync_us, self.disks.peer_us(node, now).unwrap_or(0)),
+            rtt_us: or(usual.rtt_us, self.peers.get(&node).map_or(0, PeerLatency::present_rtt_us)),
+        }
     }
 
     /// The percentiles need a hundred replies, and minutes to follow a change. So the present round-trip time is their
@@ -322,6 +351,23 @@ impl LatencyTracker {
     }
 }
 
+/// What [`HeartbeatTuner::adjust`] needs of Raft's status.
+#[derive(Clone, Debug, Default)]
+pub struct TuningView {
+    /// This node.
+    pub me: NodeId,
+    /// Raft's voters.
+    pub voters: BTreeSet<NodeId>,
+    /// Raft's learners.
+    pub learners: BTreeSet<NodeId>,
+    /// Whether this node leads.
+    pub is_leader: bool,
+    /// Whether it has a quorum.
+    pub has_quorum: bool,
+    /// The beat in force, which on a follower the leader's messages have set.
+    pub beat_ms: u64,
+}
+
 /// The beat in force on one node. It grows at once, but at most doubles per step, so that followers learn of
 /// it before they miss a heartbeat. It shrinks only after a shorter beat has sufficed for a while.
 #[derive(Clone, Copy, Debug)]
@@ -341,6 +387,33 @@ impl HeartbeatTuner {
     /// What is in force.
     pub fn beat_ms(&self) -> u64 {
         self.beat_ms
+    }
+
+    /// Adapts the beat and the commit delay to the measurements. Call it about once a second.
+    pub fn adjust(&mut self, measures: &mut LatencyTracker, view: &TuningView, now: Millis) {
+        measures.retain(|peer| view.voters.contains(&peer) || view.learners.contains(&peer));
+        let measured = measures.target_beat_ms(view.voters.iter().copied(), now);
+        let write_ms = measures.disks.quorum_write_ms(view.me, &view.voters, now);
+        measures.disks.handle_commit_delay(2 * write_ms, now);
+
+        if !view.has_quorum {
+            let for_disks = disk_beat_ms(measures.disks.slowest_write_ms(view.me, &view.voters, now));
+            let by_timeouts = measures.timeout_beat_ms(view.me, &view.voters, now);
+            self.beat_ms = self.beat_ms.min(for_disks.max(MAX_BEAT_MS));
+            self.handle_leaderless(measured, by_timeouts.max(Some(for_disks)));
+            return;
+        }
+        if !view.is_leader {
+            return self.handle_leader(view.beat_ms);
+        }
+
+        // A single voter has no round trips, and few samples come at a slow beat.
+        let unmeasured = if view.voters.len() == 1 { MIN_BEAT_MS } else { self.beat_ms.min(MAX_BEAT_MS) };
+        let for_disks = disk_beat_ms(write_ms);
+        let was_unmeasured = self.is_unmeasured;
+        self.handle_target(Some(measured.unwrap_or(unmeasured).max(for_disks)), now);
+        self.is_unmeasured |=
+            Some(for_disks) > measured.max(Some(0)) || (was_unmeasured && measured.is_none());
     }
 
     /// The leader said so.

@@ -20,20 +20,22 @@
 //!
 //! Invariant: there are never two tasks at once for one device or unit, and none for another node's unit.
 
+mod device_entry;
 mod sweep_queue;
 mod unit_entry;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_proto::id::{DeviceId, Epoch, Millis, UnitId, fnv1a};
+use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::store::{DeviceRow, UnitRow};
 
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
-use crate::metering::levels::{self, CONFIRM_AFTER_MS, MAX_DIP_READINGS};
+use crate::metering::levels;
 use crate::planner::{self, FirstSweep};
 use crate::schedule::sweep_state::LatestSweep;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
+use device_entry::DeviceEntry;
 use sweep_queue::SweepQueue;
 use unit_entry::{FinishedPass, UnitEntry};
 
@@ -153,6 +155,8 @@ pub struct TaskLimits {
 pub struct Scheduler {
     schedule: Schedule,
     every_ms: u64,
+    /// Added to every device's moment in the period.
+    phase_shift_ms: u64,
     hours: WorkingHours,
     limits: TaskLimits,
     sweeping: bool,
@@ -173,31 +177,13 @@ pub struct Scheduler {
     polled: Millis,
 }
 
-#[derive(Clone, Debug)]
-struct DeviceEntry {
-    id: DeviceId,
-    unit: u32,
-    misses: u16,
-    /// Reads in a row that broke off. The tables do not count them.
-    failures: u16,
-    /// `Some` during a dip: the reads since it began.
-    extra_reads: Option<u8>,
-    metered_at: Millis,
-    asked_at: Millis,
-    /// The request that the last read handed out was for, as with units.
-    answered: Millis,
-    /// The last read by this node, however it ended.
-    attempted_at: Millis,
-    /// Its key in `reads`, where it has one.
-    due: Millis,
-}
-
 impl Scheduler {
     /// Nothing to do yet. Every device is read once in `every_ms`.
     pub fn new(schedule: Schedule, every_ms: u64, limits: TaskLimits) -> Self {
         Scheduler {
             schedule,
             every_ms: every_ms.max(1),
+            phase_shift_ms: 0,
             hours: WorkingHours::default(),
             limits,
             sweeping: true,
@@ -232,6 +218,13 @@ impl Scheduler {
     /// Outside these hours only requested reads begin.
     pub fn set_working_hours(&mut self, hours: WorkingHours) {
         self.hours = hours;
+    }
+
+    /// Shifts all reads within the period. Nodes that may read the same devices then never do so at the same time.
+    pub fn set_phase_shift(&mut self, shift_ms: u64) {
+        if std::mem::replace(&mut self.phase_shift_ms, shift_ms) != shift_ms {
+            self.queue_all_reads();
+        }
     }
 
     /// Without quorum a node reads what it owned but begins no sweep.
@@ -601,48 +594,10 @@ impl Scheduler {
         let Some(device) = &mut self.devices[place as usize] else { return };
         self.reads.remove(&(device.due, place));
         if self.owned.contains(&device.unit) && !self.running_reads.contains(&device.id) {
-            device.due = device.next_read(self.every_ms);
+            device.due = device.next_read(self.every_ms, self.phase_shift_ms);
             self.reads.insert((device.due, place));
         }
     }
-}
-
-impl DeviceEntry {
-    fn next_read(&self, every_ms: u64) -> Millis {
-        let last = self.metered_at.max(self.attempted_at);
-        if self.asked_at > last && self.asked_at != self.answered {
-            return DUE_REQUESTED;
-        }
-        if last == Millis(0) {
-            return DUE_NEW;
-        }
-        if self.misses > 0 && self.attempted_at > Millis(0) {
-            let doubled =
-                RETRY_AFTER_MS.saturating_mul(1 << (self.misses - 1).saturating_add(self.failures).min(32));
-            return Millis(self.attempted_at.0.saturating_add(doubled.min(every_ms)));
-        }
-        // A device read a moment before its turn (by a sweep, or by its last owner) skips that turn.
-        let turn = next_turn(last.0.saturating_add(every_ms / 10), phase(&self.id, every_ms), every_ms);
-        match self.extra_reads.is_some_and(|count| usize::from(count) < MAX_DIP_READINGS) {
-            true => turn.min(Millis(last.0.saturating_add(CONFIRM_AFTER_MS))),
-            false => turn,
-        }
-    }
-}
-
-/// The first moment after `at` that is `phase` behind a multiple of the period.
-fn next_turn(at: u64, phase: u64, every_ms: u64) -> Millis {
-    match at.checked_sub(phase) {
-        None => Millis(phase),
-        Some(since) => Millis(at.saturating_add(every_ms - since % every_ms)),
-    }
-}
-
-/// A device's own moment in the period, by its id, so that every node knows it.
-fn phase(id: &DeviceId, every_ms: u64) -> u64 {
-    let hash = fnv1a(id.as_str().bytes());
-    // The low bits of FNV alone spread badly over periods that are multiples of powers of two.
-    (hash ^ (hash >> 32)) % every_ms
 }
 
 #[cfg(test)]

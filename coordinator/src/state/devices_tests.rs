@@ -22,6 +22,7 @@ mod events;
 mod exposure;
 mod merged_meters;
 mod shared_evidence;
+mod two_readers;
 mod unchanged;
 mod uuids;
 

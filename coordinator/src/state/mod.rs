@@ -306,6 +306,7 @@ fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Res
     }
     retention::record_renewal(&mut meta, at_ms);
     meta.overdue.clone_from(&claim.overdue);
+    meta.stopped.clone_from(&claim.stopped);
     // The rest was meant for above.
     meta.link = claim.link.is_some().then_some(Link { epoch: 0, ahead: 0, ..link });
     rows::put_meta(tables, &meta);

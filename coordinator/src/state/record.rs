@@ -7,7 +7,8 @@
 //!
 //! Invariant: the leader's time bounds all others. If a node's clock is more than a minute off, its readings
 //! are shifted by the difference, and one that is still more than a minute ahead gets the leader's time.
-//! Readings from a unit's owner count in log order, whatever the owner's clock says.
+//! Readings from a unit's owner count in log order, whatever the owner's clock says. Where another node
+//! has read the device too, as one without a quorum does, the time decides.
 //!
 //! Invariant: an incomplete reading (`facts_only`) is not a reading. It makes an unknown device known, and
 //! enters neither the history nor the outbox.
@@ -46,7 +47,7 @@ use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_11};
+use crate::version::{VERSION_9, VERSION_11, VERSION_12};
 
 /// Applies a record that came at the leader's time `now_ms`, at `sent_ms` by the node's clock; returns the node's highest
 /// kept observation number.
@@ -176,14 +177,19 @@ fn record_reading(
         switch_agent(tables, (node, clerk), &mut device, (&face, choice), sighting)?;
     }
     // Whoever owns the unit hands in its readings in their order, whatever its clock says; for others the time decides.
-    let in_order = !late && device.unit == observation.unit;
+    let has_two_readers =
+        meta.cluster_version >= VERSION_12 && device.node != node.0 && (late || device.is_reading_late);
+    let in_order = !late && !has_two_readers && device.unit == observation.unit;
     let read_ms = addresses::clamp_to_leader_time(device.metered_at_ms, place.led_ms);
     // A clock that is wrong now may have been right while this waited in a spool. After what another node has read, it would
     // pass for a reset, and its pages would be billed again.
     let is_doubtful = late && observation.said_at_ms > 0 && !is_new && !is_switch && device.node != node.0;
     let at_ms =
         if is_doubtful { observation.at_ms.min(read_ms.saturating_sub(1)) } else { observation.at_ms };
-    let newest = in_order || at_ms >= read_ms || is_switch;
+    let reordered_ms =
+        reorder_by_total(&device, read_ms, told, at_ms).filter(|_| has_two_readers && !is_switch);
+    let newest = reordered_ms.is_none() && (in_order || at_ms >= read_ms || is_switch);
+    let at_ms = reordered_ms.unwrap_or(at_ms);
     let mut turn = is_switch;
     if newest {
         update_address(tables, meta, clerk, (node, &place), &mut device, sighting)?;
@@ -194,6 +200,7 @@ fn record_reading(
         // Read before the way was measured, or by a node that did not know it yet: as far as the unit.
         device.hops = observation.hops.or(unit_hops);
         set_latest_reading(&mut device, (node, observation, stored), (&face, settles));
+        device.is_reading_late = late && meta.cluster_version >= VERSION_12;
         if meta.cluster_version >= VERSION_9 {
             device.web_problem.clone_from(&observation.web_problem);
         }
@@ -228,6 +235,19 @@ fn record_reading(
         device_updates::announce_device(tables, meta, &device.id)?;
     }
     Ok(())
+}
+
+/// The time for a reading that is so close to the device's latest that the difference between two nodes' clocks has reversed
+/// their order. It would otherwise pass for a reset. `None` if the times agree with the totals.
+fn reorder_by_total(device: &DeviceRow, read_ms: u64, told: &ReadingView, at_ms: u64) -> Option<u64> {
+    let latest = device.meters.iter().find(|meter| meter.field == "total")?.value;
+    let total = told.total().filter(|_| at_ms.abs_diff(read_ms) <= CLOCK_TOLERANCE_MS)?;
+
+    if total < latest && at_ms >= read_ms {
+        Some(read_ms.saturating_sub(1))
+    } else {
+        (total > latest && at_ms < read_ms).then_some(read_ms + 1)
+    }
 }
 
 /// Records a reading of the agent of a press that is not billed. Only its face keeps the reading.

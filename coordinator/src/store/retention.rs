@@ -1,6 +1,6 @@
 //! The time by which old rows are deleted: the leader's clock without its jumps.
 //!
-//! The claim is renewed every second, so a long gap between two renewals is a clock jump or a shutdown. The two look alike.
+//! The claim is renewed every few seconds, so a long gap between two renewals is a clock jump or a shutdown. The two look alike.
 //! Retention ignores the gap until the cluster has worked for 30 more days. The limits on rows hold meanwhile.
 
 use quire_proto::store::Meta;

@@ -5,7 +5,8 @@
 //! are pending; `state::apply` decides which proposals count. This module follows the change feed, sends, and
 //! commits the deliveries. The Web Admin gets alerts through the outbox, not from here.
 //!
-//! Invariant: without a claim, the node evaluates no rule and sends no notification.
+//! Invariant: without a claim, the node evaluates no rule and sends no rule's notification. It only reports that
+//! there is no leader (`no_leader`).
 //!
 //! Invariant: open alerts follow from the latest readings. A proposed change names the row that it was
 //! evaluated against, and counts only while that row, the claim and the settings are unchanged. So neither a
@@ -16,13 +17,13 @@
 //! Invariant: a secret in a target's address is sent only to that target's host.
 
 mod mail;
+mod no_leader;
 mod notifier;
 mod webhook;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
 use quire_coordinator::condition::field::RuleScope;
 use quire_coordinator::settings::AlertRule;
@@ -37,8 +38,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError};
+use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError, while_claim_held};
 
+pub(crate) use no_leader::run_no_leader_alert;
 use notifier::Notifier;
 
 /// Interval of evaluation while nothing is applied, for conditions that must last a while or depend on age.
@@ -74,29 +76,6 @@ pub(crate) async fn run_notifier(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     while_claim_held(held, &stop, |epoch| Notifier::new(cluster.clone(), epoch).run()).await
-}
-
-/// Runs `work` under each claim that this node holds, until `stop` is cancelled. Losing the claim drops the
-/// work in progress, and the next leader repeats it.
-async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
-    mut held: watch::Receiver<Option<Epoch>>,
-    stop: &CancellationToken,
-    work: impl Fn(Epoch) -> F,
-) -> anyhow::Result<()> {
-    loop {
-        let claim = *held.borrow_and_update();
-        let leading = async {
-            match claim {
-                Some(epoch) => work(epoch).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            changed = held.changed() => changed.context("follow the claim")?,
-            ended = leading => ended?,
-        }
-    }
 }
 
 /// Position of a scan of all subjects.

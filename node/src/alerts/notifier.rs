@@ -49,11 +49,11 @@ const MAX_CONCURRENT_TARGETS: usize = 8;
 /// all.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// First and longest delay after a failure.
-const RETRY_BACKOFF_MS: (u64, u64) = (1_000, 600_000);
+pub(super) const RETRY_BACKOFF_MS: (u64, u64) = (1_000, 600_000);
 /// A mailbox gets at most one message a minute. So does Teams, which accepts and drops cards beyond 25 in 300 seconds.
 const BATCH_PAUSE_MS: u64 = 60_000;
 /// What a target did not take for so long is given up.
-const GIVE_UP_MS: u64 = 24 * 3_600_000;
+pub(super) const GIVE_UP_MS: u64 = 24 * 3_600_000;
 
 /// Delay after a failed commit, without which the batch would be resent at once. By then another node usually
 /// leads.
@@ -203,9 +203,7 @@ impl Notifier {
         let settings = self.settings.clone()?;
         let is_mail = matches!(notify, NotifyTarget::Mail(_));
         let places = Arc::clone(&self.permits[usize::from(is_mail)]);
-        let public_only = settings.needs_public_address(&notify);
-        let proxy = self.cluster.upstream_proxy().ok().flatten();
-        let http = self.hooks.clone().map(|hooks| hooks.restricted(public_only).with_proxy(proxy));
+        let hooks = self.hooks.clone();
         let gone = self.retry_state.get(&name).and_then(|state| state.gone.clone());
         let cluster = self.cluster.clone();
         self.busy.insert(name.clone());
@@ -216,20 +214,12 @@ impl Notifier {
                 Ok(prepared) => prepared,
                 Err(error) => return (name, DeliveryResult::failure(rows, &error.to_string())),
             };
-            let cluster = &cluster.me().cluster_name;
-            let mut told = match (&notify, gone) {
-                (_, Some(why)) => {
-                    return (name, DeliveryResult { is_gone: true, ..DeliveryResult::failure(rows, &why) });
-                }
-                (NotifyTarget::Webhook { url, .. }, _) => post_to_webhook(&http, cluster, url, alerts).await,
-                (NotifyTarget::Mail(to), _) => {
-                    send_mail(&RelayRoute { http, public_only }, settings.mail.as_ref(), cluster, to, alerts)
-                        .await
-                }
-                (NotifyTarget::Upstream, _) => DeliveryResult::default(),
-            };
-            told.hidden = hidden;
-            (name, told)
+            if let Some(why) = gone {
+                return (name, DeliveryResult { is_gone: true, ..DeliveryResult::failure(rows, &why) });
+            }
+
+            let told = send_to_target(&cluster, &settings, hooks, &notify, alerts).await;
+            (name, DeliveryResult { hidden, ..told })
         })
     }
 
@@ -277,10 +267,10 @@ impl Notifier {
 
 /// Result of sending one batch to one target.
 #[derive(Default)]
-struct DeliveryResult {
+pub(super) struct DeliveryResult {
     accepted: Vec<AlertRow>,
     /// Those that were not, and why.
-    failed: Vec<(AlertRow, String)>,
+    pub(super) failed: Vec<(AlertRow, String)>,
     /// Those that were withheld, because the site has hidden their subject since they were raised.
     hidden: Vec<AlertRow>,
     /// The pause that the target asked for.
@@ -299,9 +289,9 @@ impl DeliveryResult {
 }
 
 /// An alert as it is stored, and as its target may read it.
-struct OutgoingAlert {
-    stored: AlertRow,
-    shown: AlertRow,
+pub(super) struct OutgoingAlert {
+    pub(super) stored: AlertRow,
+    pub(super) shown: AlertRow,
 }
 
 /// The alerts that a target may get under the present mask, and those that are hidden from it.
@@ -321,6 +311,28 @@ fn outgoing_alerts(
         }
     }
     Ok((alerts, hidden))
+}
+
+/// Sends alerts to a webhook or a mailbox, on the route that the settings allow for it.
+pub(super) async fn send_to_target(
+    cluster: &Cluster,
+    settings: &Settings,
+    hooks: Result<WebhookClient, String>,
+    target: &NotifyTarget,
+    alerts: Vec<OutgoingAlert>,
+) -> DeliveryResult {
+    let public_only = settings.needs_public_address(target);
+    let proxy = cluster.upstream_proxy().ok().flatten();
+    let http = hooks.map(|hooks| hooks.restricted(public_only).with_proxy(proxy));
+
+    let name = &cluster.me().cluster_name;
+    match target {
+        NotifyTarget::Webhook { url, .. } => post_to_webhook(&http, name, url, alerts).await,
+        NotifyTarget::Mail(to) => {
+            send_mail(&RelayRoute { http, public_only }, settings.mail.as_ref(), name, to, alerts).await
+        }
+        NotifyTarget::Upstream => DeliveryResult::default(),
+    }
 }
 
 fn is_teams(url: &Secret) -> bool {

@@ -72,6 +72,34 @@ async fn wait_delivered(cluster: &Cluster, rule: &str, open: bool) -> AlertRow {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn five_minutes_without_a_leader_are_reported_once_and_so_is_their_end() {
+    use no_leader::LeaderState::{MissingFor, Working};
+    use no_leader::NoLeaderAlert;
+    use quire_proto::id::Millis;
+
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = init(&dir, "n1").await;
+    let (address, keys) = hook(1).await;
+    apply(&cluster, address, "any rule", "cluster.pending > 5").await;
+    let sent = || keys.lock().unwrap().iter().map(|key| key.replace("no-leader-1-", "")).collect::<Vec<_>>();
+
+    let mut alert = NoLeaderAlert::open(cluster.clone(), dir.path());
+    alert.step(MissingFor(299_000), Millis(1_000)).await;
+    assert!(sent().is_empty());
+    for now in [2_000, 10_000, 20_000] {
+        alert.step(MissingFor(300_000), Millis(now)).await;
+    }
+    assert_eq!(sent(), ["2000-1", "2000-1"], "the first request was refused");
+
+    let mut restarted = NoLeaderAlert::open(cluster.clone(), dir.path());
+    for state in [MissingFor(0), MissingFor(300_000), Working, Working] {
+        restarted.step(state, Millis(400_000)).await;
+    }
+    assert_eq!(sent(), ["2000-1", "2000-1", "2000-2"]);
+    assert!(!dir.path().join("no-leader.json").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_refused_is_said_again_under_one_id_and_what_is_taken_is_not() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let dir = tempfile::TempDir::new().unwrap();

@@ -70,6 +70,11 @@ impl AlertTargets {
         (is_mail && !self.has_relay).then_some("the settings have no [mail]")
     }
 
+    /// The targets of all rules that can be notified, by name.
+    pub(crate) fn deliverable(&self) -> impl Iterator<Item = (&String, &NotifyTarget)> {
+        self.by_name.iter().filter(|(name, _)| self.undeliverable_reason(name).is_none())
+    }
+
     /// Who is behind a name.
     pub(crate) fn get(&self, name: &str) -> Option<&NotifyTarget> {
         self.by_name.get(name)

@@ -39,6 +39,7 @@ pub(crate) mod admission;
 mod alert_targets;
 pub(crate) mod fuzz;
 mod health;
+mod held_claim;
 mod lifecycle;
 mod outbound;
 mod pki;
@@ -67,6 +68,9 @@ use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use alert_targets::AlertTargets;
+pub(crate) use health::NodeHost;
+pub(crate) use health::task::{HealthHost, timeout as host_timeout};
+pub(crate) use held_claim::while_claim_held;
 pub(crate) use lifecycle::addresses::{DEFAULT_PORT, default_name, detect_address};
 pub(crate) use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;

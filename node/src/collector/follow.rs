@@ -40,8 +40,18 @@ const NEIGHBOURS_INTERVAL: Duration = Duration::from_secs(60);
 impl Collector {
     /// Processes what was applied since the last call.
     pub(super) fn sync(&mut self) -> anyhow::Result<()> {
-        self.synced_at = clock::monotonic();
         let seen = self.changes.take();
+        self.sync_changes(seen)
+    }
+
+    /// Reloads all units and devices.
+    pub(super) fn sync_all(&mut self) -> anyhow::Result<()> {
+        let seen = ChangeSet { everything: true, ..self.changes.take() };
+        self.sync_changes(seen)
+    }
+
+    fn sync_changes(&mut self, seen: ChangeSet) -> anyhow::Result<()> {
+        self.synced_at = clock::monotonic();
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         let settings = meta.settings_index != self.settings_index && self.sync_settings(&meta);
@@ -85,6 +95,9 @@ impl Collector {
     /// Limits the engine to this node's share of the zone's packet rate. The share also changes when nothing
     /// is applied any more.
     pub(super) fn update_rate_limit(&mut self) {
+        if let Some(at) = self.cluster.health().steady_at() {
+            self.share.handle_steady(at);
+        }
         let part = self.share.fraction(clock::monotonic_millis());
         let (rate, stats) = (self.tools.settings.discovery.rate, self.tools.snmp.stats());
         // Web and IPP requests may use only half of the share.
@@ -170,8 +183,12 @@ impl Collector {
                 if let Some(id) = id.as_ref().filter(|_| peers.contains(&row.node)) {
                     self.scheduler.set_foreign_unit(id, Some(&row), clock::now());
                 }
-                if let Some(id) = id.filter(|id| self.handover.is_ours(me, id, &row, now)) {
-                    self.units.insert(id, row);
+                match id {
+                    Some(id) if self.handover.is_ours(me, &id, &row, now) => drop(self.units.insert(id, row)),
+                    Some(id) if self.stand_in.units.contains(&id) => {
+                        self.units.insert(id, UnitRow { epoch: 0, ..row });
+                    }
+                    _ => {}
                 }
                 true
             })?;

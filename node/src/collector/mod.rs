@@ -3,7 +3,7 @@
 //! [`Collector`] runs the scheduler's tasks, and now and then sweeps another node's unit (`cross_sweep`).
 //! This folder also holds the node's other collecting tasks: router exploration, reachability, local printers
 //! and profile updates. Without a quorum, a node keeps reading the devices that it owned and spools the
-//! readings, but starts no sweep.
+//! readings, but starts no sweep. Later it reads the devices of lost nodes too (`stand_in`).
 //!
 //! Invariant: the collector never decides ownership; it follows the committed plan. A task is stopped if the
 //! grant or the settings that it is based on are no longer in force.
@@ -29,6 +29,7 @@ mod read;
 mod remote_render;
 mod report;
 mod scripts;
+mod stand_in;
 mod sweep;
 mod usm_attempts;
 mod web;
@@ -267,6 +268,7 @@ pub(crate) struct Collector {
     /// When the neighbour tables were last matched with these units.
     neighbours_read_at: Option<Instant>,
     handover: Handover,
+    stand_in: stand_in::StandIn,
     tasks: JoinSet<(Task, TaskOutcome)>,
     sweeps: BTreeMap<UnitId, RunningTask>,
     reads: BTreeMap<DeviceId, RunningTask>,
@@ -332,6 +334,7 @@ impl Collector {
             unit_index: UnitIndex::default(),
             neighbours_read_at: None,
             handover: Handover::default(),
+            stand_in: stand_in::StandIn::default(),
             tasks: JoinSet::new(),
             sweeps: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -359,6 +362,7 @@ impl Collector {
                 self.take_overdue_units()?;
                 self.release_moved_units();
             }
+            self.follow_outage()?;
             self.search_displaced(clock::monotonic())?;
             self.start_due();
             self.start_cross_sweep(clock::now());
@@ -477,7 +481,7 @@ impl Collector {
 
     fn start_due(&mut self) {
         let quorum = self.cluster.watch_status().borrow().quorum;
-        self.scheduler.set_sweeping(quorum);
+        self.scheduler.set_sweeping(quorum && self.stand_in.units.is_empty());
         if !self.may_start() {
             return;
         }
@@ -543,6 +547,7 @@ impl Collector {
         let epoch = Epoch(row.map_or(0, |row| row.epoch));
         // Where a lost device may be, silence says nothing of it.
         let elsewhere = self.displaced.contains(id)
+            || self.stand_in.units.contains(&unit)
             || row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
         let device = DeviceRow { unit: unit.to_string(), ..device };
         let stop = CancellationToken::new();

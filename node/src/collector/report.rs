@@ -135,7 +135,8 @@ impl SpoolCommitter {
             let proposed = self.cluster.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
             // What nobody took says nothing of the line.
             if !matches!(proposed, Err(ProposeError::NoQuorum)) {
-                self.size.record_commit(bytes, clock::monotonic().saturating_duration_since(began));
+                let for_disks = Duration::from_millis(self.cluster.timing().commit_delay_ms());
+                self.size.record_commit(bytes, began.elapsed().saturating_sub(for_disks));
             }
             match proposed.map(|outcome| outcome.result) {
                 Ok(Some(Answer::RecordedThrough(through))) => {

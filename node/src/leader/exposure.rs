@@ -1,6 +1,6 @@
 //! The leader's periodic evaluation of the exposure report, which turns findings that open or close into events.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quire_coordinator::exposure;
 use quire_coordinator::store::rows;
@@ -8,9 +8,8 @@ use quire_coordinator::version::VERSION_11;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ExposureChange, NoteExposure};
-use tokio::task::JoinSet;
 
-use super::COMMIT_TIMEOUT;
+use super::task::COMMIT_TIMEOUT;
 use crate::clock;
 use crate::cluster::Cluster;
 
@@ -22,30 +21,14 @@ const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 /// Changes in one log entry: about 30 KB, and as many device rows to write.
 const MAX_CHANGES: usize = 256;
 
-/// Runs the evaluations in a task, because one over many devices would hold up the renewal of the claim.
-#[derive(Default)]
-pub(super) struct ExposureWatch {
-    /// One task at most. It returns the pause that must follow.
-    running: JoinSet<Duration>,
-    due: Option<Instant>,
-}
-
-impl ExposureWatch {
-    /// Starts an evaluation if one is due.
-    pub(super) fn poll(&mut self, cluster: &Cluster, claim: Epoch) {
-        let now = clock::monotonic();
-        if let Some(pause) = self.running.try_join_next() {
-            self.due = Some(now + pause.unwrap_or(MIN_PAUSE));
-        }
-        if self.running.is_empty() && self.due.is_none_or(|due| due <= now) {
-            let cluster = cluster.clone();
-            self.running.spawn(async move {
-                note_changes(&cluster, claim).await.unwrap_or_else(|error| {
-                    tracing::debug!(%error, "the events of the exposure report wait for the next evaluation");
-                    MIN_PAUSE
-                })
-            });
-        }
+/// Evaluates the report again and again, under one claim.
+pub(super) async fn watch_findings(cluster: &Cluster, claim: Epoch) -> anyhow::Result<()> {
+    loop {
+        let pause = note_changes(cluster, claim).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "the events of the exposure report wait for the next evaluation");
+            MIN_PAUSE
+        });
+        tokio::time::sleep(pause).await;
     }
 }
 

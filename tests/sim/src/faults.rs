@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_coordinator::raft::membership::REPLACE_AFTER_MS;
+use quire_proto::CLUSTER_VERSION;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Ask, RemoveMember, UpdateMember};
@@ -38,7 +39,7 @@ pub async fn inject_next(world: &SimWorld, dice: &mut SmallRng) {
     }
     let machine = machines[dice.random_range(0..machines.len())];
     let ms = dice.random_range(200..25_000);
-    let kind = dice.random_range(0..110);
+    let kind = dice.random_range(0..120);
     world.checks.trace(&(kind, machine, ms));
     match kind {
         0..8 => kill(world, machine, dice, false),
@@ -61,6 +62,8 @@ pub async fn inject_next(world: &SimWorld, dice: &mut SmallRng) {
         82..84 => rollback(world, machine, dice).await,
         84..86 => clone(world, machine, dice).await,
         86..96 => partial(world, machine, dice, ms),
+        96..99 => slow_storage(world, &machines, dice, ms),
+        99..106 => pair(world, machine, &machines, dice, ms).await,
         _ => operate(world, dice).await,
     }
 }
@@ -212,6 +215,34 @@ fn disk(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
     );
     world.set_disk(machine, full, (!full).then_some((50, 1_500)));
     heal_after(world, ms, move |world| world.set_disk(machine, false, None));
+}
+
+/// All disks are slow at once, as on shared storage during a backup.
+fn slow_storage(world: &SimWorld, machines: &[usize], dice: &mut SmallRng, ms: u64) {
+    let sync_ms = dice.random_range(500..5_000);
+    record_fault(world, "slow storage", format!("all disks take {sync_ms} ms a sync for {ms} ms"));
+    for &machine in machines {
+        world.set_disk(machine, false, Some((sync_ms, sync_ms + 50)));
+        heal_after(world, ms, move |world| world.set_disk(machine, false, None));
+    }
+}
+
+/// A second fault while the cluster still reacts to the first.
+async fn pair(world: &SimWorld, machine: usize, machines: &[usize], dice: &mut SmallRng, ms: u64) {
+    world.checks.count("pairs of faults");
+    match dice.random_range(0..3) {
+        0 => slow_storage(world, machines, dice, ms),
+        _ => partial(world, machine, dice, ms),
+    }
+
+    sleep_ms(dice.random_range(0..ms.min(5_000))).await;
+    let shorter_ms = dice.random_range(200..4_000);
+    match dice.random_range(0..4) {
+        0 => kill_leader(world, dice),
+        1 => freeze(world, machine, shorter_ms, false),
+        2 => one_way(world, machines, dice, shorter_ms),
+        _ => partial(world, machine, dice, shorter_ms),
+    }
 }
 
 fn clock_jump(world: &SimWorld, machine: usize, dice: &mut SmallRng, ms: u64) {
@@ -428,7 +459,7 @@ async fn operate(world: &SimWorld, dice: &mut SmallRng) {
     world.checks.count("operations");
     // What follows from it has its time, too.
     world.mark_disturbed();
-    match dice.random_range(0..4) {
+    match dice.random_range(0..5) {
         0 => apply_settings(world, plan::settings(dice)).await,
         1 => {
             let job = format!("{}", elapsed().as_millis());
@@ -436,11 +467,22 @@ async fn operate(world: &SimWorld, dice: &mut SmallRng) {
             world.admin.add_job(job);
         }
         2 => sweep_all(world, dice).await,
+        3 => upgrade(world, dice).await,
         _ => {
             if world.in_use().len() < 6 {
                 join(world).await;
             }
         }
+    }
+}
+
+/// The nodes that run an earlier release get this one. The leader then raises the cluster version.
+async fn upgrade(world: &SimWorld, dice: &mut SmallRng) {
+    let Some(node) = random_node(world, dice) else { return };
+    for member in members(&node.setup.disk).iter().filter(|member| member.cluster_version < CLUSTER_VERSION) {
+        let update =
+            UpdateMember { id: member.id, cluster_version: Some(CLUSTER_VERSION), ..UpdateMember::default() };
+        let _ = command(&node, Kind::UpdateMember(update)).await;
     }
 }
 

@@ -88,12 +88,15 @@ impl SimReport {
     }
 }
 
-/// Runs the heartbeat scenario, with slow and then fast disks.
-#[must_use]
-pub fn measure_heartbeat(seed: u64) -> checks::heartbeat::HeartbeatReport {
+/// Runs a fixed scenario in a new world.
+pub fn run_scenario<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    seed: u64,
+    scenario: impl FnOnce(SimWorld) -> F,
+) -> T {
     let world = SimWorld::new(Checks::default(), RunParams::new(seed, 0));
+    let running = scenario(world.clone());
     runtime::block_on(seed, async move {
-        let seen = checks::heartbeat::run(world.clone()).await;
+        let seen = running.await;
         world.close();
         seen
     })

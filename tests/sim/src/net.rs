@@ -25,6 +25,30 @@ use super::node::state_machine::SnapshotTables;
 use super::runtime::{SimProcess, chance, lock, pick, sleep_ms, spawn_in};
 use super::watch;
 
+/// What a leader's message says besides Raft's content, as in `AppendRequest`.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderTiming {
+    /// The heartbeat interval.
+    pub beat_ms: u64,
+    /// How much later than usual the next heartbeat may come.
+    pub pause_ms: u64,
+    /// The time that slow disks add to a commit.
+    pub commit_delay_ms: u64,
+}
+
+/// What a reply says besides Raft's content, as in `AppendReply`.
+#[derive(Clone, Copy, Debug)]
+pub struct FollowerTiming {
+    /// The 99th percentile of its synced writes.
+    pub fsync_us: u64,
+    /// Its latest synced write.
+    pub latest_write_us: u64,
+    /// Its wall-clock time.
+    pub at_ms: u64,
+    /// It has seen no fault or change for a while.
+    pub is_settled: bool,
+}
+
 /// The machine that the Web Admin runs on.
 pub const ADMIN_MACHINE: usize = 1_000;
 
@@ -34,7 +58,7 @@ const KEEP_ALIVE_MS: u64 = 6_000;
 /// An RPC request to a node.
 pub enum SimRequest {
     /// Raft's entries, and the leader's beat.
-    Append(openraft::raft::AppendEntriesRequest<Types>, u64),
+    Append(openraft::raft::AppendEntriesRequest<Types>, LeaderTiming),
     /// A vote.
     Vote(openraft::raft::VoteRequest<Types>),
     /// Whether a vote would be given.
@@ -74,9 +98,9 @@ impl SimRequest {
 /// A node's reply to an RPC.
 pub enum SimReply {
     /// To entries, how long its own writes take, and what its clock says.
-    Append(openraft::raft::AppendResult<Types>, (u64, u64)),
+    Append(openraft::raft::AppendResult<Types>, FollowerTiming),
     /// To an asked vote.
-    Vote(openraft::raft::VoteResponse<Types>),
+    Vote(openraft::raft::VoteResponse<Types>, FollowerTiming),
     /// To a snapshot.
     Snapshot(SimVote),
     /// To a transfer or a message that has no other answer.

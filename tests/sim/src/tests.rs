@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use quire_coordinator::raft::timing::{MAX_BEAT_MS, MIN_BEAT_MS};
 
+use crate::checks::{heartbeat, slow_storage};
 use crate::partial::PartialFault;
-use crate::{SimReport, measure_heartbeat, run, run_all, total_counts};
+use crate::{SimReport, run, run_all, run_scenario, total_counts};
 
 /// Seeds and their minutes of faults. With the regression seeds they must cover [`REQUIRED_EVENTS`]; `make sim` prints the
 /// events of any other seed.
@@ -71,6 +72,9 @@ const REQUIRED_EVENTS: &[&str] = &[
     "results pulled",
     "resignations",
     "damping checked",
+    "slow storage",
+    "pairs of faults",
+    "cluster versions raised",
 ];
 
 /// Runs seeds on two threads and asserts that none fails.
@@ -97,13 +101,21 @@ fn the_same_seed_is_the_same_run() {
 #[test]
 fn slow_disks_cause_no_elections_and_quick_ones_a_quick_replacement() {
     for seed in 1..=3 {
-        let seen = measure_heartbeat(seed);
+        let seen = run_scenario(seed, heartbeat::run);
         assert!((MIN_BEAT_MS + 1..=MAX_BEAT_MS).contains(&seen.slow_ms), "seed {seed}: {seen:?}");
         assert_eq!((seen.elections, seen.disruptions), (0, 0), "seed {seed}: {seen:?}");
         assert_eq!(seen.quick_ms, MIN_BEAT_MS, "seed {seed}: {seen:?}");
         assert!((1..1_000).contains(&seen.replaced.as_millis()), "seed {seed}: {seen:?}");
         let by_timeouts = (seen.without_quorum_ms, seen.after_outage_ms, seen.distant_elections);
         assert_eq!(by_timeouts, (MAX_BEAT_MS, MIN_BEAT_MS, 0), "seed {seed}: {seen:?}");
+    }
+}
+
+#[test]
+fn slow_storage_only_delays_readings_and_elections() {
+    for (seed, nodes, sync_ms) in [(1, 3, 1_300), (2, 3, 2_200), (3, 3, 5_000), (4, 1, 5_000)] {
+        let report = run_scenario(seed, |world| slow_storage::run(world, nodes, sync_ms));
+        assert_eq!(report, Ok(()), "{nodes} nodes, {sync_ms} ms a sync");
     }
 }
 

@@ -41,6 +41,8 @@ enum Part {
     Growth,
     /// Nodes are killed, silent, cut off, upgraded; elections under load.
     Failover,
+    /// Traffic and disk writes of idle nodes.
+    Idle,
     /// Planner and state machine with 100 nodes, 100,000 segments, a million devices; takes some gigabytes.
     Scale,
     /// A million devices in a node's own store, and three replicas; takes gigabytes of disk in $TMPDIR.
@@ -68,6 +70,8 @@ struct Options {
     devices: u32,
     #[command(flatten)]
     failover: failover::FailoverCounts,
+    #[command(flatten)]
+    idle: quire_tests::bench::idle::IdleBenchSizes,
     /// Devices in a node's store.
     #[arg(long, default_value_t = store::SINGLE_NODE_DEVICES, value_parser = clap::value_parser!(u32).range(1_000..=2_000_000))]
     stored: u32,
@@ -120,6 +124,7 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Gentleness => gentle::rows(lab),
         Part::Growth => growth::rows(lab),
         Part::Failover => failover::rows(&options.failover),
+        Part::Idle => quire_tests::bench::idle::rows(&options.idle),
         Part::Dealer => admin::dealer::rows(options.dealer),
         Part::Admin => admin::rows(options.admin),
         Part::Forecast => Ok(forecast::rows()),

@@ -47,3 +47,13 @@ fn the_operator_chooses_voters() -> Result<()> {
 fn clock_jumps_neither_delete_nor_misdate_readings() -> Result<()> {
     trials::run("clock-jumps").map(drop)
 }
+
+#[test]
+fn slow_storage_only_delays_readings() -> Result<()> {
+    trials::run("slow-storage").map(drop)
+}
+
+#[test]
+fn the_survivor_of_a_lost_quorum_reads_all_printers() -> Result<()> {
+    trials::run("quorum-lost").map(drop)
+}

@@ -1,6 +1,8 @@
 //! Tests of the scheduler: order and limits of sweeps, spreading of reads, take-overs, and wrong clocks.
 
+use super::device_entry::next_turn;
 use super::*;
+use crate::metering::levels::CONFIRM_AFTER_MS;
 use proptest::prelude::*;
 
 const HOUR: u64 = 3_600_000;

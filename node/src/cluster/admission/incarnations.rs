@@ -18,6 +18,7 @@ use prost::Message;
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, Seen};
 use rocksdb::WriteBatch;
+use tokio::sync::broadcast;
 
 use crate::cluster::raft::wire;
 use crate::cluster::raft::{RaftPeer, entry_at};
@@ -30,12 +31,23 @@ pub(crate) struct IncarnationTable {
     store: NodeDb,
     /// Processes with an open stream: the introduction of each, and its number of streams.
     connected: Arc<Mutex<BTreeMap<u64, (AttendRequest, usize)>>>,
+    /// Names each node of which a second process has asked for admission.
+    duplicates: broadcast::Sender<u64>,
 }
 
 /// Held for an admitted stream. While it exists, no other process of that node is admitted.
 pub(crate) struct AdmittedStreamGuard {
     table: IncarnationTable,
     node: u64,
+}
+
+impl AdmittedStreamGuard {
+    /// Waits until another process of this node is refused because of this stream.
+    pub(crate) async fn contested(&self) {
+        let mut duplicates = self.table.duplicates.subscribe();
+        // The other process asks again, so a missed message does no harm.
+        while duplicates.recv().await != Ok(self.node) {}
+    }
 }
 
 impl Drop for AdmittedStreamGuard {
@@ -114,7 +126,7 @@ pub fn reply_counts(reply: &AttendReply, last: (u64, u64), seen: &Seen) -> bool 
 
 impl IncarnationTable {
     pub(crate) fn new(store: NodeDb) -> Self {
-        IncarnationTable { store, connected: Arc::default() }
+        IncarnationTable { store, connected: Arc::default(), duplicates: broadcast::Sender::new(16) }
     }
 
     /// The stored record of a node.
@@ -164,7 +176,12 @@ impl IncarnationTable {
             &self.last_seen(node)?,
             asks,
         ) {
-            Err(refusal) => return Ok(Err(refusal)),
+            Err(refusal) => {
+                if refusal.verdict() == Verdict::Duplicate {
+                    let _ = self.duplicates.send(node);
+                }
+                return Ok(Err(refusal));
+            }
             Ok(Some(seen)) if remember => {
                 let mut batch = WriteBatch::default();
                 self.put(&mut batch, node, &seen)?;

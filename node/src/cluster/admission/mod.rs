@@ -32,7 +32,7 @@ use quire_proto::cluster::attend_reply::Verdict;
 /// How long to wait for members that do not reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a duplicate must be reported before it counts. It may be this process's predecessor, whose
-/// connections a dead host left open. Those close after 6 s (see `endpoint` in `rpc::client`).
+/// connections a dead host left open. Those stop counting after 5 s (`rpc::liveness_server`).
 const DUPLICATE_GRACE: Duration = Duration::from_secs(8);
 /// Interval at which a refusing member is asked again. At most this much of the time between two refusals
 /// counts, because a machine that was suspended meanwhile has not closed any connection.

@@ -1,11 +1,13 @@
 //! The node's I/O for `quire_coordinator::health`, and the hand-over of a leader that stops.
 
-pub(super) mod task;
+pub(crate) mod task;
 
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use quire_coordinator::health::{HandoverReason, HealthView, NodeHealth, ProbeRoute, RouteVerdict};
+use quire_coordinator::health::{
+    HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
+};
 use quire_coordinator::store::rows;
 use quire_proto::cluster::{TestNetworkReply, TestNetworkRequest};
 use quire_proto::id::{Epoch, Millis, NodeId};
@@ -90,7 +92,8 @@ impl Cluster {
             task::hand_over_to(&host, &view, successor, plan.reason).await;
             Some(())
         };
-        if tokio::time::timeout(timeout, moved).await.is_err() {
+        let for_disks = Duration::from_millis(4 * view.commit_delay_ms);
+        if tokio::time::timeout(timeout + for_disks, moved).await.is_err() {
             tracing::warn!(
                 "the vote was not handed over in time: the other nodes may have no quorum until this one is back"
             );
@@ -118,9 +121,10 @@ impl Cluster {
     }
 }
 
-struct NodeHost<'c> {
-    cluster: &'c Cluster,
-    claim: Option<watch::Receiver<Option<Epoch>>>,
+/// The I/O of a real node for the health and leader tasks.
+pub(crate) struct NodeHost<'c> {
+    pub(crate) cluster: &'c Cluster,
+    pub(crate) claim: Option<watch::Receiver<Option<Epoch>>>,
 }
 
 impl HealthHost for NodeHost<'_> {
@@ -155,6 +159,7 @@ impl HealthHost for NodeHost<'_> {
             members: rows::members(&tables).unwrap_or_default(),
             lags,
             beat_ms: self.beat_ms(),
+            commit_delay_ms: cluster.timing().commit_delay_ms(),
             spool_head: cluster.inner.spool.head(),
             has_unusable_settings: cluster.settings_of(&meta).is_err(),
             meta,
@@ -167,19 +172,23 @@ impl HealthHost for NodeHost<'_> {
         proposer.net.probe_path(route, report).await
     }
 
-    fn reset_connections(&self, ProbeRoute { peer, via }: ProbeRoute, is_rerouted: bool) {
+    fn reset_connections(&self, ProbeRoute { peer, via }: ProbeRoute, change: PathChange) {
         let net = &self.cluster.proposer().net;
-        if !is_rerouted {
-            return net.disconnect(peer.0, |class| class == TrafficClass::of_probe(via));
-        }
         let relay = self.health().paths.relay_to(peer);
-        match relay {
-            Some(relay) => {
+        match (change, relay) {
+            (PathChange::None, _) => return,
+            (PathChange::Failed, _) => {
+                return net.disconnect(peer.0, |class| class == TrafficClass::of_probe(via));
+            }
+            (PathChange::Recovered, _) => {}
+            (PathChange::Rerouted, Some(relay)) => {
                 tracing::warn!(%peer, %relay, "no direct connection: relaying through another node")
             }
-            None => tracing::info!(%peer, "no longer relaying"),
+            (PathChange::Rerouted, None) => tracing::info!(%peer, "no longer relaying"),
         }
+
         net.disconnect(peer.0, |class| class != TrafficClass::of_probe(relay));
+        net.redial(peer.0);
     }
 
     async fn test_web_admin(&self, node: NodeId) -> RouteVerdict {
@@ -206,8 +215,8 @@ impl HealthHost for NodeHost<'_> {
     }
 
     fn leader_silence(&self) -> Option<(NodeId, u64)> {
-        let (at, leader) = self.cluster.inner.leader_contact.last_time_and_sender()?;
-        Some((NodeId(leader), at.elapsed().as_millis().try_into().ok()?))
+        let (leader, silent) = self.cluster.inner.leader_contact.silence()?;
+        Some((leader, silent.as_millis().try_into().ok()?))
     }
 
     fn set_gone(&self, node: NodeId, is_gone: bool) -> bool {

@@ -8,7 +8,8 @@ use futures::future::{Either, join, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use quire_coordinator::health::{
-    HandoverPlan, HandoverReason, HealthView, NodeHealth, ProbeRoute, RouteVerdict, probe_timeout_ms,
+    HandoverPlan, HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
+    probe_timeout_ms,
 };
 use quire_coordinator::raft::fast_election::{SUSPECT_AFTER_BEATS, SUSPECT_FOR_BEATS};
 use quire_coordinator::raft::timing::transfer_timeout_ms;
@@ -35,8 +36,8 @@ pub trait HealthHost: Sync {
     fn view(&self) -> HealthView;
     /// Exchanges reports on a path, and returns whether the peer answered.
     fn probe(&self, route: ProbeRoute) -> impl Future<Output = bool> + Send;
-    /// Closes the connection of a probe that failed, and with `is_rerouted` those that now take another path.
-    fn reset_connections(&self, route: ProbeRoute, is_rerouted: bool);
+    /// Closes the connections that a probe's result has made useless.
+    fn reset_connections(&self, route: ProbeRoute, change: PathChange);
     /// Lets a node, which may be this one, test its way to the Web Admin.
     fn test_web_admin(&self, node: NodeId) -> impl Future<Output = RouteVerdict> + Send;
     /// Fetches and commits one batch of a node's results. `None` if there was none, or it failed.
@@ -47,7 +48,7 @@ pub trait HealthHost: Sync {
     fn log_resignation(&self);
     /// The heartbeat interval.
     fn beat_ms(&self) -> u64;
-    /// The last leader that sent this node a message, and how many milliseconds ago.
+    /// The last leader that sent this node a message, and its silence in milliseconds beyond the pause that it announced.
     fn leader_silence(&self) -> Option<(NodeId, u64)>;
     /// Counts a node as gone, which starts a fast election if it leads, or ends that. Returns whether this is a change.
     fn set_gone(&self, node: NodeId, is_gone: bool) -> bool;
@@ -126,7 +127,7 @@ async fn watch_results(host: &impl HealthHost) {
     }
 }
 
-async fn timeout<T>(host: &impl HealthHost, ms: u64, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn timeout<T>(host: &impl HealthHost, ms: u64, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), pin!(host.sleep_ms(ms))).await {
         Either::Left((result, _)) => Some(result),
         Either::Right(_) => None,
@@ -135,10 +136,8 @@ async fn timeout<T>(host: &impl HealthHost, ms: u64, work: impl Future<Output = 
 
 async fn probe(host: &impl HealthHost, route: ProbeRoute, beat_ms: u64) {
     let is_answered = timeout(host, probe_timeout_ms(route, beat_ms), host.probe(route)).await == Some(true);
-    let is_rerouted = host.health().paths.handle_probe(route, is_answered, host.now());
-    if is_rerouted || !is_answered {
-        host.reset_connections(route, is_rerouted);
-    }
+    let change = host.health().handle_probe(route, is_answered, host.now());
+    host.reset_connections(route, change);
 }
 
 async fn pull(host: &impl HealthHost, node: NodeId) {

@@ -91,10 +91,9 @@ impl LogWriter {
 
     fn timed(&self, flushed: FlushCallback) -> FlushCallback {
         let (timing, begun) = (self.timing.clone(), clock::monotonic());
+        timing.record_write_begun();
         Box::new(move |result| {
-            if result.is_ok() {
-                timing.record_fsync(begun);
-            }
+            timing.record_fsync(begun);
             flushed(result);
         })
     }

@@ -4,6 +4,8 @@
 //! repeat: a join is recognised by its incarnation, and a command whose result an operator sees carries an
 //! id, under which a repeat gets the same outcome.
 //!
+//! Slow disks lengthen every timeout here.
+//!
 //! The leader stamps each command that it accepts with its time (`led_at_ms`), which bounds the times of
 //! all other nodes. If the other clocks show that its own is wrong, it stamps theirs.
 
@@ -20,7 +22,6 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::SiteMessage;
 use quire_proto::store::{Command, Member, Observation, Outcome, command, outcome};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::{Proposal, Raft};
 use crate::clock;
@@ -173,8 +174,7 @@ impl Proposer {
         };
         let mut sent = false;
         let tried =
-            tokio::time::timeout_at(Instant::now() + timeout, self.retry_until_done(&command, &mut sent))
-                .await;
+            self.net.timing().with_commit_timeout(timeout, self.retry_until_done(&command, &mut sent)).await;
         tried.unwrap_or(Err(if sent { ProposeError::Timeout } else { ProposeError::NoQuorum }))
     }
 
@@ -208,11 +208,11 @@ impl Proposer {
         command: &Bytes,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        match tokio::time::timeout(timeout, self.try_local(command)).await {
-            Ok(Ok(ProposeAttempt::Done(outcome))) => rejection_to_error(outcome),
-            Ok(Ok(ProposeAttempt::NotLeader(_))) => Err(ProposeError::NoQuorum),
-            Ok(Ok(ProposeAttempt::Unknown)) | Err(_) => Err(ProposeError::Timeout),
-            Ok(Err(error)) => Err(error),
+        let attempt = self.net.timing().with_commit_timeout(timeout, self.try_local(command)).await;
+        match attempt.transpose()? {
+            Some(ProposeAttempt::Done(outcome)) => rejection_to_error(outcome),
+            Some(ProposeAttempt::NotLeader(_)) => Err(ProposeError::NoQuorum),
+            Some(ProposeAttempt::Unknown) | None => Err(ProposeError::Timeout),
         }
     }
 

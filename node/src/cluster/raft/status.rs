@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
+use quire_coordinator::raft::timing::TuningView;
 use quire_proto::id::NodeId;
 use tokio::sync::watch;
 
@@ -67,6 +68,23 @@ pub struct RaftStatus {
 }
 
 impl RaftStatus {
+    /// The term in which this node leads with a quorum.
+    pub fn leading_term(&self) -> Option<u64> {
+        (self.role == RaftRole::Leader && self.quorum).then_some(self.term)
+    }
+
+    /// What the heartbeat interval of node `me` depends on.
+    pub fn tuning_view(&self, me: NodeId, beat_ms: u64) -> TuningView {
+        TuningView {
+            me,
+            voters: self.voters.clone(),
+            learners: self.learners.clone(),
+            is_leader: self.role == RaftRole::Leader,
+            has_quorum: self.quorum,
+            beat_ms,
+        }
+    }
+
     /// Who votes, where this node leads them with a quorum; else nobody.
     pub(crate) fn voters_if_leading(&self) -> Vec<u64> {
         let leads = self.role == RaftRole::Leader && self.quorum;
@@ -143,7 +161,8 @@ fn compute_status(
         && match role {
             RaftRole::Leader => alone || acknowledged,
             RaftRole::Follower | RaftRole::Learner => {
-                metrics.current_leader.is_some() && last_word.elapsed().is_some_and(|ago| ago < lately)
+                metrics.current_leader.is_some()
+                    && last_word.silence().is_some_and(|(_, silent)| silent < lately)
             }
             RaftRole::Candidate => false,
         };

@@ -15,19 +15,47 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quire_coordinator::raft::clock_skew::PeerClocks;
-use quire_coordinator::raft::timing::{self, HeartbeatTuner, LatencyTracker, NodeLatency};
+use quire_coordinator::raft::timing::{self, HeartbeatTuner, LatencyTracker, MAX_BEAT_MS, NodeLatency};
+use quire_proto::cluster::{AppendReply, VoteReply};
 use quire_proto::id::{Millis, NodeId};
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
 
 use super::run_blocking;
 use super::scaled_clock::HeartbeatInterval;
-use super::status::{RaftRole, RaftStatus};
+use super::status::RaftStatus;
 use crate::clock;
 use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 
 /// Interval between adjustments. Each at most doubles the heartbeat interval.
 const ADJUST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a peer's reply says of its disk and its clock. 0: not told.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerMeasurements {
+    /// The 99th percentile of its synced writes.
+    pub fsync_us: u64,
+    /// Its latest synced write.
+    pub latest_write_us: u64,
+    /// Its wall-clock time.
+    pub at_ms: u64,
+}
+
+impl From<&AppendReply> for PeerMeasurements {
+    fn from(reply: &AppendReply) -> Self {
+        PeerMeasurements {
+            fsync_us: reply.fsync_us,
+            latest_write_us: reply.latest_write_us,
+            at_ms: reply.at_ms,
+        }
+    }
+}
+
+impl From<&VoteReply> for PeerMeasurements {
+    fn from(reply: &VoteReply) -> Self {
+        PeerMeasurements { latest_write_us: reply.latest_write_us, ..PeerMeasurements::default() }
+    }
+}
 
 /// One node's measurements and the heartbeat interval that follows from them. Clones share it.
 #[derive(Clone)]
@@ -67,22 +95,70 @@ impl RaftTiming {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records that a synced write begins. Each must end with [`RaftTiming::record_fsync`].
+    pub(crate) fn record_write_begun(&self) {
+        self.measures().disks.handle_write_begun(self.now());
+    }
+
+    /// How long this node's latest synced write took, or has taken so far.
+    pub(crate) fn latest_write_us(&self) -> u64 {
+        self.measures().disks.own_us(self.now())
+    }
+
+    /// Records the leader's commit delay.
+    pub(crate) fn record_commit_delay(&self, delay_ms: u64) {
+        self.measures().disks.handle_commit_delay(delay_ms, self.now());
+    }
+
+    /// The time that slow disks add to a commit; 0 while they are quick.
+    pub(crate) fn commit_delay_ms(&self) -> u64 {
+        self.measures().disks.commit_delay_ms(self.now())
+    }
+
+    /// The time that a peer's disk adds to its acknowledgement of entries.
+    pub(crate) fn append_delay(&self, peer: u64) -> Duration {
+        Duration::from_millis(self.measures().disks.peer_delay_ms(NodeId(peer), self.now()))
+    }
+
+    /// Runs work that waits for a commit, with a timeout that grows by the commit delay. `None` after the timeout.
+    pub(crate) async fn with_commit_timeout<T>(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let began = tokio::time::Instant::now();
+        let deadline = || began + timeout + Duration::from_millis(self.commit_delay_ms());
+
+        let mut work = std::pin::pin!(work);
+        loop {
+            if let Ok(result) = tokio::time::timeout_at(deadline(), &mut work).await {
+                return Some(result);
+            }
+            // The delay is bounded, and may have grown meanwhile.
+            if deadline() <= tokio::time::Instant::now() {
+                return None;
+            }
+        }
+    }
+
     /// Records that a write started at `begun` is on disk.
     pub(crate) fn record_fsync(&self, begun: Instant) {
         let took = clock::monotonic().saturating_duration_since(begun);
         self.measures().handle_fsync(took, self.now());
     }
 
-    /// Records a peer's reply to a request sent at `asked`. For a heartbeat, `said` is the peer's fsync time
-    /// and its wall-clock time.
-    pub(crate) fn record_reply(&self, peer: u64, asked: Instant, said: Option<(u64, u64)>) {
+    /// Records a peer's reply to a request sent at `asked`.
+    pub(crate) fn record_reply(&self, peer: u64, asked: Instant, told: PeerMeasurements) {
+        let peer = NodeId(peer);
         let took = clock::monotonic().saturating_duration_since(asked);
         let now = self.now();
+
         let mut measures = self.measures();
-        measures.handle_answer(NodeId(peer), took, now);
-        if let Some((fsync_us, at_ms)) = said {
-            measures.handle_report(NodeId(peer), fsync_us);
-            self.clocks().handle_member(NodeId(peer), at_ms, took, now);
+        measures.handle_answer(peer, took, now);
+        measures.disks.handle_report(peer, told.latest_write_us, now);
+        if told.at_ms > 0 {
+            measures.handle_report(peer, told.fsync_us);
+            self.clocks().handle_member(peer, told.at_ms, took, now);
         }
     }
 
@@ -126,8 +202,7 @@ impl RaftTiming {
 
     /// The measurements of `node`, as far as this node, `me`, has any.
     pub(crate) fn measurements_of(&self, node: NodeId, me: NodeId) -> NodeLatency {
-        let now = self.now();
-        if node == me { self.measures().own(now) } else { self.measures().of_peer(node, now) }
+        self.measures().displayed(node, me, self.now())
     }
 
     /// How long a peer may acknowledge nothing before it counts as dead.
@@ -150,42 +225,37 @@ impl RaftTiming {
     pub(crate) async fn run(self, me: NodeId, store: NodeDb, standing: watch::Receiver<RaftStatus>) {
         let mut look = tokio::time::interval(ADJUST_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut pacemaker = HeartbeatTuner::new(self.heartbeat.beat_ms());
-        let mut noted = self.heartbeat.beat_ms();
+        let mut tuner = HeartbeatTuner::new(self.heartbeat.beat_ms());
+        let mut stored_ms = self.heartbeat.beat_ms();
+        let mut has_slow_disks = false;
         loop {
             look.tick().await;
-            let now = standing.borrow().clone();
-            self.adjust(&mut pacemaker, me, &now);
-            let beat = self.heartbeat.beat_ms();
-            if beat != noted {
-                match is_worth_logging(beat, noted) {
-                    true => tracing::info!(beat_ms = beat, was_ms = noted, "another pace"),
-                    false => tracing::debug!(beat_ms = beat, was_ms = noted, "nearly the same pace"),
+            let view = standing.borrow().tuning_view(me, self.heartbeat.beat_ms());
+            tuner.adjust(&mut self.measures(), &view, self.now());
+            if view.is_leader || !view.has_quorum {
+                self.heartbeat.set(tuner.beat_ms());
+            }
+
+            match (std::mem::replace(&mut has_slow_disks, self.commit_delay_ms() > 0), has_slow_disks) {
+                (false, true) => tracing::warn!("disks are slow: readings are late, and timeouts are longer"),
+                (true, false) => tracing::info!("disks are quick again"),
+                _ => {}
+            }
+
+            // The disks may be quick at the next start.
+            let beat_ms = self.heartbeat.beat_ms().min(MAX_BEAT_MS);
+            if beat_ms != stored_ms {
+                match is_worth_logging(beat_ms, stored_ms) {
+                    true => tracing::info!(beat_ms, was_ms = stored_ms, "another pace"),
+                    false => tracing::debug!(beat_ms, was_ms = stored_ms, "nearly the same pace"),
                 }
                 let store = store.clone();
-                match run_blocking(move || Ok(store_beat(&store, beat)?)).await {
-                    Ok(()) => noted = beat,
+                match run_blocking(move || Ok(store_beat(&store, beat_ms)?)).await {
+                    Ok(()) => stored_ms = beat_ms,
                     Err(error) => tracing::debug!(%error, "the pace is not kept for the next start"),
                 }
             }
         }
-    }
-
-    fn adjust(&self, pacemaker: &mut HeartbeatTuner, me: NodeId, standing: &RaftStatus) {
-        let now = self.now();
-        let members = || standing.voters.iter().chain(&standing.learners);
-        let wanted = {
-            let mut measures = self.measures();
-            measures.retain(|peer| members().any(|member| *member == peer));
-            measures.target_beat_ms(standing.voters.iter().copied(), now)
-        };
-        match standing.role {
-            RaftRole::Leader if standing.quorum => pacemaker.handle_target(wanted, now),
-            _ if standing.quorum => return pacemaker.handle_leader(self.heartbeat.beat_ms()),
-            _ => pacemaker
-                .handle_leaderless(wanted, self.measures().timeout_beat_ms(me, &standing.voters, now)),
-        }
-        self.heartbeat.set(pacemaker.beat_ms());
     }
 
     /// The longest that a dead host can be silent before an election starts.

@@ -34,6 +34,9 @@ const MAX_CONCURRENT_STREAMS: u32 = 256;
 const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
 /// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pings close the connections of a host that is gone. Firewalls forget an idle connection after four minutes or more.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(200);
+
 /// Serves until `stop` fires: the Raft service to clients with a certificate, the join service to those
 /// without. So an unauthenticated client has one request at a time and cannot fill this node's memory with
 /// large messages.
@@ -48,20 +51,21 @@ pub(crate) async fn serve(
     let member_limit = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
     let _connections = EvictOnDrop([entrance.limit(), member_limit.clone()]);
     let stopped = stop.map(drop).shared();
-    let server = tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(Duration::from_secs(2)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(4)));
+    let server = tonic::transport::Server::builder();
     let members = RaftServer::new(members)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let raft = server
         .clone()
+        .http2_keepalive_interval(Some(IDLE_PING_INTERVAL))
         .initial_stream_window_size(Some(4 << 20))
         .initial_connection_window_size(Some(8 << 20))
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .add_service(members)
         .serve_with_incoming_shutdown(ReceiverStream::new(members_in), stopped.clone());
     let door = server
+        .http2_keepalive_interval(Some(Duration::from_secs(2)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(4)))
         .initial_connection_window_size(JOIN_WINDOW_BYTES)
         .max_concurrent_streams(Some(1))
         .add_service(DoorServer::new(doorkeeper).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))

@@ -271,6 +271,7 @@ impl LivenessClient {
             if !keep {
                 task.abort();
                 self.mark_up(*node);
+                self.net.health().set_stopped(NodeId(*node), false);
             }
             keep
         });
@@ -294,14 +295,20 @@ impl LivenessClient {
         loop {
             match self.net.open_liveness_stream(node, self.fallback_peer(node)).await {
                 Ok(mut stream) => {
-                    // Admitted or not, the answer shows a process that lives.
-                    while let Ok(Some(reply)) = stream.message().await {
-                        if !self.handle_reply(node, &reply) {
-                            break;
+                    let follow = async {
+                        // Admitted or not, the answer shows a process that lives.
+                        while let Ok(Some(reply)) = stream.message().await {
+                            if !self.handle_reply(node, &reply) {
+                                break;
+                            }
+                            if reply.verdict() == Verdict::Welcome {
+                                pause = MIN_REDIAL_DELAY;
+                            }
                         }
-                        if reply.verdict() == Verdict::Welcome {
-                            pause = MIN_REDIAL_DELAY;
-                        }
+                    };
+                    tokio::select! {
+                        () = follow => {}
+                        () = self.net.redial_requested(node) => {}
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => self.mark_down(node),
@@ -344,6 +351,7 @@ impl LivenessClient {
         for (other, address) in reply.moved.iter().filter(|(other, _)| **other != self.me) {
             self.net.note_address(*other, address, false);
         }
+        self.net.health().set_stopped(NodeId(node), verdict == Verdict::Leaving);
         match verdict {
             Verdict::Leaving => self.mark_down(node),
             Verdict::Welcome => self.mark_up(node),

@@ -4,9 +4,13 @@
 //! peer keeps the stream for as long as both processes run. The stream carries the addresses of members that
 //! moved and, from a leader, the current voters. It ends when this node stops or the peer is removed, with a
 //! last message that says so, or when the peer's certificate is no longer trusted.
+//!
+//! An idle stream costs no traffic, so it outlasts a host that died. If another process of that node asks for admission, the
+//! stream is closed: a process that still runs opens a new one at once, and so keeps its place.
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use quire_coordinator::store::rows;
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
@@ -25,6 +29,9 @@ use crate::cluster::raft::{last_entry, run_blocking};
 
 /// Interval between checks that a connected peer is still a member. Each reads one row.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a process whose stream was closed keeps its place, so that it can open a new one.
+const REDIAL_GRACE: Duration = Duration::from_secs(5);
 
 impl RaftService {
     /// Checks the introduction of `node` and returns the stream of replies to it.
@@ -96,7 +103,7 @@ fn verdict_reply(verdict: Verdict) -> Result<AttendReply, Status> {
 /// its certificate is no longer accepted. In that case the peer reconnects with a valid one. `last` is the
 /// end of the local log.
 async fn keep_stream_open(
-    _place: Option<AdmittedStreamGuard>,
+    place: Option<AdmittedStreamGuard>,
     (node, last): (u64, LogId),
     to: mpsc::Sender<Result<AttendReply, Status>>,
     (members, net, standing): (MemberTable, RpcClient, watch::Receiver<RaftStatus>),
@@ -124,12 +131,26 @@ async fn keep_stream_open(
             }
         }
     };
-    let last = tokio::select! {
-        () = to.closed() => None,
-        left = leaving.wait_for(|leaving| *leaving) => left.ok().map(|_| Verdict::Leaving),
-        verdict = ended => verdict,
+    let end = tokio::select! {
+        () = to.closed() => StreamEnd::Closed(None),
+        left = leaving.wait_for(|leaving| *leaving) => StreamEnd::Closed(left.ok().map(|_| Verdict::Leaving)),
+        verdict = ended => StreamEnd::Closed(verdict),
+        Some(()) = OptionFuture::from(place.as_ref().map(AdmittedStreamGuard::contested)) => StreamEnd::Contested,
     };
-    if let Some(verdict) = last {
-        let _ = to.send(verdict_reply(verdict)).await;
+
+    match end {
+        StreamEnd::Closed(None) => {}
+        StreamEnd::Closed(Some(verdict)) => drop(to.send(verdict_reply(verdict)).await),
+        StreamEnd::Contested => {
+            drop(to);
+            let _ = tokio::time::timeout(REDIAL_GRACE, leaving.wait_for(|leaving| *leaving)).await;
+        }
     }
+}
+
+enum StreamEnd {
+    /// With this last message, if any.
+    Closed(Option<Verdict>),
+    /// Another process of the peer's node has asked for admission.
+    Contested,
 }

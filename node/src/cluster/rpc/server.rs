@@ -48,28 +48,42 @@ use crate::tls::{self, TrustStore};
 /// A snapshot stream that is idle for this long is dropped, so that another can start.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time of the last message from the leader, which is all that a follower knows of the quorum.
+/// The last message from the leader, which is all that a follower knows of the quorum.
 #[derive(Clone, Default)]
-pub(crate) struct LeaderContact(Arc<Mutex<Option<(Instant, u64)>>>);
+pub(crate) struct LeaderContact(Arc<Mutex<Option<LeaderMessage>>>);
+
+#[derive(Clone, Copy)]
+struct LeaderMessage {
+    from: u64,
+    at: Instant,
+    /// How much later than usual the next may come.
+    pause: Duration,
+}
 
 impl LeaderContact {
-    fn record(&self, from: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((clock::monotonic(), from));
+    fn record(&self, from: u64, pause_ms: u64) {
+        let message = LeaderMessage { from, at: clock::monotonic(), pause: Duration::from_millis(pause_ms) };
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
+    }
+
+    fn last(&self) -> Option<LeaderMessage> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The time of the last message, if any.
     pub(crate) fn last_time(&self) -> Option<Instant> {
-        self.last_time_and_sender().map(|(at, _)| at)
+        self.last().map(|last| last.at)
     }
 
     /// The time and sender of the last message, if any.
     pub(crate) fn last_time_and_sender(&self) -> Option<(Instant, u64)> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last().map(|last| (last.at, last.from))
     }
 
-    /// How long ago, if ever.
-    pub(crate) fn elapsed(&self) -> Option<Duration> {
-        self.last_time().map(|at| clock::monotonic().saturating_duration_since(at))
+    /// The sender of the last message, and for how long it has been silent beyond the pause that it announced.
+    pub(crate) fn silence(&self) -> Option<(NodeId, Duration)> {
+        let last = self.last()?;
+        Some((NodeId(last.from), last.at.elapsed().saturating_sub(last.pause)))
     }
 }
 
@@ -338,7 +352,7 @@ impl Service for RaftService {
     ) -> Result<Response<proto::AppendReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         let request = request.into_inner();
-        let beat_ms = request.beat_ms;
+        let proto::AppendRequest { beat_ms, pause_ms, commit_delay_ms, .. } = request;
         let from = request.envelope.as_ref().map_or(0, |envelope| envelope.from);
         let rpc = append_request(request)?;
         self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
@@ -349,23 +363,31 @@ impl Service for RaftService {
             Err(AppendError::Conflict { .. }) => (Kind::Conflict, None),
             Err(AppendError::HigherVote(vote)) => (Kind::HigherVote, Some(vote)),
         };
+
+        let mut is_settled = false;
         if kind != Kind::HigherVote {
-            self.leader_contact.record(from);
             self.timing.heartbeat.set(beat_ms);
+            self.timing.record_commit_delay(commit_delay_ms);
+            let mut health = self.net.health();
+            is_settled = health.handle_leader_message(pause_ms, clock::monotonic_millis());
+            self.leader_contact.record(from, health.announced_pause_ms());
         }
+
         Ok(Response::new(proto::AppendReply {
             result: kind.into(),
             matching: None,
             vote: vote.as_ref().map(wire::vote),
             fsync_us: self.timing.own_measurements().fsync_us,
             at_ms: clock::now().0,
+            is_settled,
+            latest_write_us: self.timing.latest_write_us(),
         }))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         let reply = self.raft.vote(self.vote_request(request.get_ref())?).await.map_err(unavailable)?;
-        Ok(Response::new(vote_reply(&reply)))
+        Ok(Response::new(vote_reply(&reply, &self.timing)))
     }
 
     async fn pre_vote(
@@ -374,7 +396,7 @@ impl Service for RaftService {
     ) -> Result<Response<proto::VoteReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         let reply = self.raft.pre_vote(self.vote_request(request.get_ref())?).await.map_err(unavailable)?;
-        Ok(Response::new(vote_reply(&reply)))
+        Ok(Response::new(vote_reply(&reply, &self.timing)))
     }
 
     async fn snapshot(
@@ -512,10 +534,11 @@ fn append_request(request: proto::AppendRequest) -> Result<AppendEntriesRequest<
     })
 }
 
-fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> proto::VoteReply {
+fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>, timing: &RaftTiming) -> proto::VoteReply {
     proto::VoteReply {
         vote: Some(wire::vote(&reply.vote)),
         granted: reply.vote_granted,
         last: reply.last_log_id.as_ref().map(wire::log_id),
+        latest_write_us: timing.latest_write_us(),
     }
 }

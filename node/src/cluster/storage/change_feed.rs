@@ -111,12 +111,12 @@ impl ChangeFeed {
 
     /// Signals that a batch, visible to readers by now, changed the `Reach` table. Its keys are not
     /// published.
-    pub(crate) fn bump_reach_version(&self) {
+    pub fn bump_reach_version(&self) {
         self.reach_version.fetch_add(1, Ordering::Release);
     }
 
     /// A number that changes whenever the `Reach` table may have changed. Take the view after this call.
-    pub(crate) fn reach_version(&self) -> u64 {
+    pub fn reach_version(&self) -> u64 {
         self.reach_version.load(Ordering::Acquire)
     }
 

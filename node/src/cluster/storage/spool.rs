@@ -20,8 +20,8 @@ use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
 /// [`Spool::dropped`] counts these.
 pub const MAX_SPOOLED_OBSERVATIONS: u64 = 1_000_000;
 
-/// Numbers reserved by one synced write: a fifth of a second at 50,000 observations a second.
-const SEQUENCE_RESERVATION: u64 = 10_000;
+/// Numbers reserved by one synced write: so many that a slow disk seldom holds up an append.
+const SEQUENCE_RESERVATION: u64 = 1_000_000;
 
 /// The disk failed; the node cannot keep observations.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ impl From<NodeDbError> for SpoolError {
 }
 
 /// The node's spool; clones share it. Its calls take microseconds, but for one synced write in
-/// every 10,000 appends.
+/// every million appends.
 #[derive(Clone)]
 pub struct Spool {
     store: NodeDb,

@@ -9,6 +9,7 @@
 
 pub mod fence;
 pub mod heartbeat;
+pub mod slow_storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -258,6 +259,7 @@ impl Checks {
                 }
             }
             Some(Kind::PutSettings(_)) => self.count("settings"),
+            Some(Kind::Upgrade(_)) if !refused => self.count("cluster versions raised"),
             _ => {}
         }
     }

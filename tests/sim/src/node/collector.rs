@@ -556,7 +556,11 @@ impl SimNode {
 
     /// This node's share of the zone's packet rate.
     fn rate_share(&self) -> f64 {
-        lock(&self.share).fraction(monotonic_ms())
+        let mut share = lock(&self.share);
+        if let Some(at) = lock(&self.health).steady_at() {
+            share.handle_steady(at);
+        }
+        share.fraction(monotonic_ms())
     }
 
     /// Waits until this node's share of the rate allows it to send `packets`.

@@ -3,7 +3,9 @@
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 
-use quire_coordinator::health::{HandoverReason, HealthView, NodeHealth, ProbeRoute, RouteVerdict};
+use quire_coordinator::health::{
+    HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
+};
 use quire_coordinator::store::rows;
 use quire_node::sim::{AdmissionState, HealthHost};
 use quire_proto::cluster::HealthReport;
@@ -91,6 +93,7 @@ impl HealthHost for SimNode {
                 .map(|(id, lag)| (NodeId(id), lag))
                 .collect(),
             beat_ms: beat_ms(),
+            commit_delay_ms: self.timing.commit_delay_ms(),
             spool_head: self.setup.disk.inspect(|image| image.spool.keys().next().copied()),
             has_unusable_settings: self.has_unusable_settings.load(Ordering::Relaxed),
         }
@@ -107,8 +110,8 @@ impl HealthHost for SimNode {
         true
     }
 
-    fn reset_connections(&self, route: ProbeRoute, is_rerouted: bool) {
-        if is_rerouted {
+    fn reset_connections(&self, route: ProbeRoute, change: PathChange) {
+        if change == PathChange::Rerouted {
             self.checks.count("paths changed");
             let via = self.health().paths.relay_to(route.peer);
             self.checks.log(|| format!("node {} reaches {} via {via:?}", self.setup.me, route.peer));
@@ -148,8 +151,7 @@ impl HealthHost for SimNode {
     }
 
     fn leader_silence(&self) -> Option<(NodeId, u64)> {
-        self.last_leader_contact()
-            .map(|(at, leader)| (NodeId(leader), monotonic().saturating_sub(at).as_millis() as u64))
+        self.silence_of_leader().map(|(leader, silent)| (NodeId(leader), silent.as_millis() as u64))
     }
 
     fn set_gone(&self, NodeId(node): NodeId, is_gone: bool) -> bool {

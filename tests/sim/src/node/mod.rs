@@ -16,6 +16,7 @@ pub mod propose;
 pub mod raft;
 pub mod spool;
 pub mod state_machine;
+mod status;
 pub mod timing;
 pub mod transport;
 pub mod upstream;
@@ -47,14 +48,14 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::checks::{CLUSTER_ID, Checks};
 use super::disk::SimDisk;
-use super::net::{SimEnvelope, SimNetwork, SimReply, SimRequest};
+use super::net::{FollowerTiming, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use super::node::compaction::SimCompaction;
 use super::node::raft::{SimPeer, SimRaft};
 use super::node::spool::SimSpool;
 use super::node::state_machine::{SimLogStore, SimStateMachine};
 use super::node::timing::SimTiming;
 use super::node::transport::SimRpcClient;
-use super::runtime::{SimProcess, lock, monotonic, spawn, spawn_in, wall_clock_ms};
+use super::runtime::{SimProcess, lock, monotonic, monotonic_ms, spawn, spawn_in};
 use super::world::SimWorld;
 
 /// `std`'s instants have no constructor; differences from this one are all that counts.
@@ -310,22 +311,26 @@ impl SimNode {
             return SimReply::Refused("this process is not yet known to other members".to_owned());
         }
         let broken = |fatal: String| SimReply::Refused(fatal);
+        let vote_reply = |reply| SimReply::Vote(reply, self.timing.own());
         match ask {
-            SimRequest::Append(rpc, beat_ms) => match self.raft.append_entries(rpc).await {
+            SimRequest::Append(rpc, told) => match self.raft.append_entries(rpc).await {
                 Ok(reply) => {
+                    let mut is_settled = false;
                     if !matches!(reply, Err(AppendError::HigherVote(_))) {
                         *lock(&self.last_word) = Some((monotonic(), envelope.from));
-                        self.process.set_beat(beat_ms);
+                        self.process.set_beat(told.beat_ms);
+                        self.timing.record_commit_delay(told.commit_delay_ms);
+                        is_settled = lock(&self.health).handle_leader_message(told.pause_ms, monotonic_ms());
                     }
-                    SimReply::Append(reply, (self.timing.fsync_us(), wall_clock_ms()))
+                    SimReply::Append(reply, FollowerTiming { is_settled, ..self.timing.own() })
                 }
                 Err(fatal) => broken(fatal.to_string()),
             },
             SimRequest::Vote(rpc) => {
-                self.raft.vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), SimReply::Vote)
+                self.raft.vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), vote_reply)
             }
             SimRequest::PreVote(rpc) => {
-                self.raft.pre_vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), SimReply::Vote)
+                self.raft.pre_vote(rpc).await.map_or_else(|fatal| broken(fatal.to_string()), vote_reply)
             }
             SimRequest::Snapshot(vote, meta, copy) => {
                 self.check_history(meta.last_log_id.map_or(0, |last| last.index), &copy.tables);
@@ -427,6 +432,13 @@ impl SimNode {
         *lock(&self.last_word)
     }
 
+    /// The last leader that was heard, and its silence beyond the pause that it announced.
+    pub fn silence_of_leader(&self) -> Option<(u64, Duration)> {
+        let (at, leader) = self.last_leader_contact()?;
+        let pause = Duration::from_millis(lock(&self.health).announced_pause_ms());
+        Some((leader, monotonic().saturating_sub(at + pause)))
+    }
+
     /// The settings in force here, with their log index.
     pub fn settings(&self) -> (u64, Arc<Settings>) {
         let (index, toml) = self.setup.disk.inspect(|image| {
@@ -473,7 +485,8 @@ pub fn member(birth: &NodeSetup) -> Member {
         zone: birth.zone.clone(),
         address: format!("machine-{}:7440", birth.machine),
         version: "simulated".to_owned(),
-        cluster_version: quire_proto::CLUSTER_VERSION,
+        // An operator's action upgrades the first nodes.
+        cluster_version: quire_proto::CLUSTER_VERSION - u32::from(birth.bootstraps),
         incarnation: Bytes::copy_from_slice(&birth.incarnation.to_be_bytes()),
         upstream_csr_der: Bytes::from_static(b"request"),
         ..Member::default()

@@ -18,7 +18,7 @@ use super::raft::{SimPeer, SimProposal};
 use super::transport::SimRpcClient;
 use super::{SimNode, members};
 use crate::net::{NoReply, SimReply, SimRequest};
-use crate::runtime::{sleep_ms, timeout, wall_clock_ms};
+use crate::runtime::{sleep_ms, wall_clock_ms};
 
 /// Between tries while nobody leads.
 const PAUSE_MS: u64 = 50;
@@ -60,9 +60,9 @@ impl SimNode {
     /// When `limit` expires without an outcome, or the state machine rejects the command.
     pub async fn propose(self: &Arc<Self>, kind: Kind, limit: Duration) -> Result<Outcome, SimProposeError> {
         let command = encode(kind, "", wall_clock_ms());
-        match timeout(limit, self.until_done(&command)).await {
-            Ok(outcome) => self.accepted(outcome, &command),
-            Err(_) => Err(SimProposeError::Unknown),
+        match self.timing.with_commit_timeout(limit, self.until_done(&command)).await {
+            Some(outcome) => self.accepted(outcome, &command),
+            None => Err(SimProposeError::Unknown),
         }
     }
 
@@ -71,16 +71,16 @@ impl SimNode {
     /// # Errors
     /// As [`SimNode::propose`].
     pub async fn propose_local(
-        self: &Arc<Self>,
+        &self,
         job: &str,
         kind: Kind,
         limit: Duration,
     ) -> Result<Outcome, SimProposeError> {
         let command = encode(kind, job, self.timing.cluster_time_ms(self.setup.me));
-        match timeout(limit, self.try_local(&command)).await {
-            Ok(Attempt::Done(outcome)) => self.accepted(outcome, &command),
-            Ok(Attempt::Elsewhere(_)) => Err(SimProposeError::NoQuorum),
-            Ok(Attempt::Unknown) | Err(_) => Err(SimProposeError::Unknown),
+        match self.timing.with_commit_timeout(limit, self.try_local(&command)).await {
+            Some(Attempt::Done(outcome)) => self.accepted(outcome, &command),
+            Some(Attempt::Elsewhere(_)) => Err(SimProposeError::NoQuorum),
+            Some(Attempt::Unknown) | None => Err(SimProposeError::Unknown),
         }
     }
 

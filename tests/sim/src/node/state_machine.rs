@@ -23,7 +23,7 @@ use super::timing::SimTiming;
 use crate::checks::Checks;
 use crate::checks::fence::StaleSweeps;
 use crate::disk::SimDisk;
-use crate::runtime::{chance, monotonic, pick, sleep_ms};
+use crate::runtime::{chance, pick, sleep_ms};
 
 /// Maximum number of entries that share one write batch, as in the node.
 const MAX_APPLY_BATCH: usize = 64;
@@ -72,7 +72,8 @@ impl RaftLogStorage<Types> for SimLogStore {
         let vote = *vote;
         let number = self.0.write(|batch| batch.vote(vote))?;
         let (done, synced) = tokio::sync::oneshot::channel();
-        let (timing, begun) = (self.1.clone(), monotonic());
+        let timing = self.1.clone();
+        let begun = timing.write_begun();
         self.0.when_synced(
             number,
             Box::new(move |result| {
@@ -89,7 +90,8 @@ impl RaftLogStorage<Types> for SimLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<SimEntry> = entries.into_iter().collect();
-        let (timing, begun) = (self.1.clone(), monotonic());
+        let timing = self.1.clone();
+        let begun = timing.write_begun();
         random_disk_delay().await;
         for entry in &entries {
             let command =
@@ -185,11 +187,15 @@ impl SimStateMachine {
         }
         let touched = tables.iter().filter(|(table, ..)| ChangeFeed::is_tracked(*table));
         let touched = touched.map(|(table, key, _)| (*table, key.clone())).collect();
+        let changes_reach = tables.iter().any(|(table, ..)| *table == Table::Reach);
         let last = entries.last().map(|entry| entry.log_id);
         self.disk.write(|batch| {
             batch.rows(tables.into_iter());
             batch.marks(last, membership);
         })?;
+        if changes_reach {
+            self.feed.bump_reach_version();
+        }
         self.feed.publish(touched);
         let digest = self.disk.inspect(|image| image.digest);
         self.checks.applied(self.node, entries, &answers, digest);

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use quire_coordinator::raft::clock_skew::PeerClocks;
 use quire_coordinator::raft::timing::{self, HeartbeatTuner, LatencyTracker, max_silence_ms};
+use quire_node::sim::LeaderHost as _;
 use quire_proto::id::{Millis, NodeId};
 
 use super::SimNode;
-use crate::runtime::{beat_ms, lock, monotonic, monotonic_ms, sleep_ms, wall_clock_ms};
+use crate::net::FollowerTiming;
+use crate::runtime::{beat_ms, lock, monotonic, monotonic_ms, sleep_ms, timeout, wall_clock_ms};
 
 const TUNE_INTERVAL_MS: u64 = 1_000;
 
@@ -48,15 +50,50 @@ impl SimTiming {
         lock(&self.measures).handle_fsync(monotonic().saturating_sub(begun), monotonic_ms());
     }
 
-    /// A peer answered what was asked then; a heartbeat's answer `said` how long its own writes take, and what its clock says.
-    pub fn answered(&self, peer: u64, asked: Duration, said: Option<(u64, u64)>) {
+    /// A synced write begins now; returns that time.
+    pub fn write_begun(&self) -> Duration {
+        lock(&self.measures).disks.handle_write_begun(monotonic_ms());
+        monotonic()
+    }
+
+    /// A peer answered what was asked then.
+    pub fn answered(&self, peer: u64, asked: Duration, told: FollowerTiming) {
         let took = monotonic().saturating_sub(asked);
         let mut measures = lock(&self.measures);
         measures.handle_answer(NodeId(peer), took, monotonic_ms());
-        if let Some((fsync_us, at_ms)) = said {
-            measures.handle_report(NodeId(peer), fsync_us);
-            lock(&self.clocks).handle_member(NodeId(peer), at_ms, took, monotonic_ms());
+        measures.handle_report(NodeId(peer), told.fsync_us);
+        measures.disks.handle_report(NodeId(peer), told.latest_write_us, monotonic_ms());
+        lock(&self.clocks).handle_member(NodeId(peer), told.at_ms, took, monotonic_ms());
+    }
+
+    /// Records the leader's commit delay.
+    pub fn record_commit_delay(&self, delay_ms: u64) {
+        lock(&self.measures).disks.handle_commit_delay(delay_ms, monotonic_ms());
+    }
+
+    /// The time that slow disks add to a commit.
+    pub fn commit_delay_ms(&self) -> u64 {
+        lock(&self.measures).disks.commit_delay_ms(monotonic_ms())
+    }
+
+    /// The time that a peer's disk adds to its acknowledgement of entries.
+    pub fn append_delay(&self, peer: u64) -> Duration {
+        Duration::from_millis(lock(&self.measures).disks.peer_delay_ms(NodeId(peer), monotonic_ms()))
+    }
+
+    /// Runs work with a timeout that grows by the commit delay.
+    pub async fn with_commit_timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let began = monotonic();
+        let left =
+            || (began + limit + Duration::from_millis(self.commit_delay_ms())).saturating_sub(monotonic());
+
+        let mut work = std::pin::pin!(work);
+        while !left().is_zero() {
+            if let Ok(result) = timeout(left(), &mut work).await {
+                return Some(result);
+            }
         }
+        None
     }
 
     /// Raft gave up a request to a peer after so long.
@@ -79,9 +116,15 @@ impl SimTiming {
         lock(&self.measures).prepare_for_voters(added, beat_ms(), monotonic_ms())
     }
 
-    /// How long this process's own writes take.
-    pub fn fsync_us(&self) -> u64 {
-        lock(&self.measures).own(monotonic_ms()).fsync_us
+    /// What this process tells of its disk and its clock.
+    pub fn own(&self) -> FollowerTiming {
+        let mut measures = lock(&self.measures);
+        FollowerTiming {
+            fsync_us: measures.own(monotonic_ms()).fsync_us,
+            latest_write_us: measures.disks.own_us(monotonic_ms()),
+            at_ms: wall_clock_ms(),
+            is_settled: false,
+        }
     }
 }
 
@@ -90,21 +133,10 @@ pub async fn tune_heartbeat(node: Arc<SimNode>) {
     let mut pacemaker = HeartbeatTuner::new(beat_ms());
     loop {
         sleep_ms(TUNE_INTERVAL_MS).await;
-        let standing = node.raft_status();
-        let voters = standing.voters.iter().map(|id| NodeId(*id)).collect();
-        let by_timeouts =
-            lock(&node.timing.measures).timeout_beat_ms(NodeId(node.setup.me), &voters, monotonic_ms());
-        let wanted = {
-            let mut measures = lock(&node.timing.measures);
-            measures.retain(|peer| standing.voters.contains(&peer.0) || standing.learners.contains(&peer.0));
-            measures.target_beat_ms(voters, monotonic_ms())
-        };
         let before = beat_ms();
-        match (standing.quorum, standing.leads) {
-            (true, true) => pacemaker.handle_target(wanted, monotonic_ms()),
-            (true, false) => pacemaker.handle_leader(before),
-            (false, _) => pacemaker.handle_leaderless(wanted, by_timeouts),
-        }
+        let view = node.status().tuning_view(node.me(), before);
+        pacemaker.adjust(&mut lock(&node.timing.measures), &view, monotonic_ms());
+
         let beat = pacemaker.beat_ms();
         node.process.set_beat(beat);
         match beat.cmp(&before) {

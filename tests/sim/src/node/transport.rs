@@ -14,7 +14,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use quire_coordinator::health::NodeHealth;
+use quire_coordinator::health::{HeartbeatContent, NodeHealth};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 
@@ -24,7 +24,7 @@ use super::raft::{SimPeer, SimVote, Types};
 use super::state_machine::SnapshotTables;
 use super::timing::SimTiming;
 use crate::disk::SimDisk;
-use crate::net::{NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
+use crate::net::{LeaderTiming, NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use crate::runtime::{
     beat_ms, chance, lock, monotonic, monotonic_ms, pick, scale_to_heartbeat, sleep_ms, spawn, timeout,
 };
@@ -106,7 +106,11 @@ impl RaftNetworkFactory<Types> for SimRpcClient {
     type Network = SimConnection;
 
     async fn new_client(&mut self, target: u64, peer: &SimPeer) -> SimConnection {
-        SimConnection { links: self.clone(), target, peer: peer.clone() }
+        SimConnection { links: self.clone(), target, peer: peer.clone(), is_for_heartbeats: false }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &SimPeer) -> SimConnection {
+        SimConnection { links: self.clone(), target, peer: peer.clone(), is_for_heartbeats: true }
     }
 }
 
@@ -115,6 +119,7 @@ pub struct SimConnection {
     links: SimRpcClient,
     target: u64,
     peer: SimPeer,
+    is_for_heartbeats: bool,
 }
 
 fn unexpected_reply(reply: &SimReply) -> RPCError<Types> {
@@ -151,10 +156,9 @@ impl SimConnection {
                 }
             };
             match &reply {
-                Ok(SimReply::Append(_, said)) if measured => {
-                    links.timing.answered(target, asked, Some(*said))
+                Ok(SimReply::Append(_, told) | SimReply::Vote(_, told)) if measured => {
+                    links.timing.answered(target, asked, *told)
                 }
-                Ok(SimReply::Vote(_)) if measured => links.timing.answered(target, asked, None),
                 Ok(_) | Err(_) => {}
             }
             reply
@@ -186,16 +190,32 @@ impl RaftNetworkV2<Types> for SimConnection {
         option: RPCOption,
     ) -> RpcResult<AppendResult<Types>> {
         let heartbeat = rpc.entries.is_empty();
-        let timeout = if heartbeat { scale_to_heartbeat(option.hard_ttl()) } else { APPEND_TIMEOUT };
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let [last, committed] = [last, rpc.leader_commit].map(|id| id.map_or(0, |id| id.index));
+
+        let peer = NodeId(self.target);
+        let sent_at = monotonic_ms();
+        let pause_ms = lock(&self.links.health).heartbeat_pause_ms(peer);
+        let content = HeartbeatContent { term: rpc.vote.leader_id.term, committed, pause_ms };
+        if self.is_for_heartbeats && lock(&self.links.health).may_skip_heartbeat(peer, content, sent_at) {
+            return Ok(Ok(rpc.prev_log_id));
+        }
+
+        let timing = &self.links.timing;
+        let timeout = match heartbeat {
+            true => scale_to_heartbeat(option.hard_ttl()),
+            false => APPEND_TIMEOUT + timing.append_delay(self.target),
+        };
+        let told = LeaderTiming { beat_ms: beat_ms(), pause_ms, commit_delay_ms: timing.commit_delay_ms() };
         match self
-            .timed_call(RPCTypes::AppendEntries, timeout, SimRequest::Append(rpc, beat_ms()), heartbeat)
+            .timed_call(RPCTypes::AppendEntries, timeout, SimRequest::Append(rpc, told), heartbeat)
             .await?
         {
-            SimReply::Append(reply, _) => {
+            SimReply::Append(reply, told) => {
                 if reply.is_ok() {
                     self.links.volume.acknowledged(self.target, last, committed);
+                    let content = HeartbeatContent { committed: committed.min(last), ..content };
+                    lock(&self.links.health).handle_accepted(peer, content, sent_at, told.is_settled);
                 }
                 Ok(reply)
             }
@@ -208,7 +228,7 @@ impl RaftNetworkV2<Types> for SimConnection {
             .timed_call(RPCTypes::Vote, scale_to_heartbeat(option.soft_ttl()), SimRequest::Vote(rpc), true)
             .await?
         {
-            SimReply::Vote(reply) => Ok(reply),
+            SimReply::Vote(reply, _) => Ok(reply),
             other => Err(unexpected_reply(&other)),
         }
     }
@@ -222,7 +242,7 @@ impl RaftNetworkV2<Types> for SimConnection {
             .timed_call(RPCTypes::Vote, scale_to_heartbeat(option.soft_ttl()), SimRequest::PreVote(rpc), true)
             .await?
         {
-            SimReply::Vote(reply) => Ok(reply),
+            SimReply::Vote(reply, _) => Ok(reply),
             other => Err(unexpected_reply(&other)),
         }
     }

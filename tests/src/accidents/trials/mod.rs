@@ -1,16 +1,21 @@
 //! Trials of the fail-over rule with real processes. Each builds a site, makes one fault last, and requires that readings of all
 //! printers reach the Web Admin meanwhile, or that an alert says why not.
 //!
-//! `make accidents` runs all of them, `make bench` times [`TIMED`], and `make test` runs some.
+//! `make accidents` runs all of them, `make bench` times [`TIMED`], and `make test` runs some. With `QUIRE_TRIAL_STEADY=1`,
+//! each fault waits until the cluster is steady.
 
+mod idle;
 mod layouts;
 mod machines;
+mod outages;
 mod paths;
 mod site;
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+
+pub use idle::{IdleCost, idle_costs};
 
 /// A trial returns the time from its fault until the Web Admin had a new reading of every address range. One without a fault
 /// returns the time of its last step.
@@ -27,7 +32,11 @@ pub const TIMED: [(&str, Trial); 7] = [
     ("branch-cut-from-leader", paths::branch_cut_from_leader),
 ];
 
-const OTHERS: [(&str, Trial); 17] = [
+const OTHERS: [(&str, Trial); 21] = [
+    ("slow-storage", || outages::slow_storage(3, 2_200, false)),
+    ("slowest-storage-and-leader-killed", || outages::slow_storage(3, 5_000, true)),
+    ("single-node-slow-storage", || outages::slow_storage(1, 5_000, false)),
+    ("quorum-lost", outages::quorum_lost),
     ("leader-mtu-700-and-cut", paths::stuck_leader_loses_a_follower),
     ("only-a-learner-reaches-web-admin", paths::only_a_learner_reaches_web_admin),
     ("successor-reaches-web-admin", paths::successor_reaches_web_admin),

@@ -107,7 +107,12 @@ impl TrialSite {
             }
             ensure!(self.cluster.status()?.upstream.holder.as_deref() == Some("n1"), "it has no link");
             Ok(())
-        })
+        })?;
+
+        if std::env::var_os("QUIRE_TRIAL_STEADY").is_some() {
+            std::thread::sleep(super::idle::SETTLE_TIME);
+        }
+        Ok(())
     }
 
     pub(super) fn cut(&self, one: &str, other: &str, is_cut: bool) -> Result<()> {

@@ -19,6 +19,12 @@ use crate::tls::{Connector, TlsError};
 
 /// A dead host must not hold up a connection attempt for longer than an election takes.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than the pause between a learner's heartbeats, each of which would otherwise cause a ping.
+const PING_INTERVAL: Duration = Duration::from_millis(3_500);
+const PING_TIMEOUT: Duration = Duration::from_secs(4);
+/// For streams that stay open and idle. A probe that fails and recovers replaces them sooner.
+const STREAM_PING_INTERVAL: Duration = Duration::from_secs(120);
+
 type PeerStream = TokioIo<tokio_rustls::client::TlsStream<Either<TcpStream, DuplexStream>>>;
 
 /// Connects over TCP and TLS; `name` is what the certificate must carry.
@@ -48,24 +54,24 @@ pub(crate) fn is_handshake_interrupted(error: &io::Error) -> bool {
     matches!(shaking, Some(TlsError::Handshake(why)) if why.kind() != io::ErrorKind::InvalidData)
 }
 
-/// How every connection between nodes behaves.
+/// How every connection between nodes behaves. Pings detect a dead connection only while a request waits on it.
 pub(crate) fn endpoint() -> Endpoint {
     Endpoint::from_static("http://quire")
-        .http2_keep_alive_interval(Duration::from_secs(2))
-        .keep_alive_timeout(Duration::from_secs(4))
-        .keep_alive_while_idle(true)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(Some(4 << 20))
         .initial_connection_window_size(Some(8 << 20))
 }
 
-/// A channel over one established connection. It never reconnects.
+/// A channel over one established connection. It never reconnects, and its requests need timeouts of their own.
 pub(crate) async fn channel_over(stream: PeerStream) -> io::Result<Channel> {
     let mut once = Some(stream);
     let connect = tower::service_fn(move |_| {
         let stream = once.take().ok_or_else(|| io::Error::other("the connection was lost"));
         std::future::ready(stream)
     });
-    endpoint().connect_with_connector(connect).await.map_err(io::Error::other)
+    let endpoint = endpoint().http2_keep_alive_interval(STREAM_PING_INTERVAL);
+    endpoint.connect_with_connector(connect).await.map_err(io::Error::other)
 }
 
 impl RpcClient {

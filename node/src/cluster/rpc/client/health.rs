@@ -43,6 +43,18 @@ impl RpcClient {
         channels.retain(|(peer, class), _| *peer != node || !classes(*class));
     }
 
+    /// Makes the liveness stream to a node connect anew.
+    pub(crate) fn redial(&self, node: u64) {
+        let _ = self.0.redials.send(node);
+    }
+
+    /// Waits for the next [`RpcClient::redial`] of a node.
+    pub(crate) async fn redial_requested(&self, node: u64) {
+        let mut redials = self.0.redials.subscribe();
+        // After missed messages, a needless redial is the safe choice.
+        while redials.recv().await.is_ok_and(|named| named != node) {}
+    }
+
     /// Exchanges reports on one path, and returns whether the peer answered.
     pub(crate) async fn probe_path(&self, route: ProbeRoute, report: Option<HealthReport>) -> bool {
         let Ok(peer) = self.client_for(route.peer.0, None, TrafficClass::of_probe(route.via)) else {

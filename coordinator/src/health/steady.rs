@@ -1,0 +1,178 @@
+//! The steady state, in which a cluster sends and writes little.
+//!
+//! A node is *settled* once it has seen no fault and no change for [`SETTLE_MS`], and says so in its replies to heartbeats. The
+//! cluster is *steady* while the leader and all nodes that it hears are settled, and the leader says so in its heartbeats. Then
+//! heartbeats pause, probes are rare, and the claim is renewed less often. Readings may flow meanwhile.
+//!
+//! Invariant: any suspicion on any node ends the steady state with the next heartbeat, and every path is probed at once.
+//!
+//! An earlier release never says that it is settled, so a cluster with one is never steady.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use quire_proto::id::{Millis, NodeId};
+
+use super::damping::Stopwatch;
+use super::rate::WHOLE_RATE;
+use super::{HealthView, NodeHealth};
+
+/// Longer than a failed probe, its relay and the report of both take.
+const SETTLE_MS: u64 = 12_000;
+/// Results or entries that wait this long are suspicious.
+pub(super) const SUSPECT_AFTER_MS: u64 = 1_000;
+
+/// Voters get every third heartbeat, so that a frozen leader is still replaced within a second.
+const VOTER_PAUSE_BEATS: u64 = 2;
+/// Well below the lease of a node's share of the rate, which steady heartbeats extend.
+const LEARNER_PAUSE_MS: u64 = 3_000;
+/// A follower suspects its leader if a heartbeat is this late.
+const LATE_BEATS: u64 = 5;
+
+/// What a message of the leader tells a peer, besides entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HeartbeatContent {
+    /// The leader's term.
+    pub term: u64,
+    /// The commit index.
+    pub committed: u64,
+    /// How much later than usual the next heartbeat may come; 0 unless the cluster is steady.
+    pub pause_ms: u64,
+}
+
+/// The last message that a peer has accepted.
+#[derive(Clone, Copy, Debug)]
+struct AcceptedMessage {
+    content: HeartbeatContent,
+    sent_at: Millis,
+    is_settled: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct SteadyWatch {
+    unchanged: Stopwatch,
+    is_settled: bool,
+    pub(super) is_steady: bool,
+    /// When the cluster was last known to be steady.
+    confirmed_at: Option<Millis>,
+    beat_ms: u64,
+    /// On the leader: the pause of each peer, and what it accepted last.
+    pauses_ms: BTreeMap<NodeId, u64>,
+    accepted: BTreeMap<NodeId, AcceptedMessage>,
+    /// On the others: the pause that the leader announced last, and when.
+    announced: (u64, Millis),
+}
+
+impl NodeHealth {
+    pub(super) fn update_steady(&mut self, view: &HealthView, now: Millis) {
+        let state = self.is_free_of_faults(view, now).then(|| self.fingerprint(view));
+        let watch = &mut self.steady;
+        watch.is_settled = watch.unchanged.track(state, now) >= SETTLE_MS;
+        watch.beat_ms = view.beat_ms;
+        watch.pauses_ms.clear();
+
+        if view.leader != Some(view.me) {
+            let (pause_ms, at) = watch.announced;
+            let is_in_time = now.0 <= at.0 + pause_ms + LATE_BEATS * view.beat_ms;
+            watch.is_steady = watch.is_settled && pause_ms > 0 && is_in_time;
+            watch.accepted.clear();
+            return;
+        }
+
+        let is_settled = |peer: NodeId| {
+            view.lags.contains_key(&peer) && watch.accepted.get(&peer).is_some_and(|it| it.is_settled)
+        };
+        let peers = || view.live_nodes().filter(|node| *node != view.me);
+        watch.is_steady = watch.is_settled && peers().all(is_settled);
+        if watch.is_steady {
+            let pause_ms = |peer| match view.voters.contains(&peer) {
+                true => VOTER_PAUSE_BEATS * view.beat_ms,
+                false => LEARNER_PAUSE_MS,
+            };
+            watch.pauses_ms = peers().map(|peer| (peer, pause_ms(peer))).collect();
+            watch.confirmed_at = Some(now);
+        }
+    }
+
+    fn is_free_of_faults(&self, view: &HealthView, now: Millis) -> bool {
+        let has_leader = view.leader.is_some_and(|leader| leader != view.me || view.has_claim);
+
+        has_leader
+            && view.commit_delay_ms == 0
+            && !view.has_unusable_settings
+            && self.rate_demand < WHOLE_RATE
+            && self.results_waiting.elapsed_ms() < SUSPECT_AFTER_MS
+            && self.successor(now).is_none()
+            && !self.paths.is_changing()
+            && !self.members.has_suspect(now)
+    }
+
+    /// A hash of everything whose change calls for fresh probes.
+    fn fingerprint(&self, view: &HealthView) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (view.leader, view.term, &view.voters).hash(&mut hasher);
+        for member in &view.members {
+            (member.id, member.draining, member.vote, &member.address, &member.trouble).hash(&mut hasher);
+        }
+        for heard in &view.meta.heard {
+            (heard.node, heard.stall, heard.rate_weight).hash(&mut hasher);
+        }
+
+        let own = self.paths.report();
+        (own.reachable, own.unreachable, own.relayed).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Whether the cluster is steady, as far as this node knows.
+    pub fn is_steady(&self) -> bool {
+        self.steady.is_steady
+    }
+
+    /// When the leader last found the cluster steady. Its last claim still held then.
+    pub fn steady_at(&self) -> Option<Millis> {
+        self.steady.confirmed_at
+    }
+
+    /// On the leader: the pause to announce to a peer.
+    pub fn heartbeat_pause_ms(&self, peer: NodeId) -> u64 {
+        self.steady.pauses_ms.get(&peer).copied().unwrap_or(0)
+    }
+
+    /// On the leader: whether a heartbeat would tell a peer nothing new within its pause. It then counts as answered.
+    pub fn may_skip_heartbeat(&self, peer: NodeId, content: HeartbeatContent, now: Millis) -> bool {
+        let Some(last) = self.steady.accepted.get(&peer) else { return false };
+        let pause_ends = last.sent_at.0 + content.pause_ms + self.steady.beat_ms / 2;
+
+        content.pause_ms > 0 && last.content == content && last.is_settled && now.0 < pause_ends
+    }
+
+    /// On the leader: records that a peer has accepted a message.
+    pub fn handle_accepted(
+        &mut self,
+        peer: NodeId,
+        content: HeartbeatContent,
+        sent_at: Millis,
+        is_settled: bool,
+    ) {
+        self.steady.accepted.insert(peer, AcceptedMessage { content, sent_at, is_settled });
+    }
+
+    /// Records the pause that a message of the leader announces, and returns whether this node is settled.
+    pub fn handle_leader_message(&mut self, pause_ms: u64, now: Millis) -> bool {
+        self.steady.announced = (pause_ms.min(self.max_pause_ms()), now);
+        if pause_ms > 0 {
+            self.steady.confirmed_at = Some(now);
+        }
+
+        self.steady.is_settled
+    }
+
+    /// The pause that the leader announced last. Its silence begins after that.
+    pub fn announced_pause_ms(&self) -> u64 {
+        self.steady.announced.0
+    }
+
+    fn max_pause_ms(&self) -> u64 {
+        LEARNER_PAUSE_MS.max(VOTER_PAUSE_BEATS * self.steady.beat_ms)
+    }
+}

@@ -1,0 +1,83 @@
+//! Tests of the steady state, and of the time without a leader.
+
+use super::*;
+
+const HEARTBEAT: HeartbeatContent = HeartbeatContent { term: 1, committed: 5, pause_ms: 0 };
+
+fn steady_leader() -> LeaderFixture {
+    let mut leader = LeaderFixture::new();
+    for peer in 2..=4 {
+        leader.health.handle_accepted(NodeId(peer), HEARTBEAT, leader.now, true);
+    }
+
+    leader.run(20);
+    assert!(leader.health.is_steady());
+    leader
+}
+
+fn count_probes(leader: &mut LeaderFixture, seconds: u64) -> u64 {
+    let count = std::cell::Cell::new(0);
+    leader.run_with(seconds, |_| count.replace(count.get() + 1) < u64::MAX);
+    count.get()
+}
+
+#[test]
+fn a_steady_leader_probes_seldom_and_keeps_the_reports() {
+    let mut leader = steady_leader();
+
+    assert_eq!(count_probes(&mut leader, 240), 2 * 8 + 2);
+    assert!(leader.health.reports.fresh(NodeId(4), leader.now).is_some());
+    assert!(!leader.health.is_claim_stale());
+}
+
+#[test]
+fn any_suspicion_ends_the_steady_state_and_probes_every_path() {
+    let faults: [fn(&mut LeaderFixture); 5] = [
+        |it| it.health.handle_accepted(NodeId(4), HEARTBEAT, it.now, false),
+        |it| it.view.lags.retain(|node, _| node.0 != 2),
+        |it| it.view.spool_head = Some(1),
+        |it| it.view.has_claim = false,
+        |it| it.view.members[3].draining = true,
+    ];
+    for (number, fault) in faults.iter().enumerate() {
+        let mut leader = steady_leader();
+        fault(&mut leader);
+
+        assert_eq!(count_probes(&mut leader, 2), 3, "fault {number}");
+        assert_eq!(leader.health.heartbeat_pause_ms(NodeId(3)), 0, "fault {number}");
+    }
+}
+
+#[test]
+fn a_heartbeat_is_skipped_only_within_a_pause_that_the_peer_knows() {
+    let mut leader = steady_leader();
+    let (peer, now) = (NodeId(4), leader.now);
+    let content = HeartbeatContent { pause_ms: leader.health.heartbeat_pause_ms(peer), ..HEARTBEAT };
+    assert!(!leader.health.may_skip_heartbeat(peer, content, now));
+
+    leader.health.handle_accepted(peer, content, now, true);
+    let skips = |content, ms| leader.health.may_skip_heartbeat(peer, content, Millis(now.0 + ms));
+    assert_eq!([skips(content, 3_000), skips(content, 3_100)], [true, false]);
+    assert!(!skips(HeartbeatContent { committed: 6, ..content }, 0));
+}
+
+#[test]
+fn a_node_stands_in_after_one_read_interval_without_a_quorum() {
+    let mut node = LeaderFixture::new();
+    node.view.leader = None;
+    node.report_of(2).is_standing_in = true;
+
+    node.run(59);
+    assert_eq!(node.health.stand_in(NodeId(1), 60_000, node.now), None);
+
+    node.run(2);
+    let survivors = node.health.stand_in(NodeId(1), 60_000, node.now).unwrap();
+    assert_eq!((survivors.alive.len(), survivors.standing_in), (4, [1, 2].map(NodeId).into()));
+    assert!(!node.health.has_working_leader());
+
+    node.view.leader = Some(NodeId(2));
+    node.view.meta.claim_renewed_at_ms = 1;
+    node.run(1);
+    assert_eq!(node.health.stand_in(NodeId(1), 60_000, node.now), None);
+    assert_eq!((node.health.has_working_leader(), node.health.without_leader_ms()), (true, 0));
+}

@@ -1,0 +1,187 @@
+//! The alert that a node sends by itself while the cluster has no working leader.
+//!
+//! It goes to every webhook and mailbox that a rule names, once when it is raised and once when it ends. Nothing can be committed
+//! meanwhile, so a file in the data directory remembers across restarts who has been notified.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quire_coordinator::health::NO_LEADER_ALERT_AFTER_MS;
+use quire_coordinator::schedule::backoff::Backoff;
+use quire_proto::id::Millis;
+use quire_proto::store::AlertRow;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use super::notifier::{GIVE_UP_MS, OutgoingAlert, RETRY_BACKOFF_MS, send_to_target};
+use super::webhook::WebhookClient;
+use crate::clock;
+use crate::cluster::{AlertTargets, Cluster, write_file_atomically};
+
+const RULE: &str = "no leader";
+const FILE: &str = "no-leader.json";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One time without a leader.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Outage {
+    raised_at_ms: u64,
+    /// 0 while it lasts.
+    cleared_at_ms: u64,
+    /// The targets that have the alert, and not yet its end.
+    notified: BTreeSet<String>,
+}
+
+/// What this node knows of the leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LeaderState {
+    Working,
+    MissingFor(u64),
+}
+
+pub(super) struct NoLeaderAlert {
+    cluster: Cluster,
+    data_dir: PathBuf,
+    outage: Option<Outage>,
+    backoff: Backoff,
+    retry_at: Millis,
+}
+
+/// Watches the leader until told to stop.
+pub(crate) async fn run_no_leader_alert(
+    cluster: Cluster,
+    data_dir: PathBuf,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let mut alert = NoLeaderAlert::open(cluster.clone(), &data_dir);
+    let watch = async {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let state = {
+                let health = cluster.health();
+                match health.has_working_leader() {
+                    true => LeaderState::Working,
+                    false => LeaderState::MissingFor(health.without_leader_ms()),
+                }
+            };
+            alert.step(state, clock::now()).await;
+        }
+    };
+
+    stop.run_until_cancelled(watch).await;
+    Ok(())
+}
+
+impl NoLeaderAlert {
+    pub(super) fn open(cluster: Cluster, data_dir: &Path) -> Self {
+        let outage =
+            std::fs::read(data_dir.join(FILE)).ok().and_then(|stored| serde_json::from_slice(&stored).ok());
+        let backoff = Backoff::new(RETRY_BACKOFF_MS.0, RETRY_BACKOFF_MS.1);
+        NoLeaderAlert { cluster, data_dir: data_dir.to_owned(), outage, backoff, retry_at: Millis(0) }
+    }
+
+    /// Raises or clears the alert, and sends what is due.
+    pub(super) async fn step(&mut self, state: LeaderState, now: Millis) {
+        let before = self.outage.clone();
+        self.follow(state, now);
+        if self.outage != before {
+            self.backoff.reset();
+            self.retry_at = now;
+        }
+
+        if now >= self.retry_at && !self.notify().await {
+            self.retry_at = Millis(now.0 + self.backoff.next_ms(rand::random()));
+        }
+
+        self.outage.take_if(|outage| {
+            let is_given_up = now.0.saturating_sub(outage.cleared_at_ms) > GIVE_UP_MS;
+            outage.cleared_at_ms > 0 && (outage.notified.is_empty() || is_given_up)
+        });
+        if self.outage != before {
+            self.store().await;
+        }
+    }
+
+    fn follow(&mut self, state: LeaderState, now: Millis) {
+        let open = self.outage.as_mut().filter(|outage| outage.cleared_at_ms == 0);
+        match (state, open) {
+            (LeaderState::Working, Some(outage)) => {
+                tracing::info!("the cluster has a working leader again");
+                outage.cleared_at_ms = now.0;
+            }
+            (LeaderState::MissingFor(NO_LEADER_ALERT_AFTER_MS..), None) => {
+                tracing::warn!("no working leader for five minutes: nothing is uploaded");
+                self.outage = Some(Outage { raised_at_ms: now.0, ..Outage::default() });
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends the alert's state to the targets that lack it. Returns false if one has failed.
+    async fn notify(&mut self) -> bool {
+        let Some(outage) = &mut self.outage else { return true };
+        let Ok(Some(settings)) = self.cluster.settings() else { return false };
+        let targets = AlertTargets::from_settings(&settings);
+        let row = alert_row(&self.cluster, outage);
+
+        let due = targets.deliverable().filter(|(name, _)| outage.notified.contains(*name) != row.open);
+        let sends = due.map(|(name, target)| {
+            let alerts = vec![OutgoingAlert { stored: row.clone(), shown: row.clone() }];
+            let sending = send_to_target(&self.cluster, &settings, WebhookClient::new(), target, alerts);
+            async move { (name, sending.await) }
+        });
+
+        let mut is_complete = true;
+        for (name, result) in futures::future::join_all(sends).await {
+            if let Some((_, why)) = result.failed.first() {
+                tracing::warn!(to = %name, %why, "the alert `{RULE}` is not delivered yet");
+                is_complete = false;
+            } else if row.open {
+                outage.notified.insert(name.clone());
+            } else {
+                outage.notified.remove(name);
+            }
+        }
+
+        // A target that has left the settings gets nothing more.
+        outage.notified.retain(|name| targets.get(name).is_some());
+        is_complete
+    }
+
+    async fn store(&self) {
+        let data_dir = self.data_dir.clone();
+        let outage = self.outage.clone();
+        let write = move || match outage {
+            Some(outage) => write_file_atomically(&data_dir, FILE, &serde_json::to_vec(&outage)?),
+            None => std::fs::remove_file(data_dir.join(FILE)),
+        };
+
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "the alert `{RULE}` may be repeated after a restart");
+        }
+    }
+}
+
+fn alert_row(cluster: &Cluster, outage: &Outage) -> AlertRow {
+    let me = cluster.me();
+    let open = outage.cleared_at_ms == 0;
+    AlertRow {
+        id: format!("no-leader-{}-{}", me.id, outage.raised_at_ms),
+        rule: RULE.to_owned(),
+        subject: format!("node/{}", me.id),
+        open,
+        raised_at_ms: outage.raised_at_ms,
+        cleared_at_ms: outage.cleared_at_ms,
+        changed_at_ms: outage.raised_at_ms.max(outage.cleared_at_ms),
+        serial: if open { 1 } else { 2 },
+        raises: 1,
+        what: format!(
+            "{} has had no working leader for five minutes, so its readings are not uploaded. Start the other nodes, or run \
+             `quire doctor` there",
+            me.name
+        ),
+        why: if open { String::new() } else { "the cluster has a working leader again".to_owned() },
+        ..AlertRow::default()
+    }
+}

@@ -1,0 +1,73 @@
+//! The renewal of the leader's claim.
+//!
+//! Each renewal lists the nodes that the leader hears and the state of the upstream link. So `status` on any
+//! node shows both a second later without a request, and the nodes know which of them share a zone's rate
+//! limit. A steady cluster skips the renewals that would say nothing new.
+
+use quire_coordinator::raft::claim::repeats_last_claim;
+use quire_coordinator::store::rows;
+use quire_proto::id::Epoch;
+use quire_proto::store::command::Kind;
+use quire_proto::store::outcome::Result as Answer;
+use quire_proto::store::{Claim, Heard, Link, Meta};
+
+use super::task::{Leader, LeaderHost};
+use crate::cluster::ProposeError;
+
+impl<H: LeaderHost> Leader<'_, H> {
+    /// Acquires or renews the claim, if that is due.
+    pub(super) async fn renew_claim(&mut self) -> anyhow::Result<()> {
+        if !self.claim.is_due(self.host.now()) {
+            return Ok(());
+        }
+
+        let meta = self.host.read(rows::meta)?;
+        let claim = self.draft_claim(&meta)?;
+        // Peers learn from claims which entries each node has acknowledged, and so detect a rollback.
+        let is_log_unchanged = self.host.status().last_log == self.renewal_index;
+        if is_log_unchanged && self.host.health().is_steady() && repeats_last_claim(&claim, &meta) {
+            self.claim.skip_renewal(self.host.now());
+        }
+
+        let Some(proposal) = self.claim.poll(self.host.now()) else { return Ok(()) };
+        match self.commit(Kind::Claim(Claim { renews: proposal.renews, ..claim })).await {
+            Ok(outcome) => {
+                if let Some(Answer::Epoch(epoch)) = outcome.result {
+                    self.claim.handle_committed(proposal, Epoch(epoch));
+                    self.renewal_index = outcome.index;
+                }
+            }
+            Err(ProposeError::Rejected(why)) => {
+                tracing::info!(%why, "claim refused");
+                self.claim.handle_refused(proposal, self.host.now());
+            }
+            Err(error) => {
+                tracing::debug!(%error, "claim not committed");
+                self.claim.handle_failed(proposal, self.host.now());
+            }
+        }
+        Ok(())
+    }
+
+    fn draft_claim(&self, meta: &Meta) -> anyhow::Result<Claim> {
+        let members = self.host.read(rows::members)?;
+        let contacts = self.host.contacts(&members);
+        let alive = self.alive(&contacts, meta);
+
+        let heard = contacts.iter().filter(|(id, _)| alive.contains(id)).map(|(id, contact)| Heard {
+            node: id.0,
+            lag: contact.lag.unwrap_or(0),
+            acked: contact.acked,
+            fsync_us: contact.latency.fsync_us,
+            rtt_us: contact.latency.rtt_us,
+            clock_off_ms: contact.clock_off_ms,
+            ..Heard::default()
+        });
+        let link = Link { clock_off_ms: self.host.web_admin_clock_off_ms(), ..self.link.borrow().clone() };
+        let mut claim =
+            Claim { node: self.host.me().0, heard: heard.collect(), link: Some(link), ..Claim::default() };
+
+        self.work.amend_claim(&mut claim, &self.host.health(), &members, meta, self.host.now());
+        Ok(claim)
+    }
+}

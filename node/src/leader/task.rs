@@ -1,0 +1,304 @@
+//! The leader's loop, and its duties for membership and the cluster version. The simulation runs it too, with its own I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use quire_coordinator::health::overdue::WorkWatch;
+use quire_coordinator::raft::claim::ClaimLease;
+use quire_coordinator::raft::liveness::Liveness;
+use quire_coordinator::raft::membership::{
+    self, MAX_CAUGHT_UP_LAG, MemberView, MembershipChange, MembershipView,
+};
+use quire_coordinator::raft::timing::NodeLatency;
+use quire_coordinator::raft::upgrade;
+use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::TableRead;
+use quire_coordinator::update::{may_roll_back, row as update_row};
+use quire_proto::id::{Epoch, Millis, NodeId};
+use quire_proto::store::command::Kind;
+use quire_proto::store::{Link, Member, Meta, Outcome, Upgrade};
+use tokio::sync::watch;
+
+use super::plan::PlanInputs;
+use crate::cluster::{HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
+
+/// How often the leader looks at its duties; a dead node is noticed at most this much later.
+const TICK_MS: u64 = 200;
+
+/// How long one of the leader's own commits may take while disks are quick.
+pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long to wait for a change of membership: with a renewal every second, short enough for the lease
+/// of three.
+const MEMBERSHIP_TIMEOUT_MS: u64 = 1_000;
+
+/// What Raft and the liveness streams know of one member.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemberContact {
+    /// The time since it last answered; `None` if it has not under this leader.
+    pub silent_for: Option<Duration>,
+    /// For how long its process is known to be down.
+    pub down_for: Option<Duration>,
+    /// The silence after which it counts as dead.
+    pub dead_after: Duration,
+    /// The entries that it lacks; `None` for the leader, and before Raft sends it any.
+    pub lag: Option<u64>,
+    /// The last committed entry that it acknowledged.
+    pub acked: u64,
+    /// The times of its disk and its link.
+    pub latency: NodeLatency,
+    /// How far its clock is ahead of the others; 0 if too little to tell.
+    pub clock_off_ms: i64,
+}
+
+/// The tables and the Raft instance of one node.
+pub trait LeaderHost: HealthHost {
+    /// The replicated tables.
+    type Tables: TableRead;
+
+    /// Reads the tables of this moment. `look` must not call the host.
+    fn read<T>(&self, look: impl FnOnce(&Self::Tables) -> T) -> T;
+    /// This node.
+    fn me(&self) -> NodeId;
+    /// The wall-clock time.
+    fn wall_time(&self) -> Millis;
+    /// Raft's status.
+    fn status(&self) -> RaftStatus;
+    /// Waits until the status differs from `seen` in more than the log indexes.
+    fn status_changed(&self, seen: &RaftStatus) -> impl Future<Output = ()> + Send;
+    /// The settings; `None` before the first.
+    fn settings_in_force(&self) -> Result<Option<Arc<Settings>>, SettingsError>;
+    /// A number that changes whenever the `Reach` table may have changed.
+    fn reach_version(&self) -> u64;
+    /// What is known of each of these members.
+    fn contacts(&self, members: &[Member]) -> BTreeMap<NodeId, MemberContact>;
+    /// How far the Web Admin's clock is ahead of this node's.
+    fn web_admin_clock_off_ms(&self) -> i64;
+    /// The time that slow disks add to a commit.
+    fn commit_delay_ms(&self) -> u64;
+    /// Commits a command if this node leads, within [`COMMIT_TIMEOUT`] and the commit delay.
+    fn commit(&self, command: Kind) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
+    /// Adapts the heartbeat interval to these future voters, and returns whether it fits them.
+    fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool;
+    /// Changes Raft's configuration.
+    fn change_membership(
+        &self,
+        change: MembershipChange,
+        members: &[Member],
+    ) -> impl Future<Output = anyhow::Result<()>> + Send;
+    /// Takes the next step of a rotation of the cluster key or the CA, if one is under way.
+    fn advance_rotation(
+        &self,
+        claim: Epoch,
+        alive: &BTreeSet<NodeId>,
+    ) -> impl Future<Output = anyhow::Result<()>> + Send;
+}
+
+/// The leader's duties on one node; idle while another leads.
+pub(super) struct Leader<'h, H> {
+    pub(super) host: &'h H,
+    pub(super) claim: ClaimLease,
+    held: &'h watch::Sender<Option<Epoch>>,
+    pub(super) link: watch::Receiver<Link>,
+    /// What the plan in force was made of; `None` makes the next tick plan.
+    pub(super) planned: Option<PlanInputs>,
+    /// The term in which this node leads, and since when.
+    term: Option<u64>,
+    leading_since: Millis,
+    pub(super) liveness: Liveness,
+    pub(super) work: WorkWatch,
+    /// The log index of the last renewal that was committed.
+    pub(super) renewal_index: u64,
+}
+
+/// Runs until it is dropped. `held` publishes the epoch of the claim in force.
+///
+/// # Errors
+/// When the tables cannot be read.
+pub async fn run_leader(
+    host: &impl LeaderHost,
+    held: &watch::Sender<Option<Epoch>>,
+    link: watch::Receiver<Link>,
+) -> anyhow::Result<()> {
+    let mut leader = Leader {
+        host,
+        claim: ClaimLease::new(),
+        held,
+        link,
+        planned: None,
+        term: None,
+        leading_since: Millis(0),
+        liveness: Liveness::default(),
+        work: WorkWatch::default(),
+        renewal_index: 0,
+    };
+    loop {
+        let began = host.now();
+        let status = host.status();
+        leader.tick(status.leading_term()).await?;
+
+        let pause_ms = (began.0 + TICK_MS).saturating_sub(host.now().0).max(1);
+        host_timeout(host, pause_ms, host.status_changed(&status)).await;
+    }
+}
+
+impl<H: LeaderHost> Leader<'_, H> {
+    async fn tick(&mut self, term: Option<u64>) -> anyhow::Result<()> {
+        self.claim.handle_leadership(term, self.host.now());
+        if term != self.term {
+            self.term = term;
+            self.leading_since = self.host.now();
+            self.work = WorkWatch::default();
+        }
+
+        // A claim that has run out is given up before anything here waits for a commit.
+        self.publish_claim();
+        self.renew_claim().await?;
+
+        match self.publish_claim() {
+            Some(epoch) => self.run_duties(epoch).await,
+            None => {
+                self.planned = None;
+                Ok(())
+            }
+        }
+    }
+
+    /// Publishes the epoch of the claim in force, if any; the upstream link runs only under one.
+    fn publish_claim(&mut self) -> Option<Epoch> {
+        self.claim.set_commit_delay(self.host.commit_delay_ms());
+        let held = self.claim.held(self.host.now());
+        self.held.send_if_modified(|before| std::mem::replace(before, held) != held);
+        held
+    }
+
+    async fn run_duties(&mut self, epoch: Epoch) -> anyhow::Result<()> {
+        let members = self.host.read(rows::members)?;
+        self.update_liveness(&members)?;
+
+        // The plan first: a lost node's units are looked after before its vote is.
+        self.plan(epoch, &members).await?;
+        self.reconcile_membership(&members).await;
+        self.advance_update(&members).await?;
+        self.upgrade(&members).await?;
+
+        let alive = self.alive(&self.host.contacts(&members), &self.host.read(rows::meta)?);
+        self.host.advance_rotation(epoch, &alive).await?;
+        self.watch_work()
+    }
+
+    /// Commits a command. With slow disks that takes long, so the wait also ends with the leadership.
+    pub(super) async fn commit(&self, command: Kind) -> Result<Outcome, ProposeError> {
+        let deposed = async {
+            loop {
+                let status = self.host.status();
+                if status.leading_term() != self.term {
+                    break;
+                }
+                host_timeout(self.host, TICK_MS, self.host.status_changed(&status)).await;
+            }
+        };
+
+        match select(pin!(self.host.commit(command)), pin!(deposed)).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right(_) => Err(ProposeError::Timeout),
+        }
+    }
+
+    /// Raises the cluster version once every member knows a later one.
+    async fn upgrade(&self, members: &[Member]) -> anyhow::Result<()> {
+        let Some(version) = upgrade::next_version(&self.host.read(rows::meta)?, members) else {
+            return Ok(());
+        };
+        if may_roll_back(&self.host.read(update_row)?) {
+            return Ok(());
+        }
+
+        match self.commit(Kind::Upgrade(Upgrade { version })).await {
+            Ok(_) => tracing::info!(version, "every node knows this cluster version: it is in force"),
+            Err(error) => {
+                tracing::info!(%error, version, "cluster version not raised; the next look tries again")
+            }
+        }
+        Ok(())
+    }
+
+    fn watch_work(&mut self) -> anyhow::Result<()> {
+        let settings = self.host.settings_in_force().ok().flatten().unwrap_or_default();
+        let now = self.host.now();
+        self.host.read(|tables| self.work.scan(tables, &settings, now))?;
+
+        if self.work.has_demand_changed(&self.host.health()) {
+            self.claim.renew_early();
+        }
+        Ok(())
+    }
+
+    /// Records which members are alive, and since when.
+    fn update_liveness(&mut self, members: &[Member]) -> anyhow::Result<()> {
+        let alive = self.alive(&self.host.contacts(members), &self.host.read(rows::meta)?);
+        let states = members.iter().map(|member| NodeId(member.id)).map(|id| (id, alive.contains(&id)));
+        self.liveness.observe(states, (self.term.unwrap_or(0), self.host.now()), self.host.wall_time());
+        Ok(())
+    }
+
+    /// This node, and the members that answered lately and are not known to be down. A new leader allows those that its
+    /// predecessor heard the usual time for their first answer.
+    pub(super) fn alive(&self, contacts: &BTreeMap<NodeId, MemberContact>, meta: &Meta) -> BTreeSet<NodeId> {
+        let led = Duration::from_millis(self.host.now().0.saturating_sub(self.leading_since.0));
+        let is_alive = |id: NodeId, contact: &MemberContact| {
+            let silent = contact.silent_for.unwrap_or(membership::initial_silence(meta, id, led));
+            let is_back = |down| contact.silent_for.is_some_and(|silent| silent < down);
+            silent < contact.dead_after && contact.down_for.is_none_or(is_back)
+        };
+
+        let alive = contacts.iter().filter(|(id, contact)| **id == self.host.me() || is_alive(**id, contact));
+        alive.map(|(id, _)| *id).collect()
+    }
+
+    /// This node, and the members that lack little of the log.
+    pub(super) fn caught_up(&self, members: &[Member]) -> BTreeSet<NodeId> {
+        let contacts = self.host.contacts(members).into_iter();
+        let near = contacts.filter(|(_, contact)| contact.lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG));
+        near.map(|(id, _)| id).chain([self.host.me()]).collect()
+    }
+
+    async fn reconcile_membership(&self, members: &[Member]) {
+        let status = self.host.status();
+        let caught_up = self.caught_up(members);
+        let member_view = |member: &Member| {
+            let id = NodeId(member.id);
+            MemberView::of(member, self.liveness.status(id), caught_up.contains(&id))
+        };
+        let mut view = MembershipView {
+            leader: self.host.me(),
+            members: members.iter().map(member_view).collect(),
+            voters: status.voters,
+            learners: status.learners,
+            changing: status.changing,
+            joint_target: status.joint_target,
+            now: self.host.wall_time(),
+            ..MembershipView::default()
+        };
+        self.host.health().amend_membership(&mut view, self.host.now());
+
+        let Some(change) = membership::next_change(&view) else { return };
+        if !self.host.prepare_for_voters(change.added_voters(&view)) {
+            return;
+        }
+
+        // Raft goes on with a change that nobody waits for; waiting longer would cost the claim.
+        tracing::info!(?change, "membership");
+        match host_timeout(self.host, MEMBERSHIP_TIMEOUT_MS, self.host.change_membership(change, members))
+            .await
+        {
+            Some(Ok(())) => {}
+            Some(Err(error)) => tracing::info!(%error, "membership not changed; the next look tries again"),
+            None => tracing::info!("membership is still changing"),
+        }
+    }
+}

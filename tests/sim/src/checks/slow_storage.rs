@@ -1,0 +1,65 @@
+//! Scenario for shared storage that becomes slow at once.
+//!
+//! Readings must keep arriving under the same leader, claim and plan. A leader that dies meanwhile must be replaced, and the
+//! heartbeat must return once the disks are quick.
+
+use quire_coordinator::raft::timing::MAX_VOTE_BEAT_MS;
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
+
+use crate::plan;
+use crate::runtime::sleep_ms;
+use crate::scenario::{apply_settings, bootstrap_cluster, eventually, join, leader};
+use crate::world::SimWorld;
+
+/// Runs the scenario with so many nodes, whose disks take `sync_ms`.
+///
+/// # Errors
+/// What did not hold.
+pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), String> {
+    bootstrap_cluster(&world).await;
+    while world.in_use().len() < nodes {
+        join(&world).await;
+    }
+    apply_settings(&world, plan::settings(&mut SmallRng::seed_from_u64(world.plan.seed))).await;
+    sleep_ms(120_000).await;
+
+    let first = leader(&world).ok_or("no leader")?;
+    let state = || (first.raft_status().term, first.meta().claim_epoch, first.meta().plan_epoch);
+    let before = state();
+    let mut claim = first.held.subscribe();
+    claim.mark_unchanged();
+
+    set_disks(&world, Some((sync_ms, sync_ms + 50)));
+    await_readings(&world).await?;
+    if state() != before || claim.has_changed().unwrap_or(true) {
+        return Err(format!("term, claim and plan were {before:?}, and are {:?} or have lapsed", state()));
+    }
+
+    if nodes > 1 {
+        world.stop(first.setup.machine, false);
+        eventually(20 * sync_ms, || leader(&world)).await.ok_or("no successor")?;
+        await_readings(&world).await?;
+    }
+
+    set_disks(&world, None);
+    let is_quick = || leader(&world).filter(|node| node.process.beat_ms() <= MAX_VOTE_BEAT_MS);
+    eventually(60_000, is_quick).await.ok_or("the heartbeat stays slow")?;
+    world.checks.violation().map_or(Ok(()), Err)
+}
+
+fn set_disks(world: &SimWorld, sync_ms: Option<(u64, u64)>) {
+    for machine in world.in_use() {
+        world.set_disk(machine, false, sync_ms);
+    }
+}
+
+/// Lets three minutes pass, in the last two of which readings must reach the Web Admin.
+async fn await_readings(world: &SimWorld) -> Result<(), String> {
+    let arrived = || world.checks.counts().get("readings upstream").copied();
+    sleep_ms(60_000).await;
+    let before = arrived();
+
+    sleep_ms(120_000).await;
+    if arrived() > before { Ok(()) } else { Err("no reading arrives".to_owned()) }
+}
