@@ -10,6 +10,7 @@ pub mod condition;
 pub mod discovery;
 pub mod exposure;
 pub mod health;
+pub mod hints;
 pub mod identity;
 pub mod metering;
 pub mod network;

@@ -5,6 +5,7 @@
 //! any input, a target must not panic, hang or allocate without bound, and it asserts the invariants of its
 //! output. Seeds come from device recordings, if the host has them, and from the samples in this file.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
@@ -23,6 +24,8 @@ use quire_proto::{convert, reading_wire};
 
 use crate::cluster::fuzz as cluster;
 use crate::device::fuzz as device;
+use crate::hints::nearby::Announcement;
+use crate::hints::{mdns, wsd};
 use crate::snmp::fuzz as snmp;
 use crate::snmp::fuzz_input::{FuzzInput, encode_chunks};
 
@@ -51,6 +54,14 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "path", run: device::path, seeds: gate_seeds, rounds: 20_000 },
     FuzzTarget { name: "documents", run: device::documents, seeds: document_seeds, rounds: 600 },
     FuzzTarget { name: "script", run: device::script, seeds: script_seeds, rounds: 500 },
+    FuzzTarget { name: "trap", run: trap, seeds: |_| crate::snmp::sample_notifications(), rounds: 20_000 },
+    FuzzTarget {
+        name: "mdns",
+        run: |data| announcement(mdns::parse, data),
+        seeds: mdns_seeds,
+        rounds: 20_000,
+    },
+    FuzzTarget { name: "wsd", run: |data| announcement(wsd::parse, data), seeds: wsd_seeds, rounds: 3_000 },
     FuzzTarget { name: "rows", run: rows, seeds: row_seeds, rounds: 40_000 },
     FuzzTarget { name: "commands", run: commands, seeds: command_seeds, rounds: 10_000 },
     FuzzTarget { name: "settings", run: settings, seeds: settings_seeds, rounds: 15_000 },
@@ -61,6 +72,28 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "snapshot", run: cluster::snapshot, seeds: snapshot_seeds, rounds: 1_000 },
     FuzzTarget { name: "spool", run: cluster::spool, seeds: spool_seeds, rounds: 300 },
 ];
+
+fn trap(data: &[u8]) {
+    let response = crate::snmp::parse_notification(data).and_then(|notification| notification.response);
+    if let Some(response) = response {
+        assert!(response.len() <= data.len() && crate::snmp::parse_notification(&response).is_none());
+    }
+}
+
+fn announcement(parse: fn(&[u8], IpAddr) -> Option<Announcement>, data: &[u8]) {
+    let addresses = parse(data, IpAddr::from([10, 0, 0, 1])).map(|it| it.addresses).unwrap_or_default();
+    assert!(addresses.len() <= 8 && addresses.iter().all(|ip| !ip.is_multicast() && !ip.is_loopback()));
+}
+
+fn mdns_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
+    vec![mdns::sample("_ipp._tcp.local", 120), mdns::sample("_ssh._tcp.local", 0)]
+}
+
+fn wsd_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
+    let body =
+        "<wsd:Types>p:PrintDeviceType</wsd:Types><wsd:XAddrs>http://10.1.2.3/ http://[fd00::1]/</wsd:XAddrs>";
+    vec![wsd::envelope("Hello", body), wsd::envelope("ProbeMatch", body)]
+}
 
 /// Files below a directory of the recordings, those with one of these endings; sorted, so that a seed replays.
 fn files(devices: Option<&Path>, below: &str, endings: &[&str]) -> Vec<Vec<u8>> {

@@ -13,7 +13,7 @@
 //! 1. `clock tls telemetry`
 //! 2. `net`
 //! 3. `cluster routes`
-//! 4. `doctor privacy update web_probe`
+//! 4. `doctor hints privacy update web_probe`
 //! 5. `collector leader upstream discovery recorder console alerts`
 //! 6. `config cli fuzz sim lib main`
 
@@ -28,6 +28,7 @@ mod discovery;
 mod doctor;
 #[doc(hidden)]
 pub mod fuzz;
+mod hints;
 mod leader;
 mod net;
 mod privacy;
@@ -154,6 +155,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
+    tasks.spawn("hints", hints::run(cluster.clone(), snmp.clone(), stop.clone()));
     tasks.spawn("proposer", proposer.run(stop.clone()));
     tasks.spawn("console", console::serve(Arc::clone(&site), console_address, console_socket));
     tasks.spawn("control", console::serve_control(site, data_dir.clone()));
@@ -162,6 +164,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
             Collector::new(cluster.clone(), snmp.clone(), reporter.clone(), scripts.clone(), browser.clone());
         let explorer = collector.explorer().run(stop.clone());
         tasks.spawn("explorer", after_catch_up(cluster.clone(), stop.clone(), explorer));
+        let neighbours = collector.neighbour_watcher().run(stop.clone());
+        tasks.spawn("neighbours", after_catch_up(cluster.clone(), stop.clone(), neighbours));
         tasks.spawn(
             "collector",
             after_catch_up(cluster.clone(), collect.clone(), collector.run(collect.clone())),

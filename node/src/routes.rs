@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use quire_coordinator::discovery::routers::{self, MAX_NEIGHBOURS, RouterView};
 use quire_platform::{HostAddress, HostInterface, routes};
+use quire_proto::address::Mac;
 
 /// Limit on the routes read from the kernel; a host with more is an internet router.
 const MAX_ROUTES: usize = 4_096;
@@ -39,10 +40,25 @@ pub(crate) fn down_link_addresses() -> Vec<IpAddr> {
 
 /// Addresses that answered ARP or ND; empty where the kernel does not tell.
 pub(crate) fn neighbours() -> BTreeSet<IpAddr> {
-    routes::neighbours().unwrap_or_else(|error| {
-        tracing::debug!(%error, "the kernel's neighbours are not known");
-        BTreeSet::new()
-    })
+    neighbour_table().into_iter().map(|(ip, _)| ip).collect()
+}
+
+/// The same with their MAC addresses.
+pub(crate) fn neighbour_table() -> Vec<(IpAddr, Mac)> {
+    let table = routes::neighbours()
+        .inspect_err(|error| tracing::debug!(%error, "the kernel's neighbours are not known"));
+    table.into_iter().flatten().collect()
+}
+
+/// This host's address on each of its LANs, with the interface's index: one of each kind for an interface.
+pub(crate) fn lan_interfaces() -> Vec<(u32, IpAddr)> {
+    let lans =
+        routes::addresses().into_iter().filter(|address| leads_outside(address) && !address.point_to_point);
+    let mut interfaces: Vec<_> =
+        lans.map(|address| (address.interface.index, address.network.addr())).collect();
+    interfaces.sort_unstable();
+    interfaces.dedup_by_key(|(index, ip)| (*index, ip.is_ipv4()));
+    interfaces
 }
 
 /// This machine as a router at distance 0: addresses and links that may hold printers, and its gateways.

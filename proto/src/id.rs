@@ -250,6 +250,14 @@ pub fn reading_id(cluster: &[u8], node: NodeId, seq: u64, at_ms: u64) -> String 
     format!("{cluster:08x}-{node}-{seq}-{at_ms:x}")
 }
 
+/// A node's weight for a piece of work, in rendezvous hashing: nodes agree without a message that the highest weight has it.
+#[must_use]
+pub fn rendezvous_weight(work: &str, node: NodeId) -> u64 {
+    // FNV alone mixes the last bytes too little.
+    let hash = fnv1a(node.0.to_le_bytes().into_iter().chain(work.bytes()));
+    (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,7 +17,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["cluster", "routes"],
     // The re-exported crates. Consensus and routes know nothing of devices.
     &["snmp", "device"],
-    &["doctor", "privacy", "update", "web_probe"],
+    &["doctor", "hints", "privacy", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
     &["config", "cli", "fuzz", "sim", "lib", "main"],
 ];
@@ -50,7 +50,7 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
     &["planner", "update", "upstream"],
     &["metering"],
     &["exposure", "health", "identity"],
-    &["alert", "privacy", "schedule"],
+    &["alert", "hints", "privacy", "schedule"],
     &["state", "lib"],
 ];
 

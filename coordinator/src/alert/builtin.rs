@@ -13,12 +13,13 @@ use crate::store::rows::DAY_MS;
 use crate::version::{VERSION_9, VERSION_11};
 
 /// The names of the built-in rules.
-pub const BUILTIN_RULE_NAMES: [&str; 10] = [
+pub const BUILTIN_RULE_NAMES: [&str; 11] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
     SERVICE_NEEDED,
     PRINTER_SILENT,
+    CANNOT_PRINT,
     LOGIN_REJECTED,
     NODE_DOWN,
     NODE_STALLED,
@@ -38,6 +39,10 @@ const READINGS_OVERDUE: &str = "readings overdue";
 /// Stays at the site. The Web Admin would get it only once it is over, and has `site overdue`.
 const UPLOAD_OVERDUE: &str = "upload overdue";
 
+/// Stays at the site, whose people clear a jam. It needs `status_every`: by hourly readings, every short jam would raise it.
+const CANNOT_PRINT: &str = "cannot print";
+const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
+
 const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
 /// Longer than the restart of a node's service.
 const OUTAGE_AFTER_MS: u64 = 60_000;
@@ -56,6 +61,9 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         if [LOGIN_REJECTED, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str())
             && cluster_version < VERSION_11
         {
+            continue;
+        }
+        if rule.name == CANNOT_PRINT && settings.metering.status_every_ms.is_none() {
             continue;
         }
         if own(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
@@ -90,6 +98,14 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
         (WASTE_FULL, has("waste-full"), Some(waste)),
         (SERVICE_NEEDED, format!("{} || {}", has("service-requested"), has("overdue-maintenance")), None),
         (PRINTER_SILENT, format!("device.silent_for > {silent_s}s"), None),
+        (
+            CANNOT_PRINT,
+            format!(
+                r#"status == "stopped" || (status != "offline" && status != "printing" && ({}))"#,
+                ["jammed", "door-open", "no-toner", "marker-supply-missing"].map(has).join(" || ")
+            ),
+            None,
+        ),
         (LOGIN_REJECTED, r#"network.rejected != """#.to_owned(), None),
         (NODE_DOWN, "!node.alive".to_owned(), None),
         (NODE_STALLED, r#"node.stall != """#.to_owned(), None),
@@ -106,12 +122,15 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
         Some(AlertRule {
             name: name.to_owned(),
             condition: AlertCondition::parse(&when).ok()?,
-            for_ms: if [NODE_DOWN, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&name) {
-                OUTAGE_AFTER_MS
-            } else {
-                0
+            for_ms: match name {
+                NODE_DOWN | NODE_STALLED | READINGS_OVERDUE | UPLOAD_OVERDUE => OUTAGE_AFTER_MS,
+                CANNOT_PRINT => CANNOT_PRINT_AFTER_MS,
+                _ => 0,
             },
-            notify: if name == UPLOAD_OVERDUE { Vec::new() } else { vec![NotifyTarget::Upstream] },
+            notify: match name {
+                UPLOAD_OVERDUE | CANNOT_PRINT => Vec::new(),
+                _ => vec![NotifyTarget::Upstream],
+            },
             builtin: Some(BuiltinRule { covered_by }),
         })
     };

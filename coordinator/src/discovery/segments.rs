@@ -101,6 +101,7 @@ pub fn evaluate<'r>(
         let own_link = row.ways.iter().any(|way| way.found.as_ref().is_some_and(|found| found.hops == 0));
         let evidence = SegmentEvidence { own_link, distance_known: hops.is_some() };
         let by_itself = || match classify_segment(prefix, evidence, &bounds) {
+            _ if row.heard.is_some() && row.ways.is_empty() => SegmentVerdict::Heard,
             // Without `hops` nobody wants segments found; with fewer than before, the far ones are wanted no more.
             verdict if verdict.is_searched() && hops > discovery.hops => SegmentVerdict::TooFar,
             verdict => verdict,

@@ -129,6 +129,8 @@ pub struct NodeHealth {
     commit_delay_ms: u64,
     /// The members that have announced their stop, and are not back.
     stopped: BTreeSet<NodeId>,
+    /// Why sources of hints do not work on this node, by the task that runs them.
+    hint_problems: BTreeMap<&'static str, String>,
     settings_unusable: Stopwatch,
     rate_demand: u32,
     /// The demand has changed so much that the leader should learn of it at once.
@@ -212,6 +214,25 @@ impl NodeHealth {
         self.rate_demand = demand;
     }
 
+    /// Sets or clears the reason why a source of hints does not work on this node. Returns whether that is a change.
+    pub fn set_hint_problem(&mut self, source: &'static str, problem: Option<String>) -> bool {
+        let before = match &problem {
+            Some(problem) => self.hint_problems.insert(source, problem.clone()),
+            None => self.hint_problems.remove(source),
+        };
+        before != problem
+    }
+
+    /// The problems with hints that the members have reported last.
+    pub fn hint_problems(&self) -> Vec<(NodeId, String)> {
+        let problems = self
+            .reports
+            .0
+            .iter()
+            .flat_map(|(node, known)| known.report.hint_problems.iter().map(|it| (*node, it.clone())));
+        problems.collect()
+    }
+
     /// What this node tells its peers.
     pub fn own_report(&self, now: Millis) -> HealthReport {
         HealthReport {
@@ -220,6 +241,7 @@ impl NodeHealth {
             rate_demand: self.rate_demand,
             uptime_ms: self.start.map_or(0, |(at, _)| now.0.saturating_sub(at.0)),
             is_standing_in: self.is_standing_in,
+            hint_problems: self.hint_problems.values().cloned().collect(),
             handover_ages_ms: self.leadership.handover_ages_ms(now),
             ..self.paths.report()
         }

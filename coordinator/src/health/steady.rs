@@ -119,7 +119,7 @@ impl NodeHealth {
         }
 
         let own = self.paths.report();
-        (own.reachable, own.unreachable, own.relayed).hash(&mut hasher);
+        (own.reachable, own.unreachable, own.relayed, &self.hint_problems).hash(&mut hasher);
         hasher.finish()
     }
 

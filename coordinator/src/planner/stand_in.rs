@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quire_proto::id::{NodeId, UnitId, fnv1a};
+use quire_proto::id::{NodeId, UnitId, rendezvous_weight};
 
 use super::{PlanView, rank};
 use crate::health::Survivors;
@@ -23,19 +23,13 @@ impl PlanView {
             |unit: &UnitId| self.current.get(unit).is_some_and(|row| !survivors.alive.contains(&row.owner));
 
         let own = self.wanted.iter().filter(|(unit, spec)| {
-            let ranked = candidates
-                .iter()
-                .filter_map(|node| Some((rank(self, node, spec)?, Reverse(weight(unit, node.id)), node.id)));
+            let ranked = candidates.iter().filter_map(|node| {
+                Some((rank(self, node, spec)?, Reverse(rendezvous_weight(unit.as_str(), node.id)), node.id))
+            });
             is_orphan(unit) && ranked.min().is_some_and(|(.., node)| node == me)
         });
         own.map(|(unit, _)| unit.clone()).collect()
     }
-}
-
-fn weight(unit: &UnitId, node: NodeId) -> u64 {
-    // FNV alone mixes the last bytes too little.
-    let hash = fnv1a(node.0.to_le_bytes().into_iter().chain(unit.as_str().bytes()));
-    (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 #[cfg(test)]

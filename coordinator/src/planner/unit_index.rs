@@ -101,12 +101,9 @@ fn unit_of(
     let reader = reader_zone(tables, device)?;
     let zones: BTreeSet<&str> =
         [device.zone.as_str(), ANY_ZONE].into_iter().chain(reader.as_deref()).collect();
-    // Found IPv6 prefixes are units of any length.
-    let lengths = if ip.is_ipv4() { V4_UNIT_PREFIX_LEN..=32 } else { 1..=128 };
-    let around = lengths.rev().filter_map(|length| IpNet::new(ip, length).ok());
-    for prefix in around.filter(|prefix| planned.is_empty() || planned.contains(&length_of(prefix))) {
+    for prefix in prefixes_around(ip, planned) {
         for zone in &zones {
-            let Some(unit) = rows::unit(tables, &UnitId::new(zone, prefix.trunc()))? else { continue };
+            let Some(unit) = rows::unit(tables, &UnitId::new(zone, prefix))? else { continue };
             let owner = rows::member(tables, NodeId(unit.node))?;
             if owner.map_or(Ok(true), |owner| is_read_in_zone(tables, device, &owner.zone, zone))? {
                 return Ok(Some(unit));
@@ -114,6 +111,17 @@ fn unit_of(
         }
     }
     Ok(None)
+}
+
+/// The prefixes that a unit with this address may have, longest first. `planned` are the lengths that [`record_prefix_len`]
+/// collected; empty means all.
+pub(crate) fn prefixes_around(ip: IpAddr, planned: &[u32]) -> impl Iterator<Item = IpNet> {
+    // Found IPv6 prefixes are units of any length.
+    let lengths = if ip.is_ipv4() { V4_UNIT_PREFIX_LEN..=32 } else { 1..=128 };
+    let around = lengths.rev().filter_map(move |length| IpNet::new(ip, length).ok());
+    around
+        .filter(move |prefix| planned.is_empty() || planned.contains(&length_of(prefix)))
+        .map(|prefix| prefix.trunc())
 }
 
 fn length_of(prefix: &IpNet) -> u32 {

@@ -25,6 +25,7 @@ mod sweep_queue;
 mod unit_entry;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::store::{DeviceRow, UnitRow};
@@ -315,6 +316,28 @@ impl Scheduler {
         self.free.push(place);
     }
 
+    /// Makes a device's read due now, behind those that are due already. Returns false if this node does not read the device.
+    pub fn read_soon(&mut self, id: &DeviceId, now: Millis) -> bool {
+        let Some(place) = self.device_slots.get(id).copied() else { return false };
+        if let Some(device) = &mut self.devices[place as usize] {
+            device.hinted_at.get_or_insert(now);
+        }
+
+        self.queue_read(place);
+        true
+    }
+
+    /// Whether this node reads a device.
+    pub fn has_device(&self, id: &DeviceId) -> bool {
+        self.device_slots.contains_key(id)
+    }
+
+    /// The device that follows another in the order of their ids; after `None`, the first.
+    pub fn device_after(&self, before: Option<&DeviceId>) -> Option<&DeviceId> {
+        let from = before.map_or(Bound::Unbounded, Bound::Excluded);
+        self.device_slots.range::<DeviceId, _>((from, Bound::Unbounded)).next().map(|(id, _)| id)
+    }
+
     /// Forgets the devices of every unit that is not this node's.
     pub fn forget_foreign(&mut self) {
         let foreign = |device: &&DeviceEntry| !self.owned.contains(&device.unit);
@@ -422,6 +445,7 @@ impl Scheduler {
         self.reads.remove(&(due, place));
         let device = self.devices[place as usize].as_mut()?;
         device.answered = device.asked_at;
+        device.hinted_at = None;
         device.extra_reads = device.extra_reads.map(|count| count.saturating_add(1));
         let id = device.id.clone();
         self.running_reads.insert(id.clone());
@@ -565,6 +589,7 @@ impl Scheduler {
             misses: 0,
             failures: 0,
             extra_reads: None,
+            hinted_at: None,
             metered_at: Millis(0),
             asked_at: Millis(0),
             answered: Millis(0),

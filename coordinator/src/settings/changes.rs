@@ -107,6 +107,11 @@ impl Settings {
         diff_value("discovery.local", old_d.local, new_d.local, &mut said);
         diff_value("discovery.port", old_d.port, new_d.port, &mut said);
         diff_value("discovery.without_snmp", old_d.without_snmp, new_d.without_snmp, &mut said);
+        let sources = |words: Vec<&str>| if words.is_empty() { "none".to_owned() } else { words.join(", ") };
+        diff_value("discovery.hints", sources(old_d.hints.words()), sources(new_d.hints.words()), &mut said);
+        let routers = |hints: &super::HintSettings| hints.routers.iter().map(ToString::to_string).collect();
+        diff_sets("router", &routers(&old_d.hints), &routers(&new_d.hints), &mut said);
+        diff_value("discovery.trap_port", old_d.hints.trap_port, new_d.hints.trap_port, &mut said);
         let (old_m, new_m) = (&self.metering, &new.metering);
         diff_value(
             "metering.every",
@@ -121,6 +126,13 @@ impl Settings {
             &mut said,
         );
         diff_value("metering.hours", &old_m.hours, &new_m.hours, &mut said);
+        let status = |every_ms: Option<u64>| every_ms.map_or_else(|| "off".to_owned(), format_duration_ms);
+        diff_value(
+            "metering.status_every",
+            status(old_m.status_every_ms),
+            status(new_m.status_every_ms),
+            &mut said,
+        );
         credentials(&self.snmp, &new.snmp, &mut said);
         diff_value(
             "http.ports",

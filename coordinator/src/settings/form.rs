@@ -36,6 +36,8 @@ pub(super) struct ProblemCollector {
     ends: Vec<usize>,
     /// It is about to be applied: what earlier releases let pass is a problem, too.
     pub(super) is_new: bool,
+    /// The text turns on a source of hints.
+    pub(super) has_hints: std::cell::Cell<bool>,
     /// The committed version of the cluster that the text is for.
     cluster_version: u32,
     found: RefCell<Vec<SettingsProblem>>,
@@ -47,6 +49,7 @@ impl ProblemCollector {
         ProblemCollector {
             ends,
             is_new,
+            has_hints: false.into(),
             cluster_version: quire_proto::CLUSTER_VERSION,
             found: RefCell::default(),
         }
@@ -178,6 +181,11 @@ impl<'a> TomlField<'a> {
     /// Whether the text is about to be applied; see [`ProblemCollector`].
     pub(super) fn is_new(&self) -> bool {
         self.problems.is_new
+    }
+
+    /// Whether the text turns on a source of hints.
+    pub(super) fn has_hints(&self) -> bool {
+        self.problems.has_hints.get()
     }
 
     /// The committed version of the cluster that the text is for.

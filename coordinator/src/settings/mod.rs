@@ -13,7 +13,7 @@
 //!   assigns each address once. A segment without a zone that is entirely covered by segments with a zone is
 //!   refused when it is applied ([`Settings::parse_new`]): the operator may have meant another network.
 //! - A prefix shorter than /12 needs `{ prefix = "10.0.0.0/8", confirm_large = true }`. IPv6 prefixes shorter
-//!   than /116 are always refused, because they are too large to sweep.
+//!   than /116 are too large to sweep, and need `hints`.
 //! - Without `[[snmp]]`, the community is `public`, tried with v2c and then v1.
 //! - Without `hops`, only the listed segments are swept, not the nodes' own links.
 //! - `accept` says which found segments are swept without asking: `private` ones, none (`ask`), or public
@@ -30,6 +30,7 @@ mod alerts;
 mod changes;
 mod credentials;
 mod form;
+mod hints;
 pub mod history;
 mod masked;
 mod merge;
@@ -52,6 +53,7 @@ pub(crate) use credentials::assign_credential_numbers;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
 pub use form::SettingsProblem;
 use form::{ProblemCollector, TomlField, TomlTable};
+pub use hints::HintSettings;
 pub use masked::{check_masked, show};
 pub use merge::{is_blank, merge, without_alert_rule};
 pub use normalize::normalize;
@@ -126,6 +128,8 @@ pub struct DiscoverySettings {
     pub port: u16,
     /// Whether addresses that do not answer SNMP are asked by IPP and HTTP.
     pub without_snmp: bool,
+    /// Where nodes learn of printers between sweeps.
+    pub hints: HintSettings,
 }
 
 /// Section `[metering]`.
@@ -137,6 +141,8 @@ pub struct MeteringSettings {
     pub expire_after_ms: u64,
     /// When known devices are read without a request.
     pub hours: WorkingHours,
+    /// Between two requests for the status of a device; `None` for none between reads.
+    pub status_every_ms: Option<u64>,
 }
 
 /// Section `[http]`.
@@ -278,11 +284,13 @@ impl Default for Settings {
                 local: true,
                 port: 161,
                 without_snmp: false,
+                hints: HintSettings::default(),
             },
             metering: MeteringSettings {
                 every_ms,
                 expire_after_ms: 42 * DAY_MS,
                 hours: WorkingHours::default(),
+                status_every_ms: None,
             },
             snmp: credentials::defaults(),
             http: HttpSettings { ports: vec![80, 443, 8080], chromium: true },
@@ -381,6 +389,8 @@ fn set_if_some<T>(place: &mut T, value: Option<T>) {
 }
 
 fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &ProblemCollector) {
+    into.hints = hints::read(&mut form);
+    problems.has_hints.set(!into.hints.sources.is_empty());
     if let Some(list) = form.take("segments") {
         into.segments = segments::read(&list, problems);
     }
@@ -423,6 +433,9 @@ fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &P
         "local",
         "port",
         "without_snmp",
+        "hints",
+        "routers",
+        "trap_port",
     ]);
 }
 
@@ -500,7 +513,10 @@ fn metering(
         &mut into.hours,
         hours.and_then(|field| field.parsed("\"Mon-Fri 07:00-19:00\"", parse_hours)),
     );
-    form.finish(&["every", "expire_after", "hours"]);
+    let status = form.take_since(crate::version::VERSION_12, "status_every");
+    into.status_every_ms =
+        status.and_then(|field| field.parsed("\"2m\"", duration_within(MIN_EVERY_MS, DAY_MS)));
+    form.finish(&["every", "expire_after", "hours", "status_every"]);
 }
 
 fn http(mut form: TomlTable<'_>, into: &mut HttpSettings) {

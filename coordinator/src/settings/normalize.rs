@@ -30,7 +30,7 @@ enum Shape {
 }
 
 /// Section, key and shape of each value that has several spellings.
-const KEYS: [(&str, &str, Shape); 26] = [
+const KEYS: [(&str, &str, Shape); 28] = [
     ("discovery", "segments", Shape::Targets),
     ("discovery", "exclude", Shape::Targets),
     ("discovery", "hide", Shape::Targets),
@@ -43,6 +43,8 @@ const KEYS: [(&str, &str, Shape); 26] = [
     ("discovery", "local", Shape::Bare(boolean)),
     ("discovery", "without_snmp", Shape::Bare(boolean)),
     ("metering", "every", Shape::Text(duration)),
+    ("metering", "status_every", Shape::Text(duration)),
+    ("discovery", "trap_port", Shape::Bare(number)),
     ("metering", "expire_after", Shape::Text(duration)),
     ("snmp", "version", Shape::Text(|text| Some(input::parse_snmp_version(text).ok()?.to_owned()))),
     ("snmp", "auth", Shape::Text(|text| Some(input::parse_auth_protocol(text).ok()?.word().to_owned()))),

@@ -177,14 +177,19 @@ fn segment(item: &TomlField<'_>) -> Option<Vec<Segment>> {
     Some(parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect())
 }
 
+/// A whole site.
+const MIN_HINTED_V6_PREFIX: u8 = 48;
+
 fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> bool {
     let mut addresses = 0;
     for part in parts {
         match part.prefix {
             IpNet::V4(net) => addresses += 1u64 << (32 - net.prefix_len()),
+            IpNet::V6(net) if item.has_hints() && net.prefix_len() >= MIN_HINTED_V6_PREFIX => {}
             IpNet::V6(net) if net.prefix_len() < MIN_V6_PREFIX => {
                 item.reject(format_args!(
-                    "{net} holds too many addresses to sweep: name prefixes of /{MIN_V6_PREFIX} or longer"
+                    "{net} holds too many addresses to sweep: name prefixes of /{MIN_V6_PREFIX} or longer, or turn on `hints` \
+                     for one of /{MIN_HINTED_V6_PREFIX} or longer"
                 ));
                 return false;
             }

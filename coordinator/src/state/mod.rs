@@ -150,6 +150,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::BeginCa(begin)) => rotation::begin_ca(tables, begin)?,
         Some(Kind::FinishCa(finish)) => rotation::finish_ca(tables, index, at_ms, finish)?,
         Some(Kind::PutJobKeys(keys)) => rotation::put_job_keys(tables, keys)?,
+        Some(Kind::ReportHeard(report)) => crate::hints::proposal::apply(tables, led_at_ms, report)?,
         Some(Kind::MakeRoom(_)) => Answer::Done(history::free_disk_space(tables, led_at_ms)?),
         Some(Kind::EngineRefusal(refusal)) => usm_refusals::record_refusal(tables, led_at_ms, refusal)?,
         None => refuse("this version does not know the command"),

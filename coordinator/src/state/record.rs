@@ -359,6 +359,11 @@ fn update_address(
     sighting: &ParsedObservation,
 ) -> Result<(), TableError> {
     let is_new = device.metered_at_ms == 0;
+    let found_by = sighting.observation.found_by;
+    if found_by != 0 && (is_new || device.address != place.address) && meta.cluster_version >= VERSION_12 {
+        device.found_by = found_by;
+    }
+
     let former = if is_new { addresses::device_at(tables, &sighting.address_key)? } else { None };
     addresses::move_device(tables, meta, device, place)?;
     if let Some(former) = former.filter(|id| *id != device.id && !device.address.is_empty()) {

@@ -373,6 +373,14 @@ pub fn segment_key(zone: &str, prefix: &str) -> Vec<u8> {
     [zone.as_bytes(), &[0], prefix.as_bytes()].concat()
 }
 
+/// The row of one router of a zone.
+///
+/// # Errors
+/// When the store fails or the row is damaged.
+pub fn router(tables: &impl TableRead, zone: &str, address: IpAddr) -> Result<Option<RouterRow>, TableError> {
+    tables.row(Table::Routers, &router_key(zone, &address.to_string()))
+}
+
 /// Every node's surroundings and every router that was asked.
 ///
 /// # Errors

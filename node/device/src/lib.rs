@@ -38,10 +38,12 @@ mod tests;
 pub use json::{DeviceListingInfo, device_json};
 pub use mib::classify::{DeviceClass, classify_probe, probe_oids, reading_from_probe};
 pub use read::driver::{
-    RouterOutcome, UsmPermission, protocol_of, read, read_additional, read_router, usm_rejection,
+    RouterOutcome, UsmPermission, find_router_credential, protocol_of, read, read_additional, read_router,
+    read_router_with, usm_rejection,
 };
 pub use read::interruption::{InterruptionHistory, ReadInterruption};
+pub use read::status::read_status;
 pub use read::usm_lockout::{LockoutGuard, RefusalExchange, UsmLoginOutcome, UsmRejection, UsmRound};
 pub use read::{DeviceRead, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss};
-pub use router::{MAX_ROUTER_REQUESTS, RouterRead};
+pub use router::{MAX_ROUTER_REQUESTS, RouterRead, read_neighbour_table};
 pub use web::merge::{has_gaps, identity_only, merge};

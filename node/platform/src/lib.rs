@@ -47,6 +47,8 @@ pub const MAX_DATAGRAM_BYTES: usize = 65_535;
 pub struct HostInterface {
     /// As the system's tools show it.
     pub name: String,
+    /// The system's number for it; 0 if it is unknown.
+    pub index: u32,
     /// It leads to containers or virtual machines, by a rule of this system.
     pub host_internal: bool,
 }

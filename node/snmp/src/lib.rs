@@ -54,6 +54,7 @@ mod socket;
 mod stats;
 mod sweep;
 mod timer_wheel;
+mod trap;
 
 #[cfg(test)]
 mod live_tests;
@@ -79,6 +80,7 @@ pub use credential::{
 pub use driver::Snmp;
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
+pub use trap::{SnmpNotification, parse_notification, sample_notifications};
 
 /// Configuration of an engine.
 #[derive(Clone, Debug)]

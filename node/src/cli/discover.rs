@@ -37,7 +37,11 @@ const DEFAULT_HTTP_PORTS: [u16; 3] = [80, 443, 8080];
 pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow::Result<()> {
     let (explain, summary_path) = (discover.explain, discover.summary.clone());
     let prints_lines = discover.progress;
-    let options = options(discover)?;
+    let is_nearby = discover.nearby;
+    let mut options = options(discover)?;
+    if is_nearby {
+        add_nearby(&mut options).await?;
+    }
     if explain {
         return print_explanation(&discovery::explain(&options), &options, format);
     }
@@ -73,6 +77,20 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
         let status = interruption.await.context("wait for a signal")??;
         return Err(Interrupted { status, done: format!("addresses asked: {}", summary.addresses) }.into());
     }
+    Ok(())
+}
+
+/// Adds the addresses that answer on this machine's links to the targets.
+async fn add_nearby(options: &mut DiscoverOptions) -> anyhow::Result<()> {
+    let found = crate::hints::nearby::find_nearby().await.context("ask the networks of this machine")?;
+    if found.is_empty() {
+        output::print_note("nothing answered mDNS or WS-Discovery: a firewall here may drop the answers");
+    }
+
+    // A printer that announces itself may have SNMP switched off. Named networks are not all asked by IPP for that.
+    let has_other_targets = !options.targets.is_empty() || options.hops.is_some();
+    options.without_snmp |= !has_other_targets && (options.ipp || !options.http.is_empty());
+    options.targets.extend(found.into_iter().map(|ip| quire_proto::address::ScanTarget::Host(ip, None)));
     Ok(())
 }
 

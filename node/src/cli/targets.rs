@@ -54,7 +54,7 @@ pub(super) fn targets_and_exclusions(
     for list in &lists {
         targets.extend(read_list::<ScanTarget>(list, Purpose::Target)?);
     }
-    if targets.is_empty() && args.hops.is_none() && !args.local {
+    if targets.is_empty() && args.hops.is_none() && !args.local && !args.nearby {
         return Err(UsageError("there is no target: name one, such as 10.1.0.0/24".to_owned()));
     }
     let mut excluded = Vec::new();

@@ -40,6 +40,7 @@ mod alert_targets;
 pub(crate) mod fuzz;
 mod health;
 mod held_claim;
+mod hint_board;
 mod lifecycle;
 mod outbound;
 mod pki;
@@ -63,6 +64,7 @@ use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
+use quire_proto::cluster::{HintReply, HintRequest};
 use quire_proto::id::NodeId;
 use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
@@ -71,6 +73,7 @@ pub(crate) use alert_targets::AlertTargets;
 pub(crate) use health::NodeHost;
 pub(crate) use health::task::{HealthHost, timeout as host_timeout};
 pub(crate) use held_claim::while_claim_held;
+pub(crate) use hint_board::{HintBoard, count_hint};
 pub(crate) use lifecycle::addresses::{DEFAULT_PORT, default_name, detect_address};
 pub(crate) use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;
@@ -388,6 +391,23 @@ impl Cluster {
         page: quire_proto::cluster::ShowRequest,
     ) -> Result<quire_proto::cluster::ShowReply, tonic::Status> {
         self.proposer().net.render_page(node.0, page).await
+    }
+
+    /// This node's hints.
+    pub(crate) fn hints(&self) -> &HintBoard {
+        self.proposer().net.hints()
+    }
+
+    /// Hands hints to a member, which may be this node. An earlier release answers `Unimplemented`.
+    pub(crate) async fn send_hints(
+        &self,
+        node: NodeId,
+        request: HintRequest,
+    ) -> Result<HintReply, tonic::Status> {
+        if node == self.me().id {
+            return Ok(self.hints().receive(&request));
+        }
+        self.proposer().net.send_hints(node.0, request).await
     }
 
     /// The last lines of another member's log.

@@ -11,6 +11,8 @@
 //! Invariant: SNMPv3 users are tried at a router once per round in the whole cluster. `RouterTrial` is
 //! committed before the first packet with a user is sent.
 
+mod login;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -29,18 +31,17 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::rows::CLOCK_TOLERANCE_MS;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::command::Kind;
-use quire_proto::store::{
-    FoundSegment, Meta, ReportExploration, RouterReport, RouterRow, RouterTrial, SegmentRow,
-};
+use quire_proto::store::{FoundSegment, Meta, ReportExploration, RouterReport, RouterRow, SegmentRow};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{catch_panic, credentials};
 use crate::clock;
-use crate::cluster::{Cluster, DbView, ProposeError};
-use crate::device::{self, LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
+use crate::cluster::{Cluster, DbView};
+use crate::device::{LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use crate::routes;
 use crate::snmp::Snmp;
+pub(super) use login::RouterLogin;
 
 /// How often the tables and the kernel are polled. Reading the kernel's tables takes about 100 microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -193,11 +194,23 @@ impl RouterExplorer {
                 continue;
             }
             let peer = SocketAddr::new(*router, scene.settings.discovery.port);
-            let (snmp, credentials, router) = (self.snmp.clone(), credentials.for_router(peer), *router);
-            let (leave, before) = (self.request_usm_attempt(scene, router), scene.refusal(router));
-            let (engines, round) = (self.engines.clone(), UsmRound { settings_index, began: scene.round });
+            let router = *router;
+            let before = scene.refusal(router);
+            let login = RouterLogin {
+                cluster: self.cluster.clone(),
+                snmp: self.snmp.clone(),
+                engines: self.engines.clone(),
+                peer,
+                credentials: credentials.for_router(peer),
+                round: UsmRound { settings_index, began: scene.round },
+            };
+            // The reader of its neighbour table may have used this round's attempt.
+            let row = scene.routers.iter().find(|row| row.address == router.to_string());
+            let accepted = row
+                .filter(|row| row.tried_round_ms >= scene.round.0)
+                .and_then(|row| login.accepted_user(row));
             self.queries.spawn(async move {
-                let asked = device::read_router(&snmp, peer, &credentials, (&engines, round), leave);
+                let asked = login.read_router(accepted);
                 // Said to be silent, it is not asked again in this round.
                 let answer = catch_panic(router, asked).await.unwrap_or(RouterOutcome::Silent);
                 let mut report = RouterReport {
@@ -218,35 +231,6 @@ impl RouterExplorer {
                 }
                 (router, Some(report))
             });
-        }
-    }
-
-    /// Proposes that this node tries the SNMPv3 users at a router in this round. Only the node that commits
-    /// it may.
-    fn request_usm_attempt(
-        &self,
-        scene: &ExploreState,
-        router: IpAddr,
-    ) -> impl Future<Output = UsmPermission> + Send + use<> {
-        let trial = RouterTrial {
-            node: self.cluster.me().id.0,
-            address: router.to_string(),
-            round_ms: scene.round.0,
-            settings_index: scene.meta.settings_index,
-        };
-        let cluster = self.cluster.clone();
-        async move {
-            match cluster.propose(Kind::RouterTrial(trial), COMMIT_TIMEOUT).await {
-                Ok(_) => UsmPermission::Granted,
-                Err(ProposeError::Rejected(why)) => {
-                    tracing::info!(%router, %why, "no user is tried at the router");
-                    UsmPermission::AlreadyTried
-                }
-                Err(error) => {
-                    tracing::info!(%router, %error, "no user is tried at the router yet");
-                    UsmPermission::Undecided
-                }
-            }
         }
     }
 

@@ -144,6 +144,7 @@ impl Collector {
         // Sweeps go on under the new settings, and from the start where these ask otherwise.
         self.sweeps.values().for_each(|running| running.stop.cancel());
         self.cross_sweeps.stop();
+        self.hinted.interrupt();
         if settings.http.chromium && !Browser::is_installed() {
             tracing::info!(
                 "[http] chromium is on, but {}. Pages that need JavaScript are handed to a node of this cluster that has a \
@@ -228,6 +229,7 @@ impl Collector {
         self.unit_index = UnitIndex::of(self.units.keys());
         self.neighbours_read_at = None;
         if before.iter().any(|id| !self.units.contains_key(id)) {
+            self.hinted.interrupt();
             self.tools.access.retain(|peer| self.unit_index.unit_at(peer.ip()).is_some());
             self.tools.web.retain(|ip| self.unit_index.unit_at(ip).is_some());
         }
@@ -305,6 +307,8 @@ impl Collector {
 
     /// Updates the scheduler from a device's row. True if this node reads the device.
     fn sync_device(&mut self, tables: &DbView, row: &DeviceRow) -> anyhow::Result<bool> {
+        self.follow_misses(tables, row)?;
+
         let id = DeviceId::from(row.id.clone());
         if row.address.is_empty() {
             // `search_displaced` decides whether this node looks for it.

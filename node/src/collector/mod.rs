@@ -21,6 +21,7 @@ mod explore;
 mod firewall_probe;
 mod follow;
 mod handover;
+mod hinted;
 mod local;
 mod multi_device;
 mod path_stats;
@@ -269,6 +270,7 @@ pub(crate) struct Collector {
     neighbours_read_at: Option<Instant>,
     handover: Handover,
     stand_in: stand_in::StandIn,
+    hinted: hinted::HintedWork,
     tasks: JoinSet<(Task, TaskOutcome)>,
     sweeps: BTreeMap<UnitId, RunningTask>,
     reads: BTreeMap<DeviceId, RunningTask>,
@@ -335,6 +337,7 @@ impl Collector {
             neighbours_read_at: None,
             handover: Handover::default(),
             stand_in: stand_in::StandIn::default(),
+            hinted: hinted::HintedWork::default(),
             tasks: JoinSet::new(),
             sweeps: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -354,6 +357,15 @@ impl Collector {
         RouterExplorer::new(self.cluster.clone(), self.tools.snmp.clone(), self.tools.engines.clone())
     }
 
+    /// The reader of neighbour tables, which shares the same knowledge.
+    pub(crate) fn neighbour_watcher(&self) -> hinted::NeighbourWatcher {
+        hinted::NeighbourWatcher::new(
+            self.cluster.clone(),
+            self.tools.snmp.clone(),
+            self.tools.engines.clone(),
+        )
+    }
+
     /// Works until told to stop.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         self.sync()?;
@@ -364,6 +376,7 @@ impl Collector {
             }
             self.follow_outage()?;
             self.search_displaced(clock::monotonic())?;
+            self.start_hinted()?;
             self.start_due();
             self.start_cross_sweep(clock::now());
             self.update_rate_limit();
@@ -379,6 +392,10 @@ impl Collector {
                 Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                     let (task, ended) = done.context("collect from a device")?;
                     self.finish_task(&task, ended);
+                }
+                () = self.cluster.hints().queued.notified() => {}
+                Some(ended) = self.hinted.tasks.join_next(), if !self.hinted.tasks.is_empty() => {
+                    self.finish_hinted(ended.context("follow a hint")?);
                 }
                 Some(ended) = self.cross_sweeps.task.join_next(), if !self.cross_sweeps.task.is_empty() => {
                     self.cross_sweeps.finish(ended.context("visit a unit")?);
@@ -400,6 +417,7 @@ impl Collector {
         }
         // Dropped tasks end at their next await; what they learnt is in the spool.
         self.tasks.shutdown().await;
+        self.hinted.tasks.shutdown().await;
         Ok(())
     }
 

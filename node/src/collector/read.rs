@@ -231,6 +231,11 @@ impl AccessCache {
             .is_some_and(|refused| refused.iter().any(|other| Arc::ptr_eq(other, credential)))
     }
 
+    /// Whether a credential may be used outside a read: the device has neither refused nor ignored it since its last one.
+    pub(super) fn may_ask_status(&self, peer: SocketAddr, credential: &Arc<Credential>) -> bool {
+        !self.is_refused(peer, credential) && !self.lock().ignored.contains_key(&peer)
+    }
+
     /// Keeps those of these addresses alone.
     pub(super) fn retain(&self, keep: impl Fn(SocketAddr) -> bool) {
         let mut known = self.lock();

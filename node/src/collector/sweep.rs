@@ -12,6 +12,7 @@
 //! Invariant: an incomplete read is not a reading. It only makes an unknown device known (`facts_only`), and
 //! enters neither the history nor the outbox.
 
+mod hinted;
 mod occupants;
 mod passes;
 
@@ -39,6 +40,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::hinted::HintedProbe;
 use self::occupants::{KnownOccupant, known_occupants};
 use super::read::{DeviceAccess, MAX_READ_ATTEMPTS};
 use super::usm_attempts::{UserAttempt, UsmAttempts};
@@ -74,6 +76,8 @@ pub(super) struct UnitSweep {
     /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
     /// there.
     is_cross_sweep: bool,
+    /// Set if this is no pass of a sweep, but a probe between two.
+    hinted: Option<HintedProbe>,
 }
 
 /// The prefixes inside a unit's own that have units of their own, or that the operator refused.
@@ -120,14 +124,25 @@ impl UnitSweep {
         started_at: Millis,
         coverage: Coverage,
     ) -> Result<Self, TableError> {
+        let sweep = Self::prepare(tools, row, epoch, started_at, coverage)?;
+        let is_begun = !sweep.coverage.is_empty() || sweep.is_second_pass();
+        if let Some(prefix) = sweep.unit.prefix().filter(|_| !is_begun) {
+            tools.access.reset_refusals(prefix);
+        }
+        Ok(sweep)
+    }
+
+    fn prepare(
+        tools: &TaskContext,
+        row: UnitRow,
+        epoch: Epoch,
+        started_at: Millis,
+        coverage: Coverage,
+    ) -> Result<Self, TableError> {
         let unit: UnitId = row.unit.parse().unwrap_or_else(|_| UnitId::new("", ipnet::IpNet::default()));
         let fresh = clock::now().0.saturating_sub(tools.settings.metering.every_ms);
         let known = known_occupants(&tools.cluster.view(), &tools.cluster.me().zone, &unit, fresh)?;
         let passes = passes::initial_mark(tools, &row, started_at)?;
-        let is_begun = !coverage.is_empty() || passes.is_some_and(|passes| passes.first_done);
-        if let Some(prefix) = unit.prefix().filter(|_| !is_begun) {
-            tools.access.reset_refusals(prefix);
-        }
         let mark = SweepMark {
             started_at_ms: started_at.0,
             settings_index: tools.settings_index,
@@ -150,6 +165,7 @@ impl UnitSweep {
             attempts: trials,
             work,
             is_cross_sweep: false,
+            hinted: None,
         })
     }
 
@@ -186,7 +202,8 @@ impl UnitSweep {
             if peers.is_empty() {
                 continue;
             }
-            let Some(counts) = self.probe(&tools.restricted_unless(is_allowed), peers, &hosts).await else {
+            let scoped = tools.restricted_unless(is_allowed);
+            let Some(counts) = self.probe(&scoped, (peers, scoped.credentials.to_vec()), &hosts).await else {
                 // The engine or the quorum went away under it: what is not covered is not swept, and what is need not
                 // be asked again.
                 self.report_mark(tools, &hosts);
@@ -207,18 +224,17 @@ impl UnitSweep {
         }
     }
 
-    /// Probes addresses with the credentials of `tools`. `None` if that broke off.
+    /// Probes addresses with some credentials of `tools`. `None` if that broke off.
     async fn probe(
         &mut self,
         tools: &TaskContext,
-        peers: Vec<SocketAddr>,
+        (peers, credentials): (Vec<SocketAddr>, Vec<Arc<Credential>>),
         hosts: &[SocketAddr],
     ) -> Option<SweepCounts> {
         if tools.is_restricted {
             self.attempts = UsmAttempts::new(tools, &self.row, Millis(self.mark.started_at_ms));
         }
-        let (peers, credentials) = (Box::new(peers.into_iter()), tools.credentials.to_vec());
-        let sweep = Sweep { peers, credentials, oids: device::probe_oids() };
+        let sweep = Sweep { peers: Box::new(peers.into_iter()), credentials, oids: device::probe_oids() };
         let mut events = tools.snmp.sweep_in_passes(sweep, self.engine_passes());
         self.drain(tools, &mut events, hosts).await
     }
@@ -298,6 +314,7 @@ impl UnitSweep {
             true => {
                 let others = nested_prefixes(&tables, discovery, &self.unit);
                 let is_ours = |ip: &IpAddr| !others.iter().any(|other| other.contains(ip));
+                guide.live.extend(self.hinted_addresses());
                 guide.live.iter().copied().filter(is_ours).collect()
             }
             false => {
@@ -601,7 +618,9 @@ impl UnitSweep {
     }
 
     fn observation(&self, tools: &TaskContext, peer: SocketAddr, what: What) -> Observation {
-        tools.reporter.observation(self.unit.as_str(), self.epoch, peer, self.row.hops, what)
+        let observation =
+            tools.reporter.observation(self.unit.as_str(), self.epoch, peer, self.row.hops, what);
+        Observation { found_by: self.found_by(peer.ip()).into(), ..observation }
     }
 
     fn report(&self, tools: &TaskContext, peer: SocketAddr, what: What) {
@@ -612,7 +631,7 @@ impl UnitSweep {
         let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
         self.set_progress(tools, u32::try_from(done).unwrap_or(u32::MAX));
         self.mark.covered = self.coverage.take_mark().into();
-        if self.is_cross_sweep {
+        if self.is_cross_sweep || self.hinted.is_some() {
             return;
         }
         let result = self.unit.prefix().map(|prefix| self.outcomes.encode(prefix));

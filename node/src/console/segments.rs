@@ -101,6 +101,14 @@ fn why(row: &SegmentRow, judged: &EvaluatedSegment) -> String {
         (_, verdict @ SegmentVerdict::DistanceUnknown, Some(hops)) => {
             format!("{verdict}, so it is {hops} or more hops away")
         }
+        (_, verdict @ SegmentVerdict::Heard, _) => {
+            let heard = row.heard.clone().unwrap_or_default();
+            format!(
+                "{verdict} ({}, by {})",
+                heard.address,
+                quire_coordinator::hints::describe_source(heard.source()).1
+            )
+        }
         (_, verdict, _) => verdict.to_string(),
     }
 }

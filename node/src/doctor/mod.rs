@@ -12,6 +12,7 @@ mod clocks;
 mod cluster;
 mod directory;
 mod dns;
+mod hints;
 mod machine;
 mod network;
 mod notifications;
@@ -199,6 +200,7 @@ impl CheckContext {
             if cluster.watch_status().borrow().quorum {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
+                found.extend(hints::check(&cluster, for_report || leaves_site));
                 if !for_report {
                     found.extend(check_sweeps(&view, &known.unwrap_or_default().discovery, leaves_site));
                 }

@@ -120,6 +120,11 @@ fn evaluate(groups: &BTreeMap<String, SegmentDevices>, members: &[Member]) -> Ve
         silent.map(|(segment, group)| group.finding(members).about(segment)).collect();
     match found.is_empty() {
         false => found,
+        true if all.silent * 2 > all.known => {
+            let what = format!("answering: only {} of {}", all.known - all.silent, all.known);
+            let fix = "unless the others are switched off, check their addresses and their SNMP settings";
+            vec![DoctorFinding::note(CHECK, what, fix)]
+        }
         true => {
             vec![DoctorFinding::ok(CHECK, format!("answering: {} of {}", all.known - all.silent, all.known))]
         }

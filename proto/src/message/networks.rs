@@ -51,4 +51,6 @@ catalogue! {
         => Text("It is part of a network that was refused.");
     unswept_too_far(): "not swept: further away than `hops`"
         => Text("It lies behind more routers than the settings allow.");
+    unswept_heard(): "not swept: a printer announced itself there"
+        => Text("A printer announced itself there. Accept the network to read it.");
 }

@@ -37,6 +37,7 @@ use edit::FormChange;
 pub use limits::limit_work;
 pub use outcome::outcome_in_words;
 pub use reference::reference;
+pub use schema::HINT_SOURCES;
 use schema::{NETWORKS, SECTIONS, SNMP};
 use secrets::TypedSecrets;
 use values::FormValues;

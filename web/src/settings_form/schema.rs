@@ -23,8 +23,9 @@ pub(super) const NETWORKS: SectionSpec = SectionSpec {
     path: SEGMENTS,
     rows: Some(RowsSpec { noun: "Network", add: "Add a network", empty: "No networks yet.", presets: &[] }),
     fields: &[
-        field("prefix", "Network", Text, "")
-            .doc("Required: an IPv4 network, or an IPv6 prefix of /116 or longer."),
+        field("prefix", "Network", Text, "").doc(
+            "Required: an IPv4 network, or an IPv6 prefix of /116 or longer; with `hints`, of /48 or longer.",
+        ),
         ZONE,
         field("confirm_large", "Search it even if it has more than a million addresses", Flag, "")
             .doc("Required above the size of a /12. All networks together may have four times a /8.")
@@ -176,6 +177,29 @@ const SEARCH: SectionSpec = SectionSpec {
     ],
 };
 
+/// The sources of hints, as values and labels.
+pub const HINT_SOURCES: &[(&str, &str)] = &[
+    ("routers", "Read the routers' neighbour tables every five minutes"),
+    ("traps", "Receive SNMP traps"),
+    ("mdns", "Listen for Bonjour (mDNS) on the nodes' own networks"),
+    ("wsd", "Listen for WS-Discovery on the nodes' own networks"),
+];
+
+const HINTS: SectionSpec = SectionSpec {
+    id: "hints",
+    title: "Follow changes between sweeps",
+    intro: "Finds new and moved printers within minutes. Quire contacts only those in the networks that it searches.",
+    path: "discovery",
+    rows: None,
+    fields: &[
+        field("hints", "Learn of printers", Set(HINT_SOURCES), "")
+            .doc("The sources of [hints](discovery.md#between-sweeps): `\"routers\"`, `\"traps\"`, `\"mdns\"`, `\"wsd\"`."),
+        field("routers", "Further routers", Lines, "One address on each line. The nodes' gateways are read anyway.")
+            .doc("Routers whose neighbour tables are read, besides the nodes' gateways and those that `hops` found."),
+        field("trap_port", "Port for traps", Number, "UDP, on every node.").doc("The UDP port for traps.").or("162").advanced(),
+    ],
+};
+
 const INTERVALS: Options = &[("15m", ""), ("1h", ""), ("4h", ""), ("1d", "")];
 const HOURS: Options = &[("Mon-Fri 07:00-19:00", ""), ("Mon-Fri 07:00-19:00; Sat 08:00-12:00", "")];
 
@@ -190,6 +214,9 @@ const READINGS: SectionSpec = SectionSpec {
             .doc("The time between reads, 10 seconds to 28 days.")
             .or("1h")
             .suggest(INTERVALS),
+        field("status_every", "Check the status every", Duration, "Such as 2m. Notices a jam between reads, with one small request.")
+            .if_empty("Never")
+            .doc("The time between two [status requests](discovery.md#status-between-reads), 10 seconds to a day. Unset, there are none."),
         field(
             "hours",
             "Working hours",
@@ -493,11 +520,12 @@ const PRIVACY: SectionSpec = SectionSpec {
 };
 
 /// The cards, in the order of the page.
-pub(super) const SECTIONS: [&SectionSpec; 15] = [
+pub(super) const SECTIONS: [&SectionSpec; 16] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
     &SEARCH,
+    &HINTS,
     &READINGS,
     &BUILTIN_ALERTS,
     &ALERTS,

@@ -50,6 +50,8 @@ pub enum SegmentVerdict {
     Refused,
     /// More routers away than is looked.
     TooFar,
+    /// Only a hint says that a printer is there.
+    Heard,
 }
 
 impl SegmentVerdict {
@@ -78,6 +80,7 @@ impl SegmentVerdict {
             SegmentVerdict::NamedOnce => message::swept_in_one_zone(),
             SegmentVerdict::Refused => message::unswept_refused(),
             SegmentVerdict::TooFar => message::unswept_too_far(),
+            SegmentVerdict::Heard => message::unswept_heard(),
         }
     }
 }

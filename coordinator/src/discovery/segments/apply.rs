@@ -199,6 +199,7 @@ fn put_router(
         refusal: report.refusal.clone(),
         tried_round_ms: before.tried_round_ms,
         tried_under: before.tried_under,
+        accepted: before.accepted,
     };
     tables.put(Table::Routers, &key, &row);
     Ok(())
@@ -224,13 +225,20 @@ pub(crate) fn apply_router_trial(
     }
     let new = RouterRow { zone: member.zone, address: trial.address.clone(), ..RouterRow::default() };
     let row = before.unwrap_or(new);
+    if trial.accepted > 0 {
+        if row.tried_under == trial.settings_index {
+            tables.put(Table::Routers, &key, &RouterRow { accepted: trial.accepted, ..row });
+        }
+        return Ok(Answer::Done(true));
+    }
+
     // A round of a calendar that is ahead must not stand for all until then; nor one of a leader's that was.
     let round_ms = trial.round_ms.min(led_at_ms);
     let was_tried = (round_ms..=led_at_ms.saturating_add(CLOCK_TOLERANCE_MS)).contains(&row.tried_round_ms);
     if was_tried && row.tried_under == trial.settings_index {
         return Ok(refuse(format!("the users were tried at router {} in this round", trial.address)));
     }
-    let row = RouterRow { tried_round_ms: round_ms, tried_under: trial.settings_index, ..row };
+    let row = RouterRow { tried_round_ms: round_ms, tried_under: trial.settings_index, accepted: 0, ..row };
     tables.put(Table::Routers, &key, &row);
     Ok(Answer::Done(true))
 }

@@ -20,12 +20,19 @@ pub(super) struct DeviceEntry {
     pub(super) answered: Millis,
     /// The last read by this node, however it ended.
     pub(super) attempted_at: Millis,
+    /// When a hint or a change of its status asked for a read that has not begun.
+    pub(super) hinted_at: Option<Millis>,
     /// Its key in `reads`, where it has one.
     pub(super) due: Millis,
 }
 
 impl DeviceEntry {
     pub(super) fn next_read(&self, every_ms: u64, phase_shift_ms: u64) -> Millis {
+        let scheduled = self.next_scheduled_read(every_ms, phase_shift_ms);
+        self.hinted_at.map_or(scheduled, |hinted_at| hinted_at.min(scheduled))
+    }
+
+    fn next_scheduled_read(&self, every_ms: u64, phase_shift_ms: u64) -> Millis {
         let last = self.metered_at.max(self.attempted_at);
         if self.asked_at > last && self.asked_at != self.answered {
             return DUE_REQUESTED;

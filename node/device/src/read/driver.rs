@@ -287,15 +287,32 @@ impl RouterProbe {
     }
 }
 
-/// Reads a router's tables with the first credential that it answers to. Each SNMPv3 user is tried once at its engine in
-/// a round, and only after `leave` has said yes: routers lock users, too.
+/// Reads a router's tables with the credential that [`find_router_credential`] finds.
 pub async fn read_router(
+    snmp: &Snmp,
+    peer: SocketAddr,
+    credentials: &[Arc<Credential>],
+    guard: (&LockoutGuard, UsmRound),
+    leave: impl Future<Output = UsmPermission>,
+) -> RouterOutcome {
+    match find_router_credential(snmp, peer, credentials, guard, leave).await {
+        Ok(credential) => read_router_with(snmp, peer, &credential).await,
+        Err(outcome) => *outcome,
+    }
+}
+
+/// The first credential that a router answers to. Each SNMPv3 user is tried once at its engine in a round, and only after
+/// `leave` has said yes: routers lock users, too.
+///
+/// # Errors
+/// Why there is none.
+pub async fn find_router_credential(
     snmp: &Snmp,
     peer: SocketAddr,
     credentials: &[Arc<Credential>],
     (engines, round): (&LockoutGuard, UsmRound),
     leave: impl Future<Output = UsmPermission>,
-) -> RouterOutcome {
+) -> Result<Arc<Credential>, Box<RouterOutcome>> {
     let open = RouterProbe::collect(snmp.sweep(Sweep {
         peers: Box::new(std::iter::once(peer)),
         credentials: credentials.to_vec(),
@@ -313,18 +330,22 @@ pub async fn read_router(
                 refused = admission.refused.into_iter().max_by(|(_, one), (_, other)| one.cmp(other));
             }
             why @ (UsmPermission::AlreadyTried | UsmPermission::Undecided) => {
-                return RouterOutcome::NotTried(why);
+                return Err(RouterOutcome::NotTried(why).into());
             }
         }
     }
-    let credential = match (right, refused) {
-        (Some(credential), _) => credential,
-        (None, Some((user, reason))) => return RouterOutcome::Refused(user, reason.to_string()),
-        (None, None) => return RouterOutcome::Silent,
-    };
-    let mut read = RouterRead::new(protocol_of(&credential) != Via::SnmpV1);
+    match (right, refused) {
+        (Some(credential), _) => Ok(credential),
+        (None, Some((user, reason))) => Err(RouterOutcome::Refused(user, reason.to_string()).into()),
+        (None, None) => Err(RouterOutcome::Silent.into()),
+    }
+}
+
+/// Reads a router's tables with a credential that it has accepted.
+pub async fn read_router_with(snmp: &Snmp, peer: SocketAddr, credential: &Arc<Credential>) -> RouterOutcome {
+    let mut read = RouterRead::new(protocol_of(credential) != Via::SnmpV1);
     while let Some(request) = read.poll_request() {
-        let answer = snmp.request(peer, &credential, request, RetryPolicy::Normal).await;
+        let answer = snmp.request(peer, credential, request, RetryPolicy::Normal).await;
         read.handle(answer.map(|answer| answer.response).map_err(to_request_miss));
     }
     if read.is_truncated() {

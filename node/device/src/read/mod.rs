@@ -20,6 +20,7 @@ mod full;
 pub(super) mod get;
 pub(super) mod interruption;
 pub(super) mod recovery;
+pub(crate) mod status;
 pub(super) mod usm_lockout;
 pub(super) mod walk;
 mod wanted;

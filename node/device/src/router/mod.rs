@@ -8,6 +8,7 @@
 //!
 //! Invariant: a [`RouterRead`] sends at most [`MAX_ROUTER_REQUESTS`] requests, whatever the router answers.
 
+mod neighbour_table;
 mod neighbours;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,8 @@ use crate::RequestMiss;
 use crate::mib::oids;
 use crate::read::answers::{SnmpAnswers, number};
 use crate::read::walk::Walk;
+
+pub use neighbour_table::read_neighbour_table;
 
 /// The most questions to one router. By GETBULK: 1,024 addresses of three columns at 10 are 103, 1,024 interfaces at 20
 /// another 52, 512 routes at 20 another 26 (ipRouteTable has three columns at 10: 52), 1,024 neighbours at 20 another 52,

@@ -45,6 +45,8 @@ impl BrowserProgram {
     pub fn command(&self, home: &Path) -> io::Result<Command> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", MOVE_PIPES, "sh"]).arg(&self.setpriv).args(["--pdeathsig", "KILL"]);
+        // The service may bind the port for traps, which Chromium need not.
+        command.arg("--ambient-caps=-all");
         if let Some(user) = other_user()? {
             command
                 .arg(format!("--reuid={}", user.uid))

@@ -3,7 +3,7 @@
 //! They are read through netlink (rtnetlink(7), RTM_GETNEIGH), because /proc has only the IPv4 table. No
 //! packet is sent to the network.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd as _;
@@ -39,8 +39,8 @@ const MAX_PAGES: usize = 1_024;
 /// The kernel answers at once, or something is very wrong.
 const NETLINK_TIMEOUT_MS: i64 = 500;
 
-/// The addresses that answered ARP or ND.
-pub fn neighbours() -> io::Result<BTreeSet<IpAddr>> {
+/// The addresses that answered ARP or ND, with their MAC addresses.
+pub fn neighbours() -> io::Result<BTreeMap<IpAddr, Mac>> {
     let kernel = socket(
         AddressFamily::Netlink,
         SockType::Raw,
@@ -49,7 +49,7 @@ pub fn neighbours() -> io::Result<BTreeSet<IpAddr>> {
     )?;
     setsockopt(&kernel, sockopt::ReceiveTimeout, &TimeVal::milliseconds(NETLINK_TIMEOUT_MS))?;
     sendto(kernel.as_raw_fd(), &request(), &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
-    let mut found = BTreeSet::new();
+    let mut found = BTreeMap::new();
     let mut page = vec![0; PAGE_BYTES];
     for _ in 0..MAX_PAGES {
         let length = recv(kernel.as_raw_fd(), &mut page, MsgFlags::empty())?;
@@ -76,7 +76,7 @@ fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
 }
 
 /// Adds the neighbours in one page to `found`; true at the end of the dump.
-fn parse_page(mut page: &[u8], found: &mut BTreeSet<IpAddr>) -> bool {
+fn parse_page(mut page: &[u8], found: &mut BTreeMap<IpAddr, Mac>) -> bool {
     while let Some(length) = page.get(..4).and_then(|bytes| bytes.try_into().ok()).map(u32::from_ne_bytes) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         let Some(message) = page.get(..length).filter(|message| message.len() >= NLMSG_HEADER_BYTES) else {
@@ -93,21 +93,22 @@ fn parse_page(mut page: &[u8], found: &mut BTreeSet<IpAddr>) -> bool {
     false
 }
 
-fn neighbour(body: &[u8]) -> Option<IpAddr> {
+fn neighbour(body: &[u8]) -> Option<(IpAddr, Mac)> {
     let state = u16_at(body, 8)?;
-    let (mut address, mut answered) = (None, false);
+    let mut address = None;
+    let mut mac = None;
     let mut rest = body.get(NDMSG_BYTES..)?;
     while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
         let length = usize::from(length);
         let value = rest.get(4..length)?;
         match kind {
             NDA_DST => address = ip(value),
-            NDA_LLADDR => answered = Mac::new(value).is_some(),
+            NDA_LLADDR => mac = Mac::new(value),
             _ => {}
         }
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
-    address.filter(|_| answered && state & ANSWERED != 0)
+    address.zip(mac).filter(|_| state & ANSWERED != 0)
 }
 
 fn ip(bytes: &[u8]) -> Option<IpAddr> {
@@ -158,7 +159,7 @@ mod tests {
             entry(&v6.octets(), 0x02, &mac),
         ]
         .concat();
-        let mut found = BTreeSet::new();
+        let mut found = BTreeMap::new();
         assert!(!parse_page(&page, &mut found));
         assert_eq!(found, [IpAddr::from([10, 0, 0, 7]), v6.into()].into());
         assert!(parse_page(&message(NLMSG_DONE, 0, &[]), &mut found));
@@ -172,7 +173,7 @@ mod tests {
     proptest! {
         #[test]
         fn nonsense_ends(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut found = BTreeSet::new();
+            let mut found = BTreeMap::new();
             parse_page(&bytes, &mut found);
             let _ = neighbour(&bytes);
             prop_assert!(found.len() <= bytes.len());

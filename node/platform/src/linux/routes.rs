@@ -34,7 +34,8 @@ pub fn gateway_routes() -> Vec<GatewayRoute> {
 
 /// Here `br-*` is a container bridge; on a router, `br-lan` is the LAN.
 fn named(name: &str) -> HostInterface {
-    HostInterface { name: name.to_owned(), host_internal: name.starts_with("br-") }
+    let index = nix::net::if_::if_nametoindex(name).unwrap_or(0);
+    HostInterface { name: name.to_owned(), index, host_internal: name.starts_with("br-") }
 }
 
 /// Address and prefix length.

@@ -1,6 +1,6 @@
 //! This host's addresses, routes and neighbours, from the IP Helper API. No packet is sent.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::{io, ptr};
 
@@ -75,7 +75,7 @@ fn adapter(id: NET_LUID_LH) -> Option<MIB_IF_ROW2> {
 fn interface(adapter: &MIB_IF_ROW2) -> HostInterface {
     let (name, description) = (text_in(&adapter.Alias), text_in(&adapter.Description));
     let host_internal = HOST_INTERNAL.iter().any(|part| name.contains(part) || description.contains(part));
-    HostInterface { name, host_internal }
+    HostInterface { name, index: adapter.InterfaceIndex, host_internal }
 }
 
 /// The addresses of all interfaces; none if the system does not tell.
@@ -111,13 +111,13 @@ pub fn gateway_routes() -> Vec<GatewayRoute> {
 }
 
 /// The addresses that answered ARP or ND.
-pub fn neighbours() -> io::Result<BTreeSet<IpAddr>> {
+pub fn neighbours() -> io::Result<BTreeMap<IpAddr, Mac>> {
     // SAFETY: the table has these rows.
     let rows = unsafe { rows::<_, MIB_IPNET_ROW2>(GetIpNetTable2) }?;
-    let answered = |row: &MIB_IPNET_ROW2| {
-        let mac = row.PhysicalAddress.get(..row.PhysicalAddressLength as usize).unwrap_or_default();
-        // Broadcast and multicast addresses have permanent entries, with the group bit.
-        row.State >= NlnsProbe && Mac::new(mac).is_some() && mac[0] & 1 == 0
+    let pair = |row: MIB_IPNET_ROW2| {
+        // Broadcast and multicast addresses have permanent entries, whose group bit `Mac` refuses.
+        let mac = Mac::new(row.PhysicalAddress.get(..row.PhysicalAddressLength as usize)?)?;
+        Some((ip(row.Address)?, mac)).filter(|_| row.State >= NlnsProbe)
     };
-    Ok(rows.into_iter().filter(answered).filter_map(|row| ip(row.Address)).collect())
+    Ok(rows.into_iter().filter_map(pair).collect())
 }

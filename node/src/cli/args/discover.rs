@@ -18,7 +18,7 @@ use crate::cli::secret::SecretText;
 pub(crate) struct DiscoverArgs {
     /// Where to look: 10.1.0.0/24, 10.1.0.*, 10.1.0.5-90, 10.1.0.5 or a host name, each with an optional :PORT;
     /// @FILE or - reads a list from a file or from standard input
-    #[arg(required_unless_present_any = ["hops", "local"], value_name = "TARGET")]
+    #[arg(required_unless_present_any = ["hops", "local", "nearby"], value_name = "TARGET")]
     pub(crate) targets: Vec<String>,
     #[command(flatten)]
     pub(crate) snmp: SnmpAccessArgs,
@@ -31,6 +31,9 @@ pub(crate) struct DiscoverArgs {
     /// Also search this machine's own networks, and those that routers report up to N hops away
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=32))]
     pub(crate) hops: Option<u32>,
+    /// Also list the printers that answer mDNS or WS-Discovery on this machine's own networks
+    #[arg(long, conflicts_with = "explain")]
+    pub(crate) nearby: bool,
     /// Also list the printers on this machine's own USB and parallel ports
     #[arg(long)]
     pub(crate) local: bool,

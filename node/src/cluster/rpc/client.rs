@@ -15,6 +15,7 @@ mod release;
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::RaftNetworkFactory;
@@ -31,6 +32,7 @@ use zeroize::Zeroizing;
 
 use super::members::AddressOverrides;
 use super::remote_render;
+use crate::cluster::HintBoard;
 use crate::cluster::pki::cluster_key::KeyBytes;
 use crate::cluster::raft::snapshot::OutgoingSnapshot;
 use crate::cluster::raft::timing::RaftTiming;
@@ -47,6 +49,9 @@ pub(crate) use probe::{MemberProbe, MemberProbeResult, is_removed_error};
 /// Size limit of a gRPC message. One carries 1 MiB of entries, or a single larger entry of up to
 /// `MAX_PROPOSAL_BYTES`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
+
+/// A hint that is not taken in this time is sent again, perhaps to the next owner.
+const HINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Each class has its own connection, so that a large batch never delays a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -90,6 +95,7 @@ struct Inner {
     channels: Mutex<HashMap<(u64, TrafficClass), Channel>>,
     moved: AddressOverrides,
     health: Mutex<NodeHealth>,
+    hints: HintBoard,
     /// Names each peer whose liveness stream must be opened anew.
     redials: broadcast::Sender<u64>,
 }
@@ -126,6 +132,7 @@ impl RpcClient {
             channels,
             moved,
             health: Mutex::default(),
+            hints: HintBoard::default(),
             redials: broadcast::Sender::new(64),
         };
         RpcClient(Arc::new(inner))
@@ -228,6 +235,23 @@ impl RpcClient {
         let request = proto::ProposeRequest { envelope: link.envelope(), command };
         let reply = link.client().propose(request).await?.into_inner();
         reply.result.ok_or_else(|| Status::internal("an empty answer to a proposal"))
+    }
+
+    pub(crate) fn hints(&self) -> &HintBoard {
+        &self.0.hints
+    }
+
+    /// Hands hints to the member `target`.
+    pub(crate) async fn send_hints(
+        &self,
+        target: u64,
+        hints: proto::HintRequest,
+    ) -> Result<proto::HintReply, Status> {
+        let link = self.client_for(target, None, TrafficClass::Proposals)?;
+        let mut client = link.client();
+        let sent = client.hint(proto::HintRequest { envelope: link.envelope(), ..hints });
+        let reply = tokio::time::timeout(HINT_TIMEOUT, sent).await;
+        Ok(reply.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner())
     }
 
     /// Asks the member `target` to render a device's web page.

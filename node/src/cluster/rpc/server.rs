@@ -319,6 +319,11 @@ impl Service for RaftService {
         self.next_results(request.get_ref().recorded_through).map(Response::new)
     }
 
+    async fn hint(&self, request: Request<proto::HintRequest>) -> Result<Response<proto::HintReply>, Status> {
+        self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
+        Ok(Response::new(self.net.hints().receive(request.get_ref())))
+    }
+
     async fn test_network(
         &self,
         request: Request<proto::TestNetworkRequest>,

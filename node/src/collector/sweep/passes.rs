@@ -13,7 +13,7 @@ use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::store::{PassMark, UnitRow};
 
-use super::UnitSweep;
+use super::{HintedProbe, UnitSweep};
 use crate::collector::{MAX_CONCURRENT_SWEEPS, TaskContext};
 use crate::snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
@@ -47,6 +47,9 @@ impl UnitSweep {
 
     /// What the engine is to send in this run.
     pub(super) fn engine_passes(&self) -> SweepPasses {
+        if let Some(HintedProbe::Range(_)) = self.hinted {
+            return SweepPasses { pass: SweepPass::First, ..SweepPasses::default() };
+        }
         let Some(passes) = self.mark.passes else { return SweepPasses::default() };
         let pass = match passes.first_done {
             _ if self.is_cross_sweep => SweepPass::Both,

@@ -61,6 +61,9 @@ pub(crate) struct DeviceObject {
     first_seen: ApiTime,
     last_seen: ApiTime,
     metered_at: Option<ApiTime>,
+    /// How its address was found: `sweep`, `router`, `trap`, `mdns`, `wsd` or `local`; after a missed read also `credential`,
+    /// `dns`, `mac` or `range`.
+    found_by: &'static str,
     /// Why its web server cannot be read over TLS, and what to change on the device.
     web_problem: Option<String>,
     /// The meters that have restarted, by counter.
@@ -77,6 +80,20 @@ pub(crate) struct DeviceObject {
     evidence: Option<Vec<EvidenceObject>>,
     /// Its events. Not in listings.
     events: Option<Vec<EventObject>>,
+}
+
+/// How a device's address was found: as listings name it, and in words.
+pub(crate) fn describe_found_by(row: &DeviceRow) -> (&'static str, &'static str) {
+    let is_local = || {
+        convert::decode(&row.reading)
+            .is_ok_and(|reading| reading.via.contains(&quire_proto::reading::Via::Usb))
+    };
+    match row.found_by() {
+        quire_proto::store::FoundBy::NotTold if is_local() => {
+            ("local", "the node's own USB or parallel port")
+        }
+        source => quire_coordinator::hints::describe_source(source),
+    }
 }
 
 impl DeviceObject {
@@ -124,6 +141,7 @@ impl DeviceObject {
             last_seen: ApiTime(row.last_seen_ms),
             metered_at: ApiTime::known(row.metered_at_ms),
             web_problem: non_empty(&row.web_problem),
+            found_by: describe_found_by(row).0,
             counter_epochs: non_empty_list(restarted.cloned().collect()).map(MetersByCounter),
             expired_at: ApiTime::known(row.expired_at_ms),
             meters: None,

@@ -1,0 +1,144 @@
+//! The search for a known printer that has missed a read.
+//!
+//! A search first probes the printer's address with all credentials, and looks for its name and its MAC address. If it is still
+//! lost after that, its address range gets one pass. Most silent printers are only switched off, so searches become rare, and
+//! the printers of one range share their passes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use quire_proto::address::Mac;
+use quire_proto::id::{DeviceId, Millis, UnitId};
+
+use super::Hint;
+
+/// The pauses after a printer's first searches. The last one repeats.
+const SEARCH_PAUSES_MS: [u64; 3] = [30 * 60_000, 4 * 3_600_000, 12 * 3_600_000];
+/// A printer that has been silent for longer than this, and one read interval, is left to the sweeps.
+pub const GIVE_UP_AFTER_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The time that the first steps get before the pass.
+const PASS_DELAY_MS: u64 = 10_000;
+/// The pause between two passes over a range. It doubles with each pass in a row.
+const FIRST_PASS_PAUSE_MS: u64 = 30_000;
+const MAX_PASS_PAUSE_MS: u64 = 15 * 60_000;
+
+/// How long nodes look for a MAC address, and for how many.
+const SOUGHT_FOR_MS: u64 = 16 * 60_000;
+const MAX_SOUGHT: usize = 4_096;
+
+#[derive(Clone, Debug, Default)]
+struct RangeSearch {
+    /// The printers for which the next pass is made, and when.
+    lost: BTreeSet<DeviceId>,
+    due: Millis,
+    passes: u32,
+    not_before: Millis,
+}
+
+/// The searches of one node.
+#[derive(Clone, Debug, Default)]
+pub struct LostPrinters {
+    /// The searches so far for each printer, and when the next may begin.
+    searches: BTreeMap<DeviceId, (usize, Millis)>,
+    ranges: BTreeMap<UnitId, RangeSearch>,
+}
+
+impl LostPrinters {
+    /// Records a missed read, and returns whether a search begins.
+    pub fn handle_miss(&mut self, device: &DeviceId, unit: &UnitId, now: Millis) -> bool {
+        let (count, not_before) = self.searches.entry(device.clone()).or_default();
+        if now < *not_before {
+            return false;
+        }
+        *not_before = Millis(now.0 + SEARCH_PAUSES_MS[(*count).min(SEARCH_PAUSES_MS.len() - 1)]);
+        *count += 1;
+
+        let range = self.ranges.entry(unit.clone()).or_default();
+        if now.0 > range.not_before.0 + MAX_PASS_PAUSE_MS {
+            range.passes = 0;
+        }
+        if range.lost.is_empty() {
+            range.due = range.not_before.max(Millis(now.0 + PASS_DELAY_MS));
+        }
+        range.lost.insert(device.clone());
+        true
+    }
+
+    /// Forgets a printer that answers again, or is gone.
+    pub fn forget(&mut self, device: &DeviceId) {
+        self.searches.remove(device);
+    }
+
+    /// A range whose pass is due, with the printers that are still lost there. `is_free` says whether a range can have one now.
+    pub fn poll_pass(
+        &mut self,
+        is_free: impl Fn(&UnitId) -> bool,
+        now: Millis,
+    ) -> Option<(UnitId, Vec<DeviceId>)> {
+        self.ranges
+            .retain(|_, range| !range.lost.is_empty() || now.0 <= range.not_before.0 + MAX_PASS_PAUSE_MS);
+
+        self.ranges.iter_mut().find_map(|(unit, range)| {
+            if range.lost.is_empty() || now < range.due || !is_free(unit) {
+                return None;
+            }
+            let mut lost = Vec::from_iter(std::mem::take(&mut range.lost));
+            lost.retain(|device| self.searches.contains_key(device));
+            if lost.is_empty() {
+                return None;
+            }
+
+            range.not_before =
+                Millis(now.0 + (FIRST_PASS_PAUSE_MS << range.passes.min(8)).min(MAX_PASS_PAUSE_MS));
+            range.passes += 1;
+            Some((unit.clone(), lost))
+        })
+    }
+}
+
+/// The MAC addresses that a node looks for in neighbour tables, each with the address at which its printer is silent.
+#[derive(Clone, Debug, Default)]
+pub struct SoughtMacs(BTreeMap<Mac, (IpAddr, Millis)>);
+
+impl SoughtMacs {
+    /// Adds a printer's MAC address, if there is room.
+    pub fn insert(&mut self, lost: Hint, now: Millis) {
+        if let Some(mac) = lost.mac.filter(|_| self.0.len() < MAX_SOUGHT) {
+            self.0.insert(mac, (lost.ip, Millis(now.0 + SOUGHT_FOR_MS)));
+        }
+    }
+
+    /// Whether any is sought.
+    pub fn has_any(&mut self, now: Millis) -> bool {
+        self.0.retain(|_, (_, until)| now < *until);
+        !self.0.is_empty()
+    }
+
+    /// The other addresses that a table has for sought MAC addresses, which are then sought no more.
+    pub fn find_in(&mut self, table: &[(IpAddr, Mac)]) -> Vec<IpAddr> {
+        // A host has addresses of both kinds at once, so only one of the same kind shows a move.
+        let has_moved = |(ip, mac): &&(IpAddr, Mac)| {
+            self.0.get(mac).is_some_and(|(old, _)| old != ip && old.is_ipv4() == ip.is_ipv4())
+        };
+        let found: Vec<(IpAddr, Mac)> = table.iter().filter(has_moved).copied().collect();
+
+        for (_, mac) in &found {
+            self.0.remove(mac);
+        }
+        found.into_iter().map(|(ip, _)| ip).collect()
+    }
+}
+
+/// A device's name, if it can be a host name.
+pub fn host_name(name: &str) -> Option<&str> {
+    let name = name.trim();
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    (name.len() <= 253
+        && name.split('.').all(is_label)
+        && name.bytes().any(|byte| byte.is_ascii_alphabetic()))
+    .then_some(name)
+}

@@ -1,0 +1,112 @@
+//! Hints: requests to probe an address soon, by which a site follows its network between sweeps.
+//!
+//! Any node can learn one. It waits in that node's `outbox`, goes to the owner of the address (`route`), and waits in the owner's
+//! `queue` for an ordinary probe and read. `lost` makes hints for a printer that has missed a read, `neighbours` picks the new
+//! entries of routers' tables, and `status` paces the small requests between reads.
+//!
+//! Invariant: a hint is untrusted. It gives no value, and causes no packet to an address that a sweep would leave alone. Outside
+//! the searched networks it can only propose a network (`proposal`).
+//!
+//! Invariant: hints are merged and bounded at every step, and stay out of the log. All times are monotonic unless they say
+//! otherwise.
+
+pub mod lost;
+pub mod neighbours;
+mod outbox;
+pub mod proposal;
+mod queue;
+mod route;
+pub mod status;
+
+use std::net::IpAddr;
+
+use quire_proto::address::Mac;
+use quire_proto::cluster::AddressHint;
+use quire_proto::store::FoundBy;
+
+pub use outbox::{HintOutbox, OutgoingHint};
+pub use queue::{HintOutcome, HintQueue};
+pub use route::{HintDestination, destination, is_unicast};
+
+/// An address to probe soon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hint {
+    /// The address.
+    pub ip: IpAddr,
+    /// How it was learned.
+    pub source: FoundBy,
+    /// The MAC address that a neighbour table has for it.
+    pub mac: Option<Mac>,
+}
+
+/// Hints wait and are paced by lane, so that a flood in one does not hold up the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HintLane {
+    /// Traps and announcements, which anyone can forge.
+    Announced,
+    /// The search for a printer that has missed a read.
+    Lost,
+    /// Neighbour tables.
+    Routers,
+}
+
+impl HintLane {
+    /// All lanes.
+    pub const ALL: [HintLane; 3] = [HintLane::Announced, HintLane::Lost, HintLane::Routers];
+
+    /// The lane of a source.
+    pub fn of(source: FoundBy) -> HintLane {
+        match source {
+            FoundBy::Router => HintLane::Routers,
+            FoundBy::OtherCredential | FoundBy::DnsName | FoundBy::MacAddress | FoundBy::RangeSearch => {
+                HintLane::Lost
+            }
+            FoundBy::Trap | FoundBy::Mdns | FoundBy::Wsd | FoundBy::Sweep | FoundBy::NotTold => {
+                HintLane::Announced
+            }
+        }
+    }
+}
+
+impl Hint {
+    /// A hint without a MAC address.
+    pub fn new(ip: IpAddr, source: FoundBy) -> Hint {
+        Hint { ip: ip.to_canonical(), source, mac: None }
+    }
+
+    /// The hint as it goes to another node.
+    pub fn encode(&self) -> AddressHint {
+        let ip = match self.ip {
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
+        };
+        let mac = self.mac.map(|mac| mac.octets().to_vec()).unwrap_or_default();
+        AddressHint { ip: ip.into(), source: self.source.into(), mac: mac.into() }
+    }
+
+    /// Another node's hint; `None` if it has no address.
+    pub fn decode(sent: &AddressHint) -> Option<Hint> {
+        let v4 = <[u8; 4]>::try_from(&*sent.ip).map(IpAddr::from);
+        let ip = v4.or_else(|_| <[u8; 16]>::try_from(&*sent.ip).map(IpAddr::from)).ok()?;
+        let source = FoundBy::try_from(sent.source).unwrap_or_default();
+        Some(Hint { mac: Mac::new(&sent.mac), ..Hint::new(ip, source) })
+    }
+}
+
+/// A source as listings name it, and in words that follow "found by".
+pub fn describe_source(source: FoundBy) -> (&'static str, &'static str) {
+    match source {
+        FoundBy::NotTold | FoundBy::Sweep => ("sweep", "a sweep"),
+        FoundBy::Router => ("router", "a router's neighbour table"),
+        FoundBy::Trap => ("trap", "an SNMP trap"),
+        FoundBy::Mdns => ("mdns", "an mDNS announcement"),
+        FoundBy::Wsd => ("wsd", "a WS-Discovery announcement"),
+        FoundBy::OtherCredential => ("credential", "a probe after a missed read"),
+        FoundBy::DnsName => ("dns", "its DNS name, after a missed read"),
+        FoundBy::MacAddress => ("mac", "its MAC address, after a missed read"),
+        FoundBy::RangeSearch => ("range", "a pass over its address range, after a missed read"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

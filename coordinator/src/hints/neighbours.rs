@@ -1,0 +1,105 @@
+//! Neighbour tables as a source of hints: which node reads which router, and which entries are new.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use quire_proto::address::Mac;
+use quire_proto::id::{Millis, NodeId, rendezvous_weight};
+use quire_proto::store::RouterRow;
+
+use super::is_unicast;
+use crate::settings::DiscoverySettings;
+
+/// The time between two reads of a router's table.
+pub const ROUTER_INTERVAL_MS: u64 = 300_000;
+/// Rows in one request. A response with this many fits into one packet.
+pub const ROWS_PER_REQUEST: u8 = 40;
+
+/// The pairs that a node remembers, at about 50 bytes each.
+pub const MAX_PAIRS: usize = 262_144;
+/// A host that was away for longer counts as new. A laptop that returns after the weekend does not.
+const FORGET_AFTER_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The addresses that were seen lately, each with its MAC address.
+#[derive(Clone, Debug, Default)]
+pub struct SeenPairs {
+    pairs: BTreeMap<IpAddr, (Option<Mac>, Millis)>,
+    pruned_at: Millis,
+}
+
+impl SeenPairs {
+    /// Records a pair, and returns whether it is new. When the memory is full, the older half is forgotten.
+    pub fn insert(&mut self, ip: IpAddr, mac: Option<Mac>, now: Millis) -> bool {
+        if now.0.saturating_sub(self.pruned_at.0) > FORGET_AFTER_MS / 7 {
+            self.pruned_at = now;
+            self.pairs.retain(|_, (_, at)| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
+        }
+        if self.pairs.len() >= MAX_PAIRS && !self.pairs.contains_key(&ip) {
+            let mut ages: Vec<Millis> = self.pairs.values().map(|(_, at)| *at).collect();
+            let median = *ages.select_nth_unstable(MAX_PAIRS / 2).1;
+            self.pairs.retain(|_, (_, at)| *at > median);
+        }
+
+        self.pairs.insert(ip, (mac, now)).is_none_or(|(before, _)| before != mac)
+    }
+
+    /// Makes an address count as new again.
+    pub fn remove(&mut self, ip: IpAddr) {
+        self.pairs.remove(&ip);
+    }
+}
+
+/// What decides which routers one node reads.
+#[derive(Clone, Debug)]
+pub struct RouterChoice<'a> {
+    /// This node.
+    pub me: NodeId,
+    /// The nodes of its zone that can read routers now.
+    pub able: &'a BTreeSet<NodeId>,
+    /// The rows of its zone.
+    pub rows: &'a [RouterRow],
+    /// Its own gateways.
+    pub gateways: &'a BTreeSet<IpAddr>,
+    /// The settings.
+    pub discovery: &'a DiscoverySettings,
+}
+
+impl RouterChoice<'_> {
+    /// The routers that `hops` found and that this node reads: those that it explored, and its share of the rest.
+    pub fn explored(&self) -> BTreeSet<IpAddr> {
+        let rows = self.rows.iter().filter(|row| row.view.is_some() && self.discovery.hops.is_some());
+        let own = rows.filter_map(|row| {
+            let ip = row.address.parse().ok()?;
+            let explorer = Some(NodeId(row.node)).filter(|node| self.able.contains(node));
+            (explorer.or_else(|| self.reader_of(ip)) == Some(self.me)).then_some(ip)
+        });
+        own.filter(|ip| self.may_contact(*ip)).collect()
+    }
+
+    /// Those, and of the other routers its own gateways and its share of the named ones.
+    pub fn all(&self) -> BTreeSet<IpAddr> {
+        let named = &self.discovery.hints.routers;
+        let own_named = named.iter().filter(|ip| self.reader_of(**ip) == Some(self.me));
+        let others = own_named.chain(self.gateways.difference(named)).copied();
+
+        let mut all = self.explored();
+        all.extend(others.filter(|ip| !self.is_explored(*ip) && self.may_contact(*ip)));
+        all
+    }
+
+    fn is_explored(&self, ip: IpAddr) -> bool {
+        let text = ip.to_string();
+        let routers = self.rows.iter().filter(|row| !row.address.is_empty() && self.discovery.hops.is_some());
+        routers
+            .filter_map(|row| Some((row, row.view.as_ref()?)))
+            .any(|(row, view)| row.address == text || view.addresses.contains(&text))
+    }
+
+    fn reader_of(&self, ip: IpAddr) -> Option<NodeId> {
+        self.able.iter().copied().max_by_key(|node| rendezvous_weight(&ip.to_string(), *node))
+    }
+
+    fn may_contact(&self, ip: IpAddr) -> bool {
+        is_unicast(ip) && !self.discovery.exclude.iter().any(|prefix| prefix.contains(&ip))
+    }
+}

@@ -1,0 +1,78 @@
+//! The nodes that must get the hint for an address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
+use quire_proto::store::{Meta, UnitRow};
+
+use crate::discovery::segments;
+use crate::planner::unit_index;
+use crate::settings::DiscoverySettings;
+use crate::store::rows;
+use crate::store::tables::{TableError, TableRead};
+
+/// Where a hint goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HintDestination {
+    /// To the owners of its address: several only if it came from a zone that has no such network. None while its unit has no owner.
+    Owners(Vec<NodeId>),
+    /// It is in no network that is searched.
+    Outside,
+    /// It is excluded or refused, or no host can have it.
+    Forbidden,
+}
+
+/// Whether a printer can be reached at an address without naming an interface.
+pub fn is_unicast(ip: IpAddr) -> bool {
+    let is_special = match ip {
+        IpAddr::V4(ip) => ip.is_broadcast() || ip.octets()[0] == 0,
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !is_special && !ip.is_multicast() && !ip.is_unspecified()
+}
+
+/// The destination of a hint that a node of zone `here` has learned. `zones` are those of all members.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn destination(
+    tables: &impl TableRead,
+    (meta, discovery): (&Meta, &DiscoverySettings),
+    (here, zones): (&str, &BTreeSet<String>),
+    ip: IpAddr,
+) -> Result<HintDestination, TableError> {
+    if !is_unicast(ip) || discovery.exclude.iter().any(|prefix| prefix.contains(&ip)) {
+        return Ok(HintDestination::Forbidden);
+    }
+
+    let prefixes: Vec<IpNet> = unit_index::prefixes_around(ip, &meta.unit_lengths).collect();
+    let mut units = Vec::new();
+    for zone in [here, ANY_ZONE] {
+        if units.is_empty() {
+            units.extend(unit_in_zone(tables, zone, &prefixes)?);
+        }
+    }
+    if units.is_empty() {
+        // The printers of all branches may send their traps to one node.
+        for zone in zones.iter().filter(|zone| *zone != here) {
+            units.extend(unit_in_zone(tables, zone, &prefixes)?);
+        }
+    }
+
+    let Some(first) = units.first() else { return Ok(HintDestination::Outside) };
+    if segments::is_refused(tables, &first.unit, ip)? {
+        return Ok(HintDestination::Forbidden);
+    }
+    let owners = units.iter().map(|unit| NodeId(unit.node)).filter(|node| *node != NodeId::UNASSIGNED);
+    Ok(HintDestination::Owners(owners.collect()))
+}
+
+fn unit_in_zone(
+    tables: &impl TableRead,
+    zone: &str,
+    prefixes: &[IpNet],
+) -> Result<Option<UnitRow>, TableError> {
+    prefixes.iter().find_map(|prefix| rows::unit(tables, &UnitId::new(zone, *prefix)).transpose()).transpose()
+}

@@ -1,0 +1,114 @@
+//! The keys of `[discovery]` that choose the sources of hints.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use quire_proto::store::FoundBy;
+
+use super::form::{TomlField, TomlTable};
+use crate::version::VERSION_12;
+
+/// The sources that can be turned on, by their words.
+const SOURCES: [(&str, FoundBy); 4] =
+    [("routers", FoundBy::Router), ("traps", FoundBy::Trap), ("mdns", FoundBy::Mdns), ("wsd", FoundBy::Wsd)];
+
+const MAX_NAMED_ROUTERS: usize = 1_024;
+
+/// Where nodes learn of printers between sweeps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HintSettings {
+    /// `hints`.
+    pub sources: BTreeSet<FoundBy>,
+    /// Routers whose neighbour tables are read, besides the known ones.
+    pub routers: BTreeSet<IpAddr>,
+    /// The UDP port for traps.
+    pub trap_port: u16,
+}
+
+impl Default for HintSettings {
+    fn default() -> Self {
+        HintSettings { sources: BTreeSet::new(), routers: BTreeSet::new(), trap_port: 162 }
+    }
+}
+
+impl HintSettings {
+    /// Whether a source is on.
+    pub fn has(&self, source: FoundBy) -> bool {
+        self.sources.contains(&source)
+    }
+
+    /// The words of the sources that are on.
+    pub fn words(&self) -> Vec<&'static str> {
+        SOURCES.iter().filter(|(_, source)| self.has(*source)).map(|(word, _)| *word).collect()
+    }
+}
+
+pub(super) fn read(form: &mut TomlTable<'_>) -> HintSettings {
+    let mut hints = HintSettings::default();
+    if let Some(list) = form.take_since(VERSION_12, "hints") {
+        let items = list.list("a list such as [\"routers\", \"traps\"]");
+        hints.sources = items.iter().filter_map(|item| item.parsed("\"traps\"", source)).collect();
+    }
+    if let Some(list) = form.take_since(VERSION_12, "routers") {
+        hints.routers = routers(&list);
+    }
+
+    let port = form.take_since(VERSION_12, "trap_port").and_then(|field| field.number(1..=65_535));
+    hints.trap_port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(hints.trap_port);
+    hints
+}
+
+fn source(text: &str) -> Result<FoundBy, String> {
+    let found = SOURCES.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim()));
+    found.map(|(_, source)| *source).ok_or_else(|| {
+        format!("`{text}` is not a source of hints: write \"routers\", \"traps\", \"mdns\" or \"wsd\"")
+    })
+}
+
+fn routers(list: &TomlField<'_>) -> BTreeSet<IpAddr> {
+    let address = |text: &str| {
+        let ip = text.trim().parse::<IpAddr>().ok().filter(|ip| !ip.is_multicast() && !ip.is_unspecified());
+        ip.ok_or_else(|| format!("`{text}` is not the address of a router: write one such as 10.1.0.1"))
+    };
+
+    let items = list.list("a list of addresses");
+    if items.len() > MAX_NAMED_ROUTERS {
+        list.reject(format_args!("names {} routers: {MAX_NAMED_ROUTERS} are the most", items.len()));
+    }
+    items.iter().filter_map(|item| item.parsed("\"10.1.0.1\"", address)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+    use crate::version::VERSION_11;
+
+    fn problem(text: &str, version: u32) -> String {
+        Settings::parse_new_at(text, version).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn hints_are_off_by_default_and_wait_for_the_cluster_version() {
+        let text = "[discovery]\nhints = ['Traps', 'mdns']\ntrap_port = 1162\n";
+        let hints = Settings::parse(text).unwrap().discovery.hints;
+
+        assert_eq!((hints.words(), hints.trap_port), (vec!["traps", "mdns"], 1162));
+        assert_eq!(Settings::parse("").unwrap().discovery.hints.sources, BTreeSet::new());
+        assert!(problem(text, VERSION_11).contains("discovery.hints"));
+        assert!(
+            problem("[discovery]\nhints = ['dhcp']", VERSION_12).contains("`dhcp` is not a source of hints")
+        );
+    }
+
+    #[test]
+    fn an_ipv6_subnet_is_a_network_only_with_hints() {
+        let network = "[discovery]\nsegments = ['2001:db8:1:2::/64']\n";
+
+        assert!(problem(network, VERSION_12).contains("or turn on `hints`"));
+        assert_eq!(
+            Settings::parse(&format!("{network}hints = ['mdns']")).unwrap().discovery.segments.len(),
+            1
+        );
+    }
+}

@@ -1,0 +1,68 @@
+//! The hints of one node, which its listeners, its collector and the other nodes share.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quire_coordinator::hints::lost::SoughtMacs;
+use quire_coordinator::hints::{Hint, HintLane, HintOutbox, HintQueue, describe_source};
+use quire_proto::cluster::{HintReply, HintRequest};
+use tokio::sync::Notify;
+
+use crate::clock;
+
+/// The queues, and the signals that something was added to them.
+#[derive(Default)]
+pub(crate) struct HintBoard {
+    queue: Mutex<HintQueue>,
+    outbox: Mutex<HintOutbox>,
+    sought: Mutex<SoughtMacs>,
+    pub(crate) queued: Notify,
+    /// By [`HintLane`].
+    pub(crate) learned: [Notify; 3],
+}
+
+impl HintBoard {
+    /// The hints for this node's own addresses.
+    pub(crate) fn queue(&self) -> MutexGuard<'_, HintQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The hints that this node has learned.
+    pub(crate) fn outbox(&self) -> MutexGuard<'_, HintOutbox> {
+        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The MAC addresses of lost printers.
+    pub(crate) fn sought(&self) -> MutexGuard<'_, SoughtMacs> {
+        self.sought.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes a hint on its way to the owner of its address. Returns false if there is no room.
+    pub(crate) fn learn(&self, hint: Hint, may_propose: bool) -> bool {
+        let is_taken = self.outbox().push(hint, may_propose, clock::monotonic_millis());
+        count_hint(&hint, if is_taken { "learned" } else { "dropped" });
+        self.learned[HintLane::of(hint.source) as usize].notify_one();
+        is_taken
+    }
+
+    /// Takes the hints of any node for this one's addresses.
+    pub(crate) fn receive(&self, request: &HintRequest) -> HintReply {
+        let now = clock::monotonic_millis();
+        for lost in request.sought.iter().filter_map(Hint::decode) {
+            self.sought().insert(lost, now);
+        }
+
+        let mut queue = self.queue();
+        let hints =
+            (0..).zip(&request.hints).filter_map(|(position, sent)| Some((position, Hint::decode(sent)?)));
+        let refused =
+            hints.filter(|(_, hint)| !queue.offer(*hint, now)).map(|(position, _)| position).collect();
+        self.queued.notify_one();
+        HintReply { refused }
+    }
+}
+
+/// Counts what became of a hint, for the metrics.
+pub(crate) fn count_hint(hint: &Hint, outcome: &'static str) {
+    let (source, _) = describe_source(hint.source);
+    metrics::counter!("quire_hints_total", "source" => source, "outcome" => outcome).increment(1);
+}

@@ -1,0 +1,197 @@
+//! The collector's work between sweeps: it acts on hints, searches for lost printers, and asks for the status.
+//!
+//! A known printer is read through the scheduler. Any other address gets the probe of a sweep (`sweep::hinted`), with all its
+//! limits. Nothing here starts outside the working hours.
+
+mod lost;
+mod routers;
+mod status;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use quire_coordinator::hints::lost::LostPrinters;
+use quire_coordinator::hints::status::{StatusDigest, StatusRota};
+use quire_coordinator::hints::{Hint, HintOutcome};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::TableError;
+use quire_proto::id::{DeviceId, UnitId};
+use quire_proto::store::{DeviceRow, FoundBy, UnitRow};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::sweep::{HintedProbe, UnitSweep};
+use super::{Collector, catch_panic, follow, is_excluded, read};
+use crate::clock;
+use crate::cluster::{DbView, count_hint};
+pub(crate) use routers::NeighbourWatcher;
+
+/// The state of that work.
+#[derive(Default)]
+pub(super) struct HintedWork {
+    pub(super) tasks: JoinSet<HintedResult>,
+    /// Stops the probes under way, when the settings or the units change.
+    stop: CancellationToken,
+    lost: LostPrinters,
+    range_passes: usize,
+    name_lookups: usize,
+    status: StatusRota,
+    status_requests: usize,
+}
+
+/// The result of one of its tasks.
+pub(super) enum HintedResult {
+    Probed(Vec<(Hint, HintOutcome)>),
+    RangePass,
+    NameLookup,
+    Status { device: DeviceId, answer: Option<StatusDigest>, had_condition: bool },
+}
+
+impl HintedWork {
+    /// Stops the probes under way. Their hints wait again.
+    pub(super) fn interrupt(&mut self) {
+        std::mem::take(&mut self.stop).cancel();
+    }
+}
+
+impl Collector {
+    /// Starts what is due.
+    pub(super) fn start_hinted(&mut self) -> Result<(), TableError> {
+        if !self.may_start() || !self.tools.settings.metering.hours.contains(clock::now()) {
+            return Ok(());
+        }
+
+        self.act_on_hints()?;
+        self.start_range_pass()?;
+        self.start_status_requests()
+    }
+
+    pub(super) fn finish_hinted(&mut self, result: HintedResult) {
+        match result {
+            HintedResult::Probed(outcomes) => {
+                outcomes.into_iter().for_each(|(hint, outcome)| self.finish_hint(hint, outcome));
+            }
+            HintedResult::RangePass => self.hinted.range_passes -= 1,
+            HintedResult::NameLookup => self.hinted.name_lookups -= 1,
+            HintedResult::Status { device, answer, had_condition } => {
+                self.hinted.status_requests -= 1;
+                if self.hinted.status.handle_answer(&device, answer, had_condition) {
+                    self.scheduler.read_soon(&device, clock::now());
+                }
+            }
+        }
+    }
+
+    fn act_on_hints(&mut self) -> Result<(), TableError> {
+        let due: Vec<Hint> = {
+            let mut queue = self.cluster.hints().queue();
+            std::iter::from_fn(|| queue.poll(self.tools.snmp.interval(), clock::monotonic_millis())).collect()
+        };
+        if due.is_empty() {
+            return Ok(());
+        }
+
+        let tables = self.cluster.view();
+        let mut probes: BTreeMap<UnitId, Vec<Hint>> = BTreeMap::new();
+        for hint in due {
+            let Some(unit) = self.unit_index.unit_at(hint.ip).cloned() else {
+                // The unit may be on its way to this node, so this is retried like silence.
+                self.finish_hint(hint, HintOutcome::Silent);
+                continue;
+            };
+
+            if is_excluded(hint.ip, &self.tools.settings.discovery.exclude) {
+                self.finish_hint(hint, HintOutcome::NoPrinter);
+            } else if self.read_known_printers(&tables, &unit, hint)? {
+                self.finish_hint(hint, HintOutcome::Printer);
+            } else if self.may_probe(&unit) {
+                probes.entry(unit).or_default().push(hint);
+            } else {
+                self.finish_hint(hint, HintOutcome::Deferred);
+            }
+        }
+
+        probes.into_iter().try_for_each(|(unit, hints)| self.start_probe(&tables, &unit, hints))
+    }
+
+    /// A probe may try SNMPv3 users, which needs a commit and must not meet the attempts of a sweep.
+    fn may_probe(&self, unit: &UnitId) -> bool {
+        self.cluster.watch_status().borrow().quorum
+            && !self.sweeps.contains_key(unit)
+            && !self.stand_in.units.contains(unit)
+    }
+
+    /// Schedules the reads that a hint calls for. Returns true if a printer is known to answer at its address.
+    fn read_known_printers(
+        &mut self,
+        tables: &DbView,
+        unit: &UnitId,
+        hint: Hint,
+    ) -> Result<bool, TableError> {
+        let mut is_answering = false;
+        for device in follow::candidate_devices(tables, &self.cluster.me().zone, unit.zone(), hint.ip.into())?
+        {
+            let id = DeviceId::from(device.id.clone());
+            if !self.scheduler.has_device(&id) || hint.source == FoundBy::OtherCredential {
+                continue;
+            }
+
+            is_answering |= device.misses == 0;
+            if !is_old_news(&device, hint) {
+                self.scheduler.read_soon(&id, clock::now());
+            }
+        }
+        Ok(is_answering)
+    }
+
+    fn start_probe(&mut self, tables: &DbView, unit: &UnitId, hints: Vec<Hint>) -> Result<(), TableError> {
+        let sources: BTreeMap<IpAddr, FoundBy> = hints.iter().map(|hint| (hint.ip, hint.source)).collect();
+        let probe = self.hinted_probe(tables, unit, HintedProbe::Addresses(sources))?;
+
+        self.hinted.tasks.spawn(async move {
+            let outcomes = probe.await;
+            let outcome = |hint: &Hint| match &outcomes {
+                Some(outcomes) => outcomes.get(&hint.ip).copied().unwrap_or(HintOutcome::NoPrinter),
+                None => HintOutcome::Deferred,
+            };
+            HintedResult::Probed(hints.iter().map(|hint| (*hint, outcome(hint))).collect())
+        });
+        Ok(())
+    }
+
+    /// A probe in one of this node's units. It gives `None` if it was stopped.
+    fn hinted_probe(
+        &self,
+        tables: &DbView,
+        unit: &UnitId,
+        probe: HintedProbe,
+    ) -> Result<impl Future<Output = Option<BTreeMap<IpAddr, HintOutcome>>> + use<>, TableError> {
+        // The tables may have attempts with SNMPv3 users that the last sync has not seen.
+        let row: UnitRow = rows::unit(tables, unit)?.unwrap_or_default();
+        let sweep = UnitSweep::of_hints(&self.tools, row, probe)?;
+        let tools = self.tools.clone();
+        let stop = self.hinted.stop.clone();
+        let unit = unit.clone();
+
+        Ok(async move {
+            let ended = stop.run_until_cancelled(catch_panic(unit, sweep.run_hinted(&tools))).await;
+            ended.map(Option::unwrap_or_default)
+        })
+    }
+
+    fn finish_hint(&self, hint: Hint, outcome: HintOutcome) {
+        match outcome {
+            HintOutcome::Printer => count_hint(&hint, "printer"),
+            HintOutcome::NoPrinter | HintOutcome::Silent => count_hint(&hint, "no_printer"),
+            HintOutcome::Deferred => {}
+        }
+        self.cluster.hints().queue().finish(hint.ip, outcome, clock::monotonic_millis());
+    }
+}
+
+/// Whether a router only confirms that an answering printer is where it was.
+fn is_old_news(device: &DeviceRow, hint: Hint) -> bool {
+    hint.source == FoundBy::Router
+        && device.misses == 0
+        && read::last_facts(device).mac.is_none_or(|mac| Some(mac) == hint.mac)
+}

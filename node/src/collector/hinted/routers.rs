@@ -1,0 +1,278 @@
+//! The task that reads neighbour tables: this host's for lost printers, and the routers' for those and for new hosts.
+//!
+//! With the source `routers`, each router is read every five minutes, and each new pair of address and MAC becomes a hint. Without
+//! it, only the routers that `hops` found are read, and only while a MAC address is sought.
+//!
+//! Invariant: SNMPv3 users are tried at a router once per round in the whole cluster, as in `explore`. The one that it accepted is
+//! committed, so that any node can go on with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use quire_coordinator::hints::Hint;
+use quire_coordinator::hints::neighbours::{ROUTER_INTERVAL_MS, RouterChoice, SeenPairs};
+use quire_coordinator::planner::NodeView;
+use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows;
+use quire_proto::address::Mac;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::{FoundBy, RouterRow};
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::Cluster;
+use crate::collector::credentials::CredentialCache;
+use crate::collector::explore::{RouterLogin, round_start};
+use crate::device::{self, LockoutGuard, RouterOutcome, UsmRound};
+use crate::snmp::{Credential, Snmp};
+use crate::{clock, routes};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the routers of this node are chosen anew while the settings and the members stay.
+const CHOICE_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two reads of a router for sought MAC addresses alone.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
+const MAX_CONCURRENT_ROUTERS: usize = 8;
+
+#[derive(Default)]
+struct RouterState {
+    read_at: Option<Instant>,
+    /// The credential that it answered last.
+    credential: Option<Arc<Credential>>,
+    /// The round in which it refused an SNMPv3 user that it had accepted.
+    refused_in: Option<Millis>,
+    problem: Option<String>,
+}
+
+/// The reader of one node's neighbour tables.
+pub(crate) struct NeighbourWatcher {
+    cluster: Cluster,
+    snmp: Snmp,
+    engines: LockoutGuard,
+    credentials: CredentialCache,
+    routers: BTreeMap<IpAddr, RouterState>,
+    seen: SeenPairs,
+    /// The settings of the last choice of routers, the nodes that could read then, and its time.
+    chosen: Option<(Arc<Settings>, BTreeSet<NodeId>, Instant)>,
+}
+
+impl NeighbourWatcher {
+    pub(in crate::collector) fn new(cluster: Cluster, snmp: Snmp, engines: LockoutGuard) -> Self {
+        let credentials = CredentialCache::default();
+        NeighbourWatcher {
+            cluster,
+            snmp,
+            engines,
+            credentials,
+            routers: BTreeMap::new(),
+            seen: SeenPairs::default(),
+            chosen: None,
+        }
+    }
+
+    /// Works until told to stop.
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
+        let cluster = self.cluster.clone();
+        let own_table = async {
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                if cluster.hints().sought().has_any(clock::monotonic_millis()) {
+                    find_sought(&cluster, &routes::neighbour_table());
+                }
+            }
+        };
+        let routers = async {
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                self.poll().await?;
+            }
+        };
+
+        tokio::select! {
+            () = stop.cancelled() => Ok(()),
+            ended = own_table => ended,
+            ended = routers => ended,
+        }
+    }
+
+    async fn poll(&mut self) -> anyhow::Result<()> {
+        let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
+        let is_on = settings.discovery.hints.has(FoundBy::Router);
+        self.choose_routers(&settings)?;
+        self.report_problems(is_on);
+
+        let is_wanted = is_on || self.cluster.hints().sought().has_any(clock::monotonic_millis());
+        let has_quorum = self.cluster.watch_status().borrow().quorum;
+        if !is_wanted || !has_quorum || !settings.metering.hours.contains(clock::now()) {
+            return Ok(());
+        }
+
+        let interval = if is_on { Duration::from_millis(ROUTER_INTERVAL_MS) } else { SEARCH_INTERVAL };
+        let due =
+            self.routers.iter().filter(|(_, state)| state.read_at.is_none_or(|at| at.elapsed() >= interval));
+        let due: Vec<IpAddr> = due.map(|(router, _)| *router).collect();
+        if due.is_empty() {
+            return Ok(());
+        }
+
+        let mut reads = Vec::new();
+        for router in due {
+            reads.push(self.prepare_read(&settings, router)?);
+        }
+        let mut results = futures::stream::iter(reads).buffer_unordered(MAX_CONCURRENT_ROUTERS);
+        while let Some((router, state, table)) = results.next().await {
+            self.routers.insert(router, state);
+            find_sought(&self.cluster, &table);
+            if is_on {
+                self.learn_new_pairs(&table);
+            }
+        }
+        Ok(())
+    }
+
+    fn choose_routers(&mut self, settings: &Arc<Settings>) -> anyhow::Result<()> {
+        let is_on = settings.discovery.hints.has(FoundBy::Router);
+        if !is_on && settings.discovery.hops.is_none() {
+            self.routers.clear();
+            self.chosen = None;
+            return Ok(());
+        }
+
+        let tables = self.cluster.view();
+        let meta = rows::meta(&tables)?;
+        let me = self.cluster.me();
+        let members = rows::members(&tables)?;
+        let nodes =
+            members.iter().map(|it| NodeView::of(it, rows::node_liveness(&meta, it.id).is_some(), Millis(0)));
+        let able: BTreeSet<NodeId> =
+            nodes.filter(|it| it.zone == me.zone && it.is_eligible()).map(|it| it.id).collect();
+
+        let before = self.chosen.as_ref().filter(|(before, ..)| Arc::ptr_eq(before, settings));
+        if before.is_some_and(|(_, nodes, at)| *nodes == able && at.elapsed() < CHOICE_INTERVAL) {
+            return Ok(());
+        }
+        if before.is_none() {
+            // Other credentials may work, and other networks are searched.
+            self.routers.values_mut().for_each(|state| state.read_at = None);
+            self.seen = SeenPairs::default();
+        }
+
+        let mut known = rows::routers(&tables)?;
+        known.retain(|row| row.zone == me.zone);
+        let gateways = routes::own_view().next_hops().into_iter().filter(|_| able.contains(&me.id)).collect();
+        let choice = RouterChoice {
+            me: me.id,
+            able: &able,
+            rows: &known,
+            gateways: &gateways,
+            discovery: &settings.discovery,
+        };
+        let own = if is_on { choice.all() } else { choice.explored() };
+
+        let mut states = std::mem::take(&mut self.routers);
+        self.routers =
+            own.into_iter().map(|router| (router, states.remove(&router).unwrap_or_default())).collect();
+        self.chosen = Some((Arc::clone(settings), able, clock::monotonic()));
+        Ok(())
+    }
+
+    /// The read of one router. It gives the router's new state, and its table if it answered.
+    fn prepare_read(
+        &mut self,
+        settings: &Arc<Settings>,
+        router: IpAddr,
+    ) -> anyhow::Result<impl Future<Output = (IpAddr, RouterState, Vec<(IpAddr, Mac)>)> + use<>> {
+        let tables = self.cluster.view();
+        let meta = rows::meta(&tables)?;
+        let peer = SocketAddr::new(router, settings.discovery.port);
+        let began = round_start(
+            &settings.discovery.schedule,
+            meta.explore_asked_at_ms,
+            Millis(meta.claim_renewed_at_ms),
+        );
+        let login = RouterLogin {
+            cluster: self.cluster.clone(),
+            snmp: self.snmp.clone(),
+            engines: self.engines.clone(),
+            peer,
+            credentials: self.credentials.get(&self.cluster, settings)?.for_router(peer),
+            round: UsmRound { settings_index: rows::query_settings_index(&meta), began },
+        };
+
+        let mut state = self.routers.remove(&router).unwrap_or_default();
+        state
+            .credential
+            .take_if(|known| !login.credentials.iter().any(|offered| Arc::ptr_eq(offered, known)));
+        if state.credential.is_none() && state.refused_in != Some(began) {
+            let row: Option<RouterRow> = rows::router(&tables, &self.cluster.me().zone, router)?;
+            state.credential = row.and_then(|row| login.accepted_user(&row));
+        }
+
+        Ok(async move {
+            state.read_at = Some(clock::monotonic());
+            let table = read_table(&login, &mut state).await;
+            state.problem = table.as_ref().err().cloned();
+            (router, state, table.unwrap_or_default())
+        })
+    }
+
+    fn learn_new_pairs(&mut self, table: &[(IpAddr, Mac)]) {
+        for &(ip, mac) in table {
+            let hint = Hint { mac: Some(mac), ..Hint::new(ip, FoundBy::Router) };
+            if self.seen.insert(ip, hint.mac, clock::monotonic_millis())
+                && !self.cluster.hints().learn(hint, false)
+            {
+                self.seen.remove(ip);
+            }
+        }
+    }
+
+    fn report_problems(&self, is_on: bool) {
+        let mut failed =
+            self.routers.iter().filter_map(|(router, state)| Some((router, state.problem.as_ref()?)));
+        let problem = failed.next().filter(|_| is_on).map(|(router, why)| match failed.count() {
+            0 => format!("routers: {router} {why}"),
+            more => format!("routers: {router} {why}, and {more} more are not read"),
+        });
+
+        if self.cluster.health().set_hint_problem("routers", problem.clone())
+            && let Some(problem) = problem
+        {
+            tracing::warn!(%problem, "a source of hints does not work");
+        }
+    }
+}
+
+/// Reads a router's table, after finding its credential if that is not known. The error completes "the router ...".
+async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<Vec<(IpAddr, Mac)>, String> {
+    let credential = match state.credential.take() {
+        Some(credential) => credential,
+        None => login.find_credential().await.map_err(|outcome| match *outcome {
+            RouterOutcome::Refused(user, _) => format!("refuses the user {user}"),
+            RouterOutcome::NotTried(_) => "has accepted no SNMPv3 user".to_owned(),
+            RouterOutcome::Silent | RouterOutcome::View(_) => "does not answer SNMP".to_owned(),
+        })?,
+    };
+
+    match device::read_neighbour_table(&login.snmp, login.peer, &credential).await {
+        Ok(table) => {
+            state.credential = Some(credential);
+            Ok(table)
+        }
+        Err(error) if device::usm_rejection(&error).is_some() => {
+            state.refused_in = Some(login.round.began);
+            Err("no longer accepts its SNMPv3 user".to_owned())
+        }
+        Err(_) => Err("does not answer SNMP".to_owned()),
+    }
+}
+
+/// Makes hints of the addresses that a table has for lost printers.
+fn find_sought(cluster: &Cluster, table: &[(IpAddr, Mac)]) {
+    let found = cluster.hints().sought().find_in(table);
+    for ip in found {
+        cluster.hints().learn(Hint::new(ip, FoundBy::MacAddress), false);
+    }
+}
