@@ -15,7 +15,7 @@ build=(make g++ libclang-dev librocksdb-dev jq)
 dist=(dpkg-dev xz-utils python3 gnupg openssl jq)
 # Foreign responders, a browser and a database for the tests: net-snmp, snmpsim in its own environment, Chromium, CUPS,
 # PostgreSQL, of which the tests start a server of their own.
-test=(snmpd snmp chromium chromium-headless-shell cups-daemon cups-client cups-ipp-utils avahi-daemon postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
+test=(snmpd snmp chromium chromium-headless-shell cups-daemon cups-client cups-ipp-utils avahi-daemon wsdd postgresql nftables openssl tinyproxy-bin pgbouncer prometheus)
 # A reverse proxy, an ACME server and an OpenID provider.
 test+=(curl nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
@@ -169,6 +169,7 @@ install_packages() {
     not_at_boot snmpd snmpd snmpd.service
     not_at_boot prometheus-snmp-exporter prometheus-snmp-exporter prometheus-snmp-exporter.service
     not_at_boot cups-daemon cups cups.service cups.socket cups.path
+    not_at_boot wsdd wsdd wsdd.service
     not_at_boot avahi-daemon avahi-daemon avahi-daemon.service avahi-daemon.socket
     not_at_boot nftables nftables nftables.service
     not_at_boot postgresql postgresql postgresql.service

@@ -21,5 +21,5 @@ pub const VERSION_10: u32 = 10;
 /// and the exposure report.
 pub const VERSION_11: u32 = 11;
 
-/// Release 0.5.0. The changelog lists what it adds.
+/// Release 0.5.0. Adds hints and heard networks, `status_every`, readings of nodes that stand in, and stopped nodes in the claim.
 pub const VERSION_12: u32 = 12;

@@ -10,6 +10,8 @@ pub mod bench;
 pub mod ber;
 #[cfg(feature = "suite")]
 pub mod browser;
+#[cfg(feature = "suite")]
+pub mod changing;
 pub mod cluster;
 #[cfg(feature = "suite")]
 pub mod disk;

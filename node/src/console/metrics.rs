@@ -7,7 +7,7 @@ use super::ConsoleState;
 use crate::cluster::{DiskSpace, RaftRole};
 
 /// What `/metrics` says of each metric.
-const METRICS: [(&str, &str); 23] = [
+const METRICS: [(&str, &str); 24] = [
     ("quire_quorum", "1 with quorum, else 0"),
     ("quire_leader", "1 on the leader, else 0"),
     ("quire_disk_low", "1 while this node's disk is nearly full, else 0"),
@@ -30,6 +30,7 @@ const METRICS: [(&str, &str); 23] = [
     ("quire_snmp_timeouts_total", "SNMP requests without an answer"),
     ("quire_snmp_ignored_total", "SNMP answers that were not accepted"),
     ("quire_script_failures_total", "Failed runs of profiles"),
+    ("quire_hints_total", "Hints that this node took or dropped, by source and outcome"),
     ("quire_alert_notifications_total", "Alert webhooks and mails, by target and outcome"),
     ("quire_browser_failures_total", "Pages that Chromium could not render"),
     ("quire_browser_refused_total", "Requests by rendered pages that were blocked"),

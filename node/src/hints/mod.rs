@@ -127,5 +127,5 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
             never = ask => never,
         }
     };
-    supervise(cluster, protocol.name, wanted, |config| listen(config)).await
+    supervise(cluster, protocol.name, wanted, listen).await
 }

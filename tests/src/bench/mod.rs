@@ -12,6 +12,7 @@ pub mod first_read;
 pub mod forecast;
 pub mod gentle;
 pub mod growth;
+pub mod hints;
 pub mod idle;
 pub mod measure;
 pub mod memory;

@@ -41,6 +41,8 @@ enum Part {
     Growth,
     /// Nodes are killed, silent, cut off, upgraded; elections under load.
     Failover,
+    /// How soon traps, announcements, routers and missed reads show a change; takes seven minutes.
+    Hints,
     /// Traffic and disk writes of idle nodes.
     Idle,
     /// Planner and state machine with 100 nodes, 100,000 segments, a million devices; takes some gigabytes.
@@ -124,6 +126,7 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Gentleness => gentle::rows(lab),
         Part::Growth => growth::rows(lab),
         Part::Failover => failover::rows(&options.failover),
+        Part::Hints => quire_tests::bench::hints::rows(),
         Part::Idle => quire_tests::bench::idle::rows(&options.idle),
         Part::Dealer => admin::dealer::rows(options.dealer),
         Part::Admin => admin::rows(options.admin),

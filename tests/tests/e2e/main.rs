@@ -26,6 +26,7 @@ mod expiry;
 mod exposure;
 mod exposure_report;
 mod foreign;
+mod hints;
 mod hops;
 mod identity;
 mod install_link;

@@ -36,6 +36,8 @@ const CHOICE_INTERVAL: Duration = Duration::from_secs(30);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const MAX_CONCURRENT_ROUTERS: usize = 8;
 
+type NeighbourTable = Vec<(IpAddr, Mac)>;
+
 #[derive(Default)]
 struct RouterState {
     read_at: Option<Instant>,
@@ -183,7 +185,7 @@ impl NeighbourWatcher {
         &mut self,
         settings: &Arc<Settings>,
         router: IpAddr,
-    ) -> anyhow::Result<impl Future<Output = (IpAddr, RouterState, Vec<(IpAddr, Mac)>)> + use<>> {
+    ) -> anyhow::Result<impl Future<Output = (IpAddr, RouterState, NeighbourTable)> + use<>> {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         let peer = SocketAddr::new(router, settings.discovery.port);
@@ -246,7 +248,7 @@ impl NeighbourWatcher {
 }
 
 /// Reads a router's table, after finding its credential if that is not known. The error completes "the router ...".
-async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<Vec<(IpAddr, Mac)>, String> {
+async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<NeighbourTable, String> {
     let credential = match state.credential.take() {
         Some(credential) => credential,
         None => login.find_credential().await.map_err(|outcome| match *outcome {
