@@ -29,7 +29,7 @@ pub const LEASE_MS: u64 = 3_000;
 /// Milliseconds between two renewals.
 pub const RENEW_EVERY_MS: u64 = 1_000;
 /// The longest time without a committed renewal. It is below the gap that `metering::expiry` takes for an outage.
-pub const MAX_SKIPPED_MS: u64 = 8_000;
+pub const MAX_SKIPPED_MS: u64 = 9_000;
 /// Milliseconds after a refusal or failure before the next attempt.
 pub const RETRY_AFTER_MS: u64 = 100;
 /// Timeout for an unanswered proposal, in milliseconds. A late answer still counts.

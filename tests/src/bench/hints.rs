@@ -43,7 +43,7 @@ pub fn rows() -> Result<Vec<BenchRow>> {
     add("a trap, until the Web Admin has the printer", site.announce_by_trap()?, 5.0);
     add("the start of wsdd, until the same", site.announce_by_wsd()?, 5.0);
     add("the start of Avahi, until the same", site.announce_by_mdns()?, 5.0);
-    add("a moved printer, after its missed read", site.move_printer()?, 60.0);
+    add("a moved printer, with a status request every 10 s", site.move_printer()?, 60.0);
     site.turn_on_routers()?;
     add("a new printer behind a router, just after its table was read", site.add_behind_router()?, 600.0);
 

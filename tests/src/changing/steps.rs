@@ -12,6 +12,8 @@ use crate::routed::LAB_TIMEOUT;
 
 /// Routers are read every five minutes.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(900);
+/// Within this time each node has read its gateway once.
+const FIRST_ROUND: Duration = Duration::from_secs(10);
 
 impl ChangingSite {
     /// A new printer behind a router sends a trap.
@@ -95,7 +97,7 @@ impl ChangingSite {
         Ok(began.elapsed())
     }
 
-    /// The known printer gets another address in its range. The time counts from its missed read.
+    /// The known printer gets another address in its range. The time includes the status request and the read that fail.
     pub fn move_printer(&mut self) -> Result<Duration> {
         self.lab.ip("h2", "addr del 10.77.2.10/24 dev lan0")?;
         self.lab.ip("h2", "addr add 10.77.2.50/24 dev lan0")?;
@@ -103,9 +105,6 @@ impl ChangingSite {
             KNOWN,
             AgentSetup { namespace: "h2", listen: "udp:10.77.2.50:161", has_community: true },
         )?;
-        self.await_known("the missed read", |device| {
-            device["status"] == "offline" || device["found_by"] != "sweep"
-        })?;
 
         let began = Instant::now();
         self.await_known("the new address", |device| {
@@ -150,6 +149,7 @@ impl ChangingSite {
 
     /// Another such printer comes just after the router was read, which is the worst case.
     pub fn add_behind_router(&mut self) -> Result<Duration> {
+        std::thread::sleep(FIRST_ROUND);
         self.add_quiet_printer("QUIET0002", "10.77.1.31")?;
         self.await_device_within("QUIET0002", "router", ROUTER_TIMEOUT)
     }
