@@ -8,6 +8,7 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello};
 
+use crate::billing::prices::plans::{NewPricePlan, PagePrices, PlanTerms, save_plan};
 use crate::intake::{admit, check_in, store_batch};
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
 use crate::model::LinkError;
@@ -30,6 +31,30 @@ pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
 /// When it was renamed before, or the store fails.
 pub async fn rename_default_customer(store: &AdminStore, name: &str) -> anyhow::Result<()> {
     Ok(store.rename_customer("Default", name).await.map(drop)?)
+}
+
+/// Gives a customer a price plan in euros from `since` on, with a base fee for each machine.
+///
+/// # Errors
+/// When a price is no number, the customer is not known, or the store fails.
+pub async fn add_price_plan(
+    store: &AdminStore,
+    customer: &str,
+    since: Millis,
+    [base_fee, mono, color]: [&str; 3],
+) -> anyhow::Result<()> {
+    let terms = PlanTerms {
+        currency: "EUR".to_owned(),
+        base_fee: base_fee.parse().map_err(anyhow::Error::msg)?,
+        shared: false,
+        mono: PagePrices::parse("0", mono)?,
+        color: PagePrices::parse("0", color)?,
+    };
+    let first_day = since.rfc3339().get(..10).map(str::to_owned);
+    let plan =
+        NewPricePlan { customer: customer.to_owned(), machine: None, first_day, last_day: None, terms };
+
+    Ok(save_plan(store, &plan, since).await.map(drop)?)
 }
 
 /// A cluster that is enrolled as a site.

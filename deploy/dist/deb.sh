@@ -44,9 +44,9 @@ stage_files() {
     # The manual keeps the repository's layout, for its links.
     mkdir "$doc/manual"
     cp --parents --no-preserve=mode -t "$doc/manual" README.md ARCHITECTURE.md SECURITY.md docs/*.md docs/images/* \
-        deploy/{,ansible/}README.md deploy/monitoring/quire-{rules.yml,dashboard.json}
+        deploy/{,ansible/}README.md deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
     # Minimal systems do not install /usr/share/doc.
-    install -m 644 -t "$share/$name" deploy/monitoring/quire-{rules.yml,dashboard.json}
+    install -m 644 -t "$share/$name" deploy/monitoring/quire-{rules.yml,{,fleet-}dashboard.json}
     cp LICENSE-MIT "$doc/MIT.txt"
     cp docs/changelog.md "$doc/NEWS.md"
     deploy/dist/third_party.py licenses "$2" >"$doc/THIRD-PARTY-LICENSES.txt"

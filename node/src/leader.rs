@@ -160,6 +160,7 @@ impl Leader {
             heard: self.heard_members(&members, &wrong_clocks),
             link: Some(Link { clock_off_ms, ..self.link.borrow().clone() }),
             overdue: None,
+            ..Claim::default()
         };
         let meta = rows::meta(&self.cluster.view())?;
         self.work.amend_claim(

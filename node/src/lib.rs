@@ -123,6 +123,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         snmp: snmp.clone(),
+        devices: console::DeviceIndex::default(),
         metrics: metrics_handle()?,
         sessions: console::ConsoleSessions::open(&data_dir, cluster.me()),
         enroll: enroll_with(cluster.clone()),
@@ -163,6 +164,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
             Collector::new(cluster.clone(), snmp.clone(), reporter.clone(), scripts.clone(), browser.clone());
         let explorer = collector.explorer().run(stop.clone());
         tasks.spawn("explorer", after_catch_up(cluster.clone(), stop.clone(), explorer));
+        let checker = collector.exposure_checker().run(collect.clone());
+        tasks.spawn("exposure check", after_catch_up(cluster.clone(), collect.clone(), checker));
         tasks.spawn(
             "collector",
             after_catch_up(cluster.clone(), collect.clone(), collector.run(collect.clone())),

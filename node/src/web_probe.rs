@@ -114,6 +114,11 @@ impl WebProbe {
         }
     }
 
+    /// For other requests that share this probe's part of the packet rate.
+    pub(crate) fn pacer(&self) -> Arc<dyn RequestPacer> {
+        self.pacer.clone()
+    }
+
     /// Reads the printer at `ip`. The reading is `None` if no port is open, or if what answers is no printer.
     pub(crate) async fn read(&self, ip: IpAddr, options: &WebReadOptions) -> (Option<Reading>, WebFindings) {
         // The semaphores are never closed. The slot is held until the read starts, which bounds those that wait.

@@ -26,6 +26,8 @@ words! {
         FirmwareDiffers = "firmware-differs",
         /// Its total has not risen for 90 days.
         Idle = "idle",
+        /// It has no finding, but not everything was checked. This is never an event.
+        NotChecked = "not-checked",
     }
 }
 
@@ -40,6 +42,7 @@ impl ExposureKind {
             Self::ExpiredCertificate => "Expired certificate",
             Self::FirmwareDiffers => "Firmware differs from most of its model",
             Self::Idle => "Nothing printed for 90 days",
+            Self::NotChecked => "Not checked",
         }
     }
 
@@ -72,6 +75,10 @@ impl ExposureKind {
             Self::Idle => {
                 "If the printer is not needed, erase its storage and take it off the network. Otherwise check that \
                  it can print."
+            }
+            Self::NotChecked => {
+                "These printers may have further findings. The site's administrator can turn on the weekly \
+                 check in the settings, under Exposure check. If it is on, a firewall may block the ports."
             }
         }
     }

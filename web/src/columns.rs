@@ -73,6 +73,10 @@ pub const DEVICES: Columns = columns!(
     ],
 );
 
+/// The columns that a console's downloads have behind those of a device.
+pub const NETWORK_LABELS: [Column; 3] =
+    [("NETWORK", "network"), ("NETWORK NAME", "network_name"), ("NETWORK LOCATION", "network_location")];
+
 /// Readings.
 pub const READINGS: Columns = columns!(
     [

@@ -1,6 +1,6 @@
 //! The lines and sums of the exposure report, as both consoles show them. `templates/exposure/` draws them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use quire_proto::exposure::ExposureKind;
 use quire_proto::upstream::ReportedExposure;
@@ -18,6 +18,7 @@ pub const EXPOSURE: Columns = Columns {
         ("FINDING", "finding"),
         ("DETAIL", "detail"),
         ("REMEDY", "remedy"),
+        ("NOT CHECKED", "not_checked"),
     ],
     csv: &[
         ("DEVICE", "device"),
@@ -31,6 +32,7 @@ pub const EXPOSURE: Columns = Columns {
         ("SERIAL", "serial"),
         ("NAME", "name"),
         ("LOCATION", "location"),
+        ("NOT CHECKED", "not_checked"),
     ],
 };
 
@@ -48,6 +50,9 @@ pub struct ExposureLine {
     pub detail: String,
     /// What to do about it.
     pub remedy: &'static str,
+    /// What was not checked on the device. Absent if everything was.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub not_checked: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -75,32 +80,27 @@ impl ExposureLine {
     }
 }
 
-/// The findings of one site by device id.
-pub struct FindingsByDevice<'r>(HashMap<&'r str, Vec<(ExposureKind, &'r str)>>);
+/// One finding about a device, before it is joined with the device's values.
+#[derive(Clone, Copy, Debug)]
+pub struct DeviceFinding<'r> {
+    /// Its kind.
+    pub kind: ExposureKind,
+    /// What the reads showed.
+    pub detail: &'r str,
+    /// What was not checked on the device; empty if everything was.
+    pub not_checked: &'r str,
+}
 
-impl<'r> FindingsByDevice<'r> {
-    /// Leaves out the kinds that only a later release knows.
-    pub fn new(report: &'r ReportedExposure) -> Self {
-        let mut findings: HashMap<&str, Vec<(ExposureKind, &str)>> = HashMap::new();
-        for group in &report.groups {
-            let Some(kind) = ExposureKind::from_word(&group.finding) else { continue };
-            for device in &group.devices {
-                findings.entry(device.as_str()).or_default().push((kind, group.detail.as_str()));
-            }
-        }
-        FindingsByDevice(findings)
-    }
-
-    /// The lines of the device with this id. `device` makes its object of the API, and is called only if it has a finding.
-    pub fn lines(&self, id: &str, device: impl FnOnce() -> JsonRow) -> Vec<ExposureLine> {
-        let Some(findings) = self.0.get(id) else { return Vec::new() };
-        let device = device();
-        let line = |&(finding, detail): &(ExposureKind, &str)| ExposureLine {
-            device: id.to_owned(),
-            finding,
-            what: finding.title(),
-            detail: detail.to_owned(),
-            remedy: finding.remedy(),
+impl DeviceFinding<'_> {
+    /// The line for a device's object of the API.
+    pub fn line(self, device: &JsonRow) -> ExposureLine {
+        ExposureLine {
+            device: device.text("id"),
+            finding: self.kind,
+            what: self.kind.title(),
+            detail: self.detail.to_owned(),
+            remedy: self.kind.remedy(),
+            not_checked: self.not_checked.to_owned(),
             address: device.text("address"),
             vendor: device.text("vendor"),
             model: device.text("model"),
@@ -109,8 +109,52 @@ impl<'r> FindingsByDevice<'r> {
             location: device.text("location"),
             site: device.text("site"),
             customer: device.text("customer"),
-        };
-        findings.iter().map(line).collect()
+        }
+    }
+}
+
+/// The findings of one site by device id.
+pub struct FindingsByDevice<'r>(HashMap<&'r str, Vec<DeviceFinding<'r>>>);
+
+impl<'r> FindingsByDevice<'r> {
+    /// Leaves out the kinds that only a later release knows. A device without findings that was not wholly checked gets
+    /// one that says so.
+    pub fn new(report: &'r ReportedExposure) -> Self {
+        let mut findings: HashMap<&str, Vec<DeviceFinding<'r>>> = HashMap::new();
+        for group in &report.groups {
+            let Some(kind) = ExposureKind::from_word(&group.finding) else { continue };
+            let finding = DeviceFinding { kind, detail: &group.detail, not_checked: "" };
+            for device in &group.devices {
+                findings.entry(device).or_default().push(finding);
+            }
+        }
+
+        for group in &report.unchecked {
+            let alone =
+                DeviceFinding { kind: ExposureKind::NotChecked, detail: &group.detail, not_checked: "" };
+            for device in &group.devices {
+                for finding in findings.entry(device).or_insert_with(|| vec![alone]) {
+                    finding.not_checked = &group.detail;
+                }
+            }
+        }
+        FindingsByDevice(findings)
+    }
+
+    /// The findings about the device with this id.
+    pub fn of(&self, id: &str) -> &[DeviceFinding<'r>] {
+        self.0.get(id).map_or(&[], Vec::as_slice)
+    }
+
+    /// The lines of the device with this id. `device` makes its object of the API, and is called only if it has a finding.
+    pub fn lines(&self, id: &str, device: impl FnOnce() -> JsonRow) -> Vec<ExposureLine> {
+        let findings = self.of(id);
+        if findings.is_empty() {
+            return Vec::new();
+        }
+
+        let device = device();
+        findings.iter().map(|finding| finding.line(&device)).collect()
     }
 }
 
@@ -123,21 +167,25 @@ pub struct ExposureSummary {
 }
 
 impl ExposureSummary {
-    /// The sums of `lines`. The two numbers are those of [`ReportedExposure`].
-    pub fn new(lines: &[ExposureLine], devices: u64, web_checked: u64) -> Self {
-        let count =
-            |kind: &ExposureKind| (*kind, lines.iter().filter(|line| line.finding == *kind).count() as u64);
-        let mut coverage = format!("{} checked.", counted(&devices, "device"));
+    /// The sums of the listed lines. `kinds` has the kind of each, and `unchecked` counts their devices on which something
+    /// is not checked. The other two numbers are those of [`ReportedExposure`].
+    pub fn new(
+        kinds: impl Iterator<Item = ExposureKind>,
+        unchecked: usize,
+        devices: u64,
+        web_checked: u64,
+    ) -> Self {
+        let mut counts: BTreeMap<ExposureKind, u64> = BTreeMap::new();
+        kinds.for_each(|kind| *counts.entry(kind).or_default() += 1);
+        counts.extend((unchecked > 0).then_some((ExposureKind::NotChecked, unchecked as u64)));
+
+        let mut coverage = format!("The report covers {}.", counted(&devices, "device"));
         if web_checked < devices {
             coverage += &format!(
-                " Web pages and TLS are not checked on {} of them: Quire opens a printer's pages only for values that \
-                 SNMP does not give.",
+                " Web pages and TLS are not checked on {} of them.",
                 grouped(&(devices - web_checked))
             );
         }
-        ExposureSummary {
-            kinds: ExposureKind::ALL.iter().map(count).filter(|kind| kind.1 > 0).collect(),
-            coverage,
-        }
+        ExposureSummary { kinds: counts.into_iter().collect(), coverage }
     }
 }

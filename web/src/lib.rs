@@ -7,16 +7,17 @@
 //! - `date`: the date format.
 //! - `row`, `chart`, `reading_pager`: the data that templates render.
 //! - `search`: the words of a search, and the text in which a device is found.
-//! - `sweep`: the words for what a sweep found.
-//! - `topology`: the diagram of a cluster.
+//! - `sweep`: the words for what a sweep found, and for why a printer is not listed.
+//! - `topology`: the diagram of a cluster, and its timeline.
 //! - `sidebar`: the navigation.
 //! - `exposure`: the lines and sums of the exposure report.
 //! - `columns`: the columns of listings.
+//! - `list`: search, order, pages and the download of every list.
 //! - `http_security`: request checks, response headers and the login cookie.
 //! - `api`: the errors of both HTTP APIs, and the common parts of their OpenAPI documents.
 //! - `routing`: routes whose handlers compile quickly.
 //! - `csrf`: the cross-site check of every form.
-//! - `notice`: the result of an action, shown once after a redirect.
+//! - `notice`: the result of an action, shown once after a redirect, and the field that a form's error is about.
 //! - `settings_form`: the settings editor, from forms to the reviewed change.
 //! - `conn_limit`: the limit on unauthenticated connections.
 //! - `server`: the HTTP server, with its timeouts for slow clients.
@@ -24,7 +25,7 @@
 //! - `input_file`: the reader for text files that users name.
 //! - `outgoing`: the sending of one mail or one webhook request.
 //! - `options`: environment variables that stand in for command-line options.
-//! - `packaging`: shell completions, man pages and the service's data directory.
+//! - `packaging`: the groups of `--help`, shell completions, man pages and the service's data directory.
 //!
 //! A page is rendered from the JSON described in `docs/api.md`, so it shows what the API returns. This
 //! crate does not know where the JSON comes from.
@@ -40,6 +41,7 @@ mod expiring;
 pub mod exposure;
 mod http_security;
 pub mod input_file;
+pub mod list;
 pub mod notice;
 mod options;
 pub mod outgoing;

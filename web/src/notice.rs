@@ -2,6 +2,8 @@
 //!
 //! The text stays on the server and a cookie carries a random key to it, so no link can make a page show a text.
 
+mod field_error;
+
 use std::time::Duration;
 
 use askama::Template;
@@ -65,9 +67,11 @@ impl Notice {
 
 /// Middleware that puts a pending notice into the next page.
 ///
-/// It also marks a page that answers a POST as static, because a live refresh would fetch another page.
+/// It also marks a page that answers a POST as static, because a live refresh would fetch another page. If the
+/// form was refused, it marks and focuses the field that the error is about.
 pub async fn show(request: Request, next: Next) -> Response {
     let is_static = !request.method().is_safe();
+    let path = request.uri().path().to_owned();
     let key = cookie(request.headers()).filter(|_| !request.headers().contains_key(REFRESH_HEADER));
     let response = next.run(request).await;
     let content_type = response.headers().get(header::CONTENT_TYPE);
@@ -91,7 +95,12 @@ pub async fn show(request: Request, next: Next) -> Response {
         notice.map(|notice| notice.to_string()).unwrap_or_default()
     );
     parts.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(parts, Body::from(String::from_utf8_lossy(&page).replacen(SLOT, &filled, 1)))
+
+    let mut page = String::from_utf8_lossy(&page).into_owned();
+    if is_static {
+        field_error::mark(&mut page, &path);
+    }
+    Response::from_parts(parts, Body::from(page.replacen(SLOT, &filled, 1)))
 }
 
 fn cookie(headers: &HeaderMap) -> Option<String> {

@@ -1,4 +1,4 @@
-//! What both command lines offer to a package: shell completions and man pages.
+//! How both command lines describe themselves: the groups of `--help`, shell completions and man pages.
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -9,6 +9,42 @@ use clap_complete::Shell;
 /// The conventions that the `--help` of both programs ends with.
 pub const HELP_FOOTER: &str = "An environment variable QUIRE_<OPTION>, such as QUIRE_DATA_DIR, can replace any long option.\n\
                                Exit status: 0 on success, 1 on failure, 2 on wrong usage.";
+
+/// A heading of `--help`, and the names of its commands with a space between them.
+pub type CommandGroup = (&'static str, &'static str);
+
+/// Makes `--help` list the commands by task. Those that no group names come last, under `Other`.
+pub fn with_command_groups(program: Command, groups: &[CommandGroup]) -> Command {
+    let visible: Vec<&Command> = program.get_subcommands().filter(|command| !command.is_hide_set()).collect();
+    let width = visible.iter().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let section = |heading: &str, commands: Vec<&Command>| {
+        // Padded names align all sections, and clap wraps the texts to the terminal.
+        let entry = |command: &&Command| {
+            let about = command.get_about().cloned().unwrap_or_default();
+            Command::new(format!("{:width$}", command.get_name())).about(about)
+        };
+        let listing = Command::new("").disable_help_subcommand(true).subcommands(commands.iter().map(entry));
+        format!("{heading}:\n{}", listing.help_template("{subcommands}").render_help())
+    };
+
+    let mut others = visible.clone();
+    let mut sections = Vec::new();
+    for (heading, names) in groups {
+        let named =
+            names.split(' ').filter_map(|name| visible.iter().find(|command| command.get_name() == name));
+        sections.push(section(heading, named.copied().collect()));
+        others.retain(|command| names.split(' ').all(|name| name != command.get_name()));
+    }
+
+    let help = Command::new("help").about("Print this message or the help of a command");
+    others.push(&help);
+    sections.push(section("Other", others));
+
+    let commands = sections.join("\n");
+    program.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}\nOptions:\n{{options}}{{after-help}}"
+    ))
+}
 
 /// The commands that describe the command line itself. They need no data directory.
 #[derive(Debug, Subcommand)]

@@ -5,7 +5,6 @@ use quire_proto::reading::{EXTRA_COUNTERS, LIFE_COUNT_STANDS, SNMP_TOTAL_STANDS}
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::search::DeviceSearchText;
 use crate::{counted, date, grouped};
 
 /// A JSON object that templates query by path (`counters.total`). A missing value is an empty string.
@@ -41,11 +40,13 @@ const COUNTER_LABELS: [(&str, &str); 11] = [
 ];
 
 /// Keys and labels of a device's other attributes, except times and the serial number.
-const FACT_LABELS: [(&str, &str); 9] = [
+const FACT_LABELS: [(&str, &str); 11] = [
     ("addresses", "Address"),
     ("mac", "MAC address"),
     ("name", "Name"),
     ("location", "Location"),
+    ("network_name", "Network"),
+    ("network_location", "Location of the network"),
     ("asset", "Asset number"),
     ("firmware", "Firmware"),
     ("zone", "Zone"),
@@ -167,29 +168,6 @@ impl JsonRow {
         let known = [self.title(), self.text("serial")];
         let name = known.into_iter().find(|name| !name.is_empty() && *name != self.text("id"));
         name.unwrap_or_else(|| "Unknown model".to_owned())
-    }
-
-    /// Of a device: the text in which [`crate::search::matches`] looks.
-    pub fn search_text(&self) -> String {
-        let mut text = DeviceSearchText::default();
-        let keys = [
-            "address", "vendor", "model", "serial", "mac", "name", "location", "asset", "firmware", "status",
-            "id",
-        ];
-        keys.iter()
-            .map(|key| self.text(key))
-            .chain(self.texts("conditions"))
-            .for_each(|value| text.add(&value));
-        if self.text("zone") != ANY_ZONE {
-            text.add(&self.text("zone"));
-        }
-        if !self.known("status") {
-            text.add(crate::search::NOT_REPORTED);
-        }
-        for supply in self.list("supplies") {
-            text.add_supply(&supply.text("name"), &supply.text("kind"), &supply.text("state"));
-        }
-        text.finish()
     }
 
     /// Of a device: its counters that are known.

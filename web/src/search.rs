@@ -16,7 +16,10 @@ pub const NOT_MANAGED: &str = " not-managed";
 /// The term for devices without a status.
 pub const NOT_REPORTED: &str = " not-reported";
 
-fn fold(text: &str) -> String {
+pub(crate) fn fold(text: &str) -> String {
+    if text.is_ascii() {
+        return text.trim().to_ascii_lowercase().replace('\0', "");
+    }
     normalize_name(&text.to_lowercase()).replace('\0', "")
 }
 
@@ -133,8 +136,19 @@ pub fn contains(text: &str, term: &str) -> bool {
 
 /// Whether all of [`device_terms`] occur in a [`DeviceSearchText`].
 pub fn matches(text: &str, terms: &[String]) -> bool {
-    let text = format!(" {text}");
-    terms.iter().all(|term| contains(&text, term) || as_mac(term).is_some_and(|mac| text.contains(&mac)))
+    matcher(terms)(text)
+}
+
+/// [`matches`] for many texts.
+pub fn matcher(terms: &[String]) -> impl Fn(&str) -> bool {
+    let macs: Vec<Option<String>> = terms.iter().map(|term| as_mac(term)).collect();
+
+    move |text| {
+        terms.iter().zip(&macs).all(|(term, mac)| {
+            let begins_text = term.strip_prefix(' ').is_some_and(|word| text.starts_with(word));
+            begins_text || contains(text, term) || mac.as_ref().is_some_and(|mac| text.contains(mac))
+        })
+    }
 }
 
 /// The text in which a device is searched: each of its words once.

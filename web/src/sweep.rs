@@ -1,5 +1,7 @@
 //! The words for what a network's last sweep found. `templates/sweep.html` shows them.
 
+pub mod why;
+
 use quire_proto::upstream::ReportedOutcome;
 
 use crate::{counted, grouped};

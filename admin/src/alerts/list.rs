@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 use crate::alerts::work::{AlertNote, parse_notes};
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, int, uint};
-use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
+use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS, limit_sql};
 use crate::model::format_time;
 use crate::model::supply_level::{PresentLevel, level_text};
 use crate::store::{AdminStore, ListScope};
@@ -224,7 +224,7 @@ impl AlertFilter {
     fn page_sql(&self, scope: &ListScope, page: ListPage, now_ms: i64) -> (String, SqlConditions) {
         let ((mut conditions, now), order) = (self.conditions(scope, now_ms), self.order());
         let (state, condition) = (self.state.unwrap_or(AlertView::All).sql(&now), conditions.sql());
-        let (page, ordered, notes) = (page.sql(&mut conditions), ordered_sql!(), notes_sql(scope));
+        let (page, ordered, notes) = (limit_sql(page, &mut conditions), ordered_sql!(), notes_sql(scope));
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,

@@ -80,6 +80,17 @@ enum LogFormat {
     Json,
 }
 
+/// The sections of `--help`.
+const COMMAND_GROUPS: &[quire_web::packaging::CommandGroup] = &[
+    ("Run the server", "serve backup restore audit"),
+    ("Customers and sites", "customer site install-link links import import-report"),
+    ("Devices and service", "home devices readings history supplies alerts alert-rule exposure"),
+    ("Billing", "usage billing machines equipment layout"),
+    ("Manage sites remotely", "job jobs settings report bundles release rollout"),
+    ("Mail and webhooks", "mail-relay destination deliveries"),
+    ("Access", "user api-token sso"),
+];
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the server: receive the sites' readings, and serve the console and the API
@@ -292,7 +303,8 @@ enum BundleCommand {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let matches = quire_web::with_environment(Cli::command()).get_matches();
+    let program = quire_web::packaging::with_command_groups(Cli::command(), COMMAND_GROUPS);
+    let matches = quire_web::with_environment(program).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     start_log(cli.log_format);
     // Fails only when somebody else installed one, which is as good.

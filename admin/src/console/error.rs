@@ -5,6 +5,7 @@ use axum::Json;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use quire_web::api::ApiErrorBody;
+use quire_web::list::BadListQuery;
 
 use crate::database::AdminStoreError;
 use crate::model::ActionError;
@@ -36,6 +37,13 @@ impl From<ActionError> for AdminApiError {
         }
     }
 }
+
+impl From<BadListQuery> for AdminApiError {
+    fn from(error: BadListQuery) -> Self {
+        ActionError::from(error).into()
+    }
+}
+
 pub(super) type ManageResult<T> = Result<T, AdminApiError>;
 
 /// Why a handler has nothing to show.
@@ -53,6 +61,12 @@ pub(crate) enum PageError {
     Template(#[from] askama::Error),
     #[error("the file could not be made")]
     File(#[from] anyhow::Error),
+}
+
+impl From<BadListQuery> for PageError {
+    fn from(error: BadListQuery) -> Self {
+        PageError::Action(error.into())
+    }
 }
 
 impl From<PageError> for AdminApiError {

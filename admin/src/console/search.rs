@@ -7,6 +7,7 @@ use crate::billing::manual_devices::manual_devices;
 use crate::clock;
 use crate::console::list::ListRequest;
 use crate::console::pages::{DeviceOnPage, FormResult, render};
+use crate::console::site::why::SiteAnswers;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 use crate::database::fold_case;
 use crate::model::href::{customer_href, device_href, percent_encode, site_href};
@@ -44,12 +45,14 @@ struct SearchPage {
     frame: PageFrame,
     query: String,
     groups: Vec<HitGroup>,
+    answers: SiteAnswers,
 }
 
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     let query = list.address.value("q").trim().to_owned();
     let groups = if query.is_empty() { Vec::new() } else { find(list.store(), &query).await? };
-    render(&SearchPage { frame: caller.frame(), query, groups })
+    let answers = SiteAnswers::load(&caller, &list.scope, &query).await?;
+    render(&SearchPage { frame: caller.frame(), query, groups, answers })
 }
 
 /// The groups that have a match. A customer's viewer has no lists of customers and sites.

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 use crate::clock;
 use crate::database::{AdminStoreError, fold_case, insert_all, uint};
 use crate::equipment::terms::{ContractState, NewTerm, put_site_term};
-use crate::list::ListPage;
+use crate::list::{ListPage, limit_sql};
 use crate::model::ActionError;
 use crate::store::machine_sources::{CopiedRecord, mark_copied};
 use crate::store::sites::{CURRENT_SITES_SQL, lock_site};
@@ -141,7 +141,7 @@ pub async fn equipment(
         let (site, id) = (conditions.bind(*site), conditions.bind(id.as_str()));
         conditions.and(format!("(d.site, d.id) > ({site}, {id})"));
     }
-    let page = query.limit.map_or(ListPage::ALL, ListPage::first).sql(&mut conditions);
+    let page = limit_sql(query.limit.map_or(ListPage::ALL, ListPage::first), &mut conditions);
     let rows: Vec<Row> = conditions.query(scope.store.scoped(format!(
         "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms + (SELECT count(*) FROM machine_sources m
                     WHERE m.site = d.site AND m.device = d.id AND m.role = 1), coalesce(e.managed, 1), e.equipment_id

@@ -30,7 +30,7 @@ use utoipa::ToSchema;
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul};
 use crate::jobs::encryption::encrypt_settings;
 use crate::jobs::status::job_availability;
-use crate::list::ListPage;
+use crate::list::{ListPage, limit_sql};
 use crate::model::{ActionError, format_time};
 use crate::privacy::jobs;
 use crate::secret;
@@ -398,7 +398,7 @@ async fn select_jobs(
     let sql = format!(
         "{SELECT_JOBS} WHERE {} ORDER BY j.key {direction} {}",
         conditions.sql(),
-        page.sql(&mut conditions)
+        limit_sql(page, &mut conditions)
     );
     let rows: Vec<ListedJob> = conditions.query(store.scoped(sql)).fetch_all(&store.read).await?;
     Ok(rows.into_iter().map(|row| shown_job(store, row)).collect())

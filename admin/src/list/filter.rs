@@ -2,13 +2,11 @@
 
 use std::str::FromStr;
 
+use quire_web::list::ListPage;
 use serde::Deserialize;
 
 use crate::database::SqlConditions;
 use crate::model::choice::parse_managed;
-
-/// Rows on a page of the console.
-pub(crate) const PAGE_ROWS: u32 = 100;
 
 /// Rows of a list that another page summarises, such as Home.
 pub(crate) const SUMMARY_ROWS: u32 = 5;
@@ -91,44 +89,8 @@ impl ListFilter {
     }
 }
 
-/// Consecutive rows of a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListPage {
-    /// How many at most.
-    pub limit: u32,
-    /// How many come before them.
-    pub offset: u32,
-}
-
-impl ListPage {
-    /// The whole list.
-    pub const ALL: ListPage = ListPage::first(u32::MAX);
-
-    /// The beginning of a list.
-    pub const fn first(limit: u32) -> Self {
-        ListPage { limit, offset: 0 }
-    }
-
-    /// With one more row, which shows whether a next page exists.
-    pub(crate) fn with_next(self) -> Self {
-        ListPage { limit: self.limit.saturating_add(1), ..self }
-    }
-
-    /// The same page, or the last one if the list has become shorter since a link was made.
-    pub(crate) fn within(self, total: u64) -> Self {
-        let last = u32::try_from(total.saturating_sub(1)).unwrap_or(u32::MAX);
-        ListPage { offset: self.offset.min(last - last % self.limit.max(1)), ..self }
-    }
-
-    /// These rows of a list that is in memory.
-    pub(crate) fn of<T>(self, rows: &[T]) -> &[T] {
-        let rest = rows.get(self.offset as usize..).unwrap_or_default();
-        &rest[..rest.len().min(self.limit as usize)]
-    }
-
-    /// The end of a statement that selects these rows.
-    pub(crate) fn sql(self, conditions: &mut SqlConditions) -> String {
-        let [limit, offset] = [self.limit, self.offset].map(|number| conditions.bind(i64::from(number)));
-        format!("LIMIT {limit} OFFSET {offset}")
-    }
+/// The end of a statement that selects the rows of a page.
+pub(crate) fn limit_sql(page: ListPage, conditions: &mut SqlConditions) -> String {
+    let [limit, offset] = [page.limit, page.offset].map(|number| conditions.bind(i64::from(number)));
+    format!("LIMIT {limit} OFFSET {offset}")
 }

@@ -6,5 +6,8 @@ pub(crate) mod columns;
 mod filter;
 pub(crate) mod writer;
 
-pub use self::filter::{ListFilter, ListPage, ManagedFilter};
-pub(crate) use self::filter::{PAGE_ROWS, SUMMARY_ROWS};
+pub use quire_web::list::ListPage;
+pub(crate) use quire_web::list::PAGE_ROWS;
+
+pub use self::filter::{ListFilter, ManagedFilter};
+pub(crate) use self::filter::{SUMMARY_ROWS, limit_sql};

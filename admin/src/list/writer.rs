@@ -7,8 +7,8 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use quire_proto::input::csv_text;
 use quire_web::columns::{Column, table_headings};
+pub(crate) use quire_web::list::{UTF8_BOM, cell};
 use serde::Serialize;
-use serde_json::Value;
 
 /// Writes a line and ignores errors: the stream's reader may be gone.
 pub(crate) fn print_line(mut stream: impl io::Write, text: &str) {
@@ -95,21 +95,6 @@ impl<W: Write> ListingWriter<W> {
     }
 }
 
-/// A value as a table or a file shows it.
-pub(crate) fn cell(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => String::new(),
-        Value::Array(values) if values.iter().all(Value::is_string) => {
-            values.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
-        }
-        Value::Object(amounts) if amounts.values().all(Value::is_u64) => {
-            amounts.iter().map(|(unit, amount)| format!("{amount} {unit}")).collect::<Vec<_>>().join(", ")
-        }
-        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
-    }
-}
-
 /// Replaces control characters, so that a device's text cannot steer the terminal, and joins lines.
 fn sanitize_cell(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -130,8 +115,6 @@ pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
             || matches!(csv, Some(csv::ErrorKind::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe)
     })
 }
-/// By which spreadsheets know that a file is in UTF-8.
-pub(crate) const UTF8_BOM: &[u8] = "\u{feff}".as_bytes();
 
 #[cfg(test)]
 mod tests {

@@ -129,11 +129,16 @@ pub(crate) fn decode_reading(bytes: &[u8]) -> Reading {
 /// A device's address without the port, and the key by which addresses are sorted.
 pub(crate) fn host_and_sort_key(address: &str) -> (String, Option<String>) {
     let host = address::socket(address).map_or_else(|| address.to_owned(), |at| at.ip().to_string());
-    let bytes = host.parse().ok().map(|ip: IpAddr| match ip.to_canonical() {
+    let key = host.parse().ok().map(address_sort_key);
+    (host, key)
+}
+
+/// A text that sorts like the address.
+pub(crate) fn address_sort_key(ip: IpAddr) -> String {
+    match ip.to_canonical() {
         IpAddr::V4(ip) => format!("4{:08x}", ip.to_bits()),
         IpAddr::V6(ip) => format!("6{:032x}", ip.to_bits()),
-    });
-    (host, bytes)
+    }
 }
 
 /// The `search` column of a device: what its pages show of a reading.

@@ -1,5 +1,7 @@
 //! Reasons for refusing a user, an enrolment or a link.
 
+use quire_web::list::BadListQuery;
+
 use crate::database::AdminStoreError;
 
 pub(crate) fn malformed(what: impl Into<String>) -> LinkError {
@@ -37,6 +39,12 @@ impl ActionError {
             sqlx::Error::Database(error) if error.is_unique_violation() => ActionError::Conflict(message),
             error => error.into(),
         }
+    }
+}
+
+impl From<BadListQuery> for ActionError {
+    fn from(BadListQuery(why): BadListQuery) -> Self {
+        ActionError::Invalid(why)
     }
 }
 

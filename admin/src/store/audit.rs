@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul};
-use crate::list::ListPage;
+use crate::list::{ListPage, limit_sql};
 use crate::model::format_time;
 use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
@@ -258,7 +258,7 @@ impl AdminStore {
         conditions.and_if("key < ?", before);
         conditions.and_contains("search", &fold_case(search.trim()));
         let (page, select) = (
-            ListPage::first(limit).sql(&mut conditions),
+            limit_sql(ListPage::first(limit), &mut conditions),
             "SELECT key, at_ms, actor, address, action, target, detail",
         );
         let sql =

@@ -4,15 +4,21 @@
 //! are rendered again on every change. So one site's page must not scan the devices of all sites, and the next page
 //! of a listing by id must not scan the earlier ones.
 
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
 use quire_proto::id::Millis;
 use quire_proto::reading::Status;
 use quire_web::search;
 
 use crate::database::{DatabaseKind, SqlConditions, fold_case};
-use crate::list::{ListPage, ManagedFilter};
-use crate::model::device::{new_after, silent_before};
+use crate::list::{ListPage, ManagedFilter, limit_sql};
+use crate::model::device::{address_sort_key, new_after, silent_before};
 use crate::store::AdminStore;
 use crate::store::sites::CURRENT_SITES_SQL;
+
+/// Consecutive addresses.
+pub type AddressSpan = RangeInclusive<IpAddr>;
 
 /// What a list of devices is narrowed to and how it is ordered.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +38,8 @@ pub struct DeviceQuery {
     pub status: Option<Status>,
     /// A vendor's name, in any case.
     pub make: Option<String>,
+    /// Only those at these addresses.
+    pub addresses: Option<Vec<AddressSpan>>,
     /// Only the managed ones, or only the others.
     pub managed: ManagedFilter,
     /// Only those that are offline or were not read for three days.
@@ -157,6 +165,9 @@ impl<'q> DeviceSql<'q> {
         }
         conditions.and_if("x.status = ?", query.status.map(Status::word));
         conditions.and_if("lower(x.make) = ?", query.make.as_deref().map(str::to_ascii_lowercase).as_deref());
+        if let Some(spans) = &query.addresses {
+            conditions.and(address_condition(spans));
+        }
         query.managed.narrow(conditions, "x.managed");
         conditions.and_if("x.heard_ms < ?", query.silent.then(|| silent_before(now)));
         conditions.and_if("x.first_seen_ms > ?", query.new.then(|| new_after(now)));
@@ -213,7 +224,7 @@ impl<'q> DeviceSql<'q> {
     pub(crate) fn list(mut self, is_whole: bool) -> (String, SqlConditions) {
         let (query, conditions) = (self.query, self.conditions.sql());
         let page = ListPage { limit: if is_whole { u32::MAX } else { query.limit }, offset: query.offset };
-        let page = page.sql(&mut self.conditions);
+        let page = limit_sql(page, &mut self.conditions);
         let way = if query.descending { "DESC" } else { "ASC" };
         let ties = format!("x.site {way}, x.id {way}");
         if query.order == DeviceOrder::Id {
@@ -250,11 +261,31 @@ impl<'q> DeviceSql<'q> {
     }
 }
 
+/// Requires an address in one of the spans. They may be more than a statement has parameters, and their keys are only
+/// hexadecimal digits.
+fn address_condition(spans: &[AddressSpan]) -> String {
+    let row = |span: &AddressSpan| {
+        format!("('{}', '{}')", address_sort_key(*span.start()), address_sort_key(*span.end()))
+    };
+    let rows = Vec::from_iter(spans.iter().map(row)).join(", ");
+
+    match spans {
+        [] => "1 = 0".to_owned(),
+        _ => format!(
+            "EXISTS (SELECT 1 FROM (VALUES {rows}) spans WHERE x.octets BETWEEN spans.column1 AND spans.column2)"
+        ),
+    }
+}
+
 impl DeviceQuery {
     /// Whether it leaves out devices of the chosen sites that are in the reports.
     pub(crate) fn is_narrowed(&self) -> bool {
         let chosen = [self.id.is_some(), self.text.is_some(), self.status.is_some(), self.make.is_some()];
-        chosen.contains(&true) || self.managed != ManagedFilter::All || self.silent || self.new
+        chosen.contains(&true)
+            || self.addresses.is_some()
+            || self.managed != ManagedFilter::All
+            || self.silent
+            || self.new
     }
 }
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, uint};
-use crate::list::ListPage;
+use crate::list::{ListPage, limit_sql};
 use crate::model::device::decode_reading;
 use crate::model::packed_reading::unpack;
 use crate::model::{ActionError, ReadingLine, format_time};
@@ -164,8 +164,11 @@ impl ReadingFilter {
             since.filter(|_| after == 0 && self.device.is_none()),
         );
         scope.managed.unwrap_or_default().narrow(&mut conditions, MANAGED_SQL);
-        let sql =
-            format!("{READINGS_SQL} WHERE {} ORDER BY r.key {}", conditions.sql(), page.sql(&mut conditions));
+        let sql = format!(
+            "{READINGS_SQL} WHERE {} ORDER BY r.key {}",
+            conditions.sql(),
+            limit_sql(page, &mut conditions)
+        );
         Ok((sql, conditions))
     }
 }

@@ -17,7 +17,7 @@ use crate::discovery::sweep_result::{self, OutcomeRun, address_at};
 use crate::network;
 use crate::settings::{DiscoverySettings, Segment};
 
-pub use wording::{describe_addresses, outcome_word};
+pub use wording::{describe_addresses, fix as outcome_remedy, outcome_word};
 
 /// Addresses and ranges that are listed for one outcome. The others are only counted.
 const MAX_LISTED_RANGES: usize = 20;

@@ -63,6 +63,16 @@ pub(crate) fn runs(result: &SweepResult, prefix: IpNet) -> impl Iterator<Item = 
     })
 }
 
+/// What happened last at an address of a unit: the outcome and its reason. A running sweep is newer than the last one.
+pub fn outcome_at(unit: &UnitRow, ip: IpAddr) -> Option<(AddressOutcome, &str)> {
+    let prefix = unit.prefix.parse().ok()?;
+    let running = unit.sweep.as_ref().and_then(|mark| mark.result.as_ref());
+
+    let mut all = running.into_iter().chain(&unit.last_sweep).flat_map(|result| runs(result, prefix));
+    let run = all.find(|run| run.addresses().any(|address| address == ip))?;
+    Some((run.outcome, run.reason))
+}
+
 /// Whether a printer at such an address may go unread.
 pub fn is_failure(outcome: AddressOutcome) -> bool {
     matches!(

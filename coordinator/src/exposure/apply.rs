@@ -1,17 +1,23 @@
 //! The replicated state of the exposure report: its inputs in a device's row, and the events of its findings.
 
-use quire_proto::exposure::{EXPOSURE_CLOSED, EXPOSURE_OPENED};
+use quire_proto::exposure::{EXPOSURE_CLOSED, EXPOSURE_OPENED, ExposureKind};
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{DeviceRow, EventRow, Meter, NoteExposure, Observation, WebPort};
+use quire_proto::store::{
+    DeviceRow, EventRow, ExposureCheck, Meter, NoteExposure, Observation, RecordExposureChecks, WebPort,
+};
 
 use crate::metering::meters;
 use crate::store::events::{self, IdAllocator};
 use crate::store::outcome::refuse;
 use crate::store::rows::{self, DAY_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::version::VERSION_12;
 
-/// How long a port is remembered that reads no longer show. Visits to a device's pages pause for a day at most.
+/// How long cluster version 11 remembers a port that reads no longer show.
 const PORT_RETENTION_MS: u64 = 7 * DAY_MS;
+
+/// Ports in a device's row. Beyond this, those that were seen least recently are forgotten.
+const MAX_PORTS: usize = 32;
 
 pub(super) fn total_meter(device: &DeviceRow) -> Option<&Meter> {
     device.meters.iter().find(|meter| meter.field == "total")
@@ -23,7 +29,12 @@ pub(crate) fn pages_used(device: &DeviceRow) -> Option<u64> {
 }
 
 /// Updates the row of a device whose meters were just advanced to `observation`, from [`pages_used`] before that.
-pub(crate) fn record_reading(device: &mut DeviceRow, observation: &Observation, used_before: Option<u64>) {
+pub(crate) fn record_reading(
+    device: &mut DeviceRow,
+    observation: &Observation,
+    used_before: Option<u64>,
+    cluster_version: u32,
+) {
     let at_ms = observation.at_ms;
     if pages_used(device) != used_before || device.idle_since_ms > at_ms {
         device.idle_since_ms = at_ms;
@@ -31,13 +42,73 @@ pub(crate) fn record_reading(device: &mut DeviceRow, observation: &Observation, 
         // The row is of an earlier cluster version. Only a meter that never counted shows since when it stands still.
         device.idle_since_ms = if used_before == Some(0) { device.first_seen_ms } else { at_ms };
     }
+
     let seen = &observation.web_ports;
+    if cluster_version >= VERSION_12 {
+        return merge_ports(device, seen, at_ms);
+    }
     device.web_ports.retain(|known| {
         at_ms.saturating_sub(known.seen_ms) < PORT_RETENTION_MS && seen.iter().all(|it| it.port != known.port)
     });
     let serving = seen.iter().filter(|it| it.plain || !it.old_tls.is_empty() || it.valid_until_ms.is_some());
     device.web_ports.extend(serving.map(|port| WebPort { seen_ms: at_ms, ..port.clone() }));
     device.web_ports.sort_by_key(|port| port.port);
+}
+
+/// Adds what requests showed of a device's ports. What they did not show stays as it was known.
+fn merge_ports(device: &mut DeviceRow, seen: &[WebPort], at_ms: u64) {
+    for new in seen {
+        let position = device.web_ports.iter().position(|known| known.port == new.port);
+        let known = position.map(|at| device.web_ports.remove(at)).unwrap_or_default();
+        let mut port = WebPort { seen_ms: at_ms, ..new.clone() };
+
+        let has_tls = port.current_tls || !port.old_tls.is_empty() || port.valid_until_ms.is_some();
+        if has_tls {
+            port.valid_until_ms = port.valid_until_ms.or(known.valid_until_ms);
+        } else if !port.plain && !port.without_tls {
+            port = WebPort { port: port.port, plain: false, seen_ms: at_ms, ..known };
+        }
+        device.web_ports.push(port);
+    }
+
+    device.web_ports.sort_by_key(|port| std::cmp::Reverse(port.seen_ms));
+    device.web_ports.truncate(MAX_PORTS);
+    device.web_ports.sort_by_key(|port| port.port);
+}
+
+/// Stores the results of `[exposure] check`, except for devices that have moved meanwhile.
+pub(crate) fn record_checks(
+    tables: &mut Overlay<'_>,
+    at_ms: u64,
+    checks: &RecordExposureChecks,
+) -> Result<Answer, TableError> {
+    if rows::meta(tables)?.cluster_version < VERSION_12 {
+        return Ok(refuse("the exposure check needs cluster version 12"));
+    }
+
+    for checked in &checks.devices {
+        let device = tables.row::<DeviceRow>(Table::Devices, checked.device.as_bytes())?;
+        let Some(mut device) = device.filter(|device| device.address == checked.address) else { continue };
+
+        let mut check = ExposureCheck { at_ms, ..checked.check.clone().unwrap_or_default() };
+        if let Some(before) = device.exposure_check.take().filter(|_| !check.conclusive) {
+            check.answers_public |= before.answers_public;
+            check.answers_community |= before.answers_community;
+        }
+
+        device.exposure_check = Some(check);
+        merge_ports(&mut device, &checked.web_ports, at_ms);
+        tables.put(Table::Devices, device.id.as_bytes(), &device);
+    }
+    Ok(Answer::Done(true))
+}
+
+/// A finding that opens after a check shows that the check's silence is out of date.
+fn outdate_check(device: &mut DeviceRow, opened: &str) {
+    let Some(check) = &mut device.exposure_check else { return };
+
+    check.answers_public |= opened == ExposureKind::SnmpPublic.word();
+    check.answers_community |= opened == ExposureKind::SnmpCommunity.word();
 }
 
 /// Stores an event for each change that the device's row does not have yet.
@@ -60,6 +131,9 @@ pub(crate) fn note_changes(
         };
         device.open_findings.retain(|finding| *finding != change.finding);
         device.open_findings.extend(change.open.then(|| change.finding.clone()));
+        if change.open {
+            outdate_check(&mut device, &change.finding);
+        }
         tables.put(Table::Devices, device.id.as_bytes(), &device);
         let event = EventRow {
             at_ms,

@@ -1,8 +1,10 @@
-//! The exposure report: security findings about the devices, derived from what ordinary reads have shown.
+//! The exposure report: security findings about the devices, derived from what reads and checks have shown.
 //!
-//! [`evaluate`] is the only place that decides what is a finding. A node's console shows its result, the site report
+//! [`ExposureEvaluator`] is the only place that decides what is a finding. A node's console shows its result, the site report
 //! carries it to the Web Admin, and [`changes`] compares it with the device rows to make events. `apply` keeps the
 //! inputs in the rows and stores those events.
+//!
+//! Invariant: a finding closes only by evidence. What nothing has shown is reported as not checked.
 //!
 //! Invariant: only the leader evaluates for events, because two releases may judge a device differently.
 
@@ -13,8 +15,8 @@ use std::collections::BTreeMap;
 use quire_proto::convert;
 use quire_proto::exposure::ExposureKind;
 use quire_proto::id::Millis;
-use quire_proto::reading::Via;
-use quire_proto::store::{DeviceRow, ExposureChange, WebPort};
+use quire_proto::reading::{Reading, Via};
+use quire_proto::store::{DeviceRow, ExposureChange, ExposureCheck, Meta, WebPort};
 use quire_proto::upstream::{ReportedExposure, ReportedExposureGroup};
 
 use crate::settings::{self, Settings};
@@ -27,11 +29,148 @@ const IDLE_AFTER_MS: u64 = 90 * DAY_MS;
 /// Device ids by kind of finding and detail.
 type Groups = BTreeMap<(ExposureKind, String), Vec<String>>;
 
+/// A vendor and a model.
+type ModelKey = (Option<String>, String);
+
 /// The device ids of one vendor and model, by firmware.
 type ByFirmware = BTreeMap<String, Vec<String>>;
 
-/// The findings about the devices that `is_included` chooses, without expired ones. Firmware is compared among
-/// these devices alone. Reads every device.
+/// What the evaluation needs of one device. It does not depend on the settings or the time.
+#[derive(Clone, Debug)]
+pub struct ExposureInputs {
+    id: String,
+    /// How the device is read, if by SNMPv1 or SNMPv2c.
+    community_read: Option<&'static str>,
+    credential: u32,
+    /// Whether the findings `snmp-public` and `snmp-v1-v2c` are open.
+    was_open: [bool; 2],
+    check: Option<ExposureCheck>,
+    web_ports: Vec<WebPort>,
+    idle: Option<(ExposureKind, String)>,
+    /// Vendor and model, and the firmware.
+    firmware: Option<(ModelKey, String)>,
+    is_on_cable: bool,
+}
+
+impl ExposureInputs {
+    /// The inputs in a device's row and its decoded reading.
+    pub fn new(device: &DeviceRow, reading: &Reading) -> Self {
+        let facts = &reading.facts;
+        let reads = [(Via::SnmpV1, "Read by SNMP v1"), (Via::SnmpV2c, "Read by SNMP v2c")];
+        let is_open = |kind: ExposureKind| device.open_findings.iter().any(|word| word == kind.word());
+        let model = facts.model.clone().map(|model| (facts.vendor.clone(), model));
+
+        ExposureInputs {
+            id: device.id.clone(),
+            community_read: reads
+                .iter()
+                .find(|(via, _)| reading.via.contains(via))
+                .map(|(_, detail)| *detail),
+            credential: device.credential,
+            was_open: [ExposureKind::SnmpPublic, ExposureKind::SnmpCommunity].map(is_open),
+            check: device.exposure_check.clone(),
+            web_ports: device.web_ports.clone(),
+            idle: idle_finding(device),
+            firmware: model.zip(facts.firmware.clone()),
+            is_on_cable: reading.via.contains(&Via::Usb),
+        }
+    }
+
+    /// The detail of a finding about communities, from a read, from the last check, or from before both.
+    fn community_detail(&self, read: Option<&str>, has_answered: bool, was_open: bool) -> Option<String> {
+        let is_disproved = self.check.as_ref().is_some_and(|check| check.conclusive);
+
+        let detail = match read {
+            Some(detail) => detail,
+            None if has_answered => "Answered when it was last tried",
+            None if was_open && !is_disproved => "Answered earlier, and was not checked since",
+            None => return None,
+        };
+        Some(detail.to_owned())
+    }
+}
+
+/// The evaluation of a site's devices, one at a time.
+pub struct ExposureEvaluator<'s> {
+    /// The numbers of the credentials that are the community `public`.
+    public: Vec<u32>,
+    ports: &'s [u16],
+    now: Millis,
+    report: ReportedExposure,
+    groups: Groups,
+    unchecked: Groups,
+    models: BTreeMap<ModelKey, ByFirmware>,
+}
+
+impl<'s> ExposureEvaluator<'s> {
+    /// An evaluation without devices.
+    pub fn new(meta: &Meta, settings: &'s Settings, now: Millis) -> Self {
+        let numbers = settings::credential_numbers(meta, settings);
+        let public = (settings.snmp.iter().zip(numbers))
+            .filter(|(credential, _)| credential.community().is_some_and(|it| it.expose() == "public"))
+            .map(|(_, number)| number);
+
+        ExposureEvaluator {
+            public: public.collect(),
+            ports: &settings.http.ports,
+            now,
+            report: ReportedExposure::default(),
+            groups: Groups::new(),
+            unchecked: Groups::new(),
+            models: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a device that has not expired.
+    pub fn add(&mut self, device: &ExposureInputs) {
+        let check = device.check.as_ref();
+        let read_as_public = device.community_read.filter(|_| self.public.contains(&device.credential));
+        let [was_public, had_community] = device.was_open;
+        let public =
+            device.community_detail(read_as_public, check.is_some_and(|it| it.answers_public), was_public);
+        let has_answered = check.is_some_and(|it| it.answers_community);
+        let community = device.community_detail(device.community_read, has_answered, had_community);
+
+        let mut gaps = unchecked_ports(device, self.ports);
+        self.report.devices += 1;
+        self.report.web_checked += u64::from(gaps.is_empty());
+        if public.is_none() && !check.is_some_and(|check| check.conclusive) && !device.is_on_cable {
+            gaps.push("the community public".to_owned());
+        }
+        if !gaps.is_empty() {
+            let detail = format!("Not checked: {}", gaps.join("; "));
+            self.unchecked.entry((ExposureKind::NotChecked, detail)).or_default().push(device.id.clone());
+        }
+
+        let snmp = [(ExposureKind::SnmpPublic, public), (ExposureKind::SnmpCommunity, community)];
+        let snmp = snmp.into_iter().filter_map(|(kind, detail)| Some((kind, detail?)));
+        for finding in snmp.chain(web_findings(&device.web_ports, self.now)).chain(device.idle.clone()) {
+            self.groups.entry(finding).or_default().push(device.id.clone());
+        }
+
+        if let Some((model, firmware)) = &device.firmware {
+            let versions = self.models.entry(model.clone()).or_default();
+            versions.entry(firmware.clone()).or_default().push(device.id.clone());
+        }
+    }
+
+    /// The findings. Firmware is compared among the added devices alone.
+    pub fn finish(mut self) -> ReportedExposure {
+        for versions in self.models.into_values() {
+            add_firmware_findings(&mut self.groups, versions);
+        }
+
+        let reported = |groups: Groups| {
+            let group = |((kind, detail), devices): ((ExposureKind, String), Vec<String>)| {
+                ReportedExposureGroup { finding: kind.word().to_owned(), detail, devices }
+            };
+            groups.into_iter().map(group).collect()
+        };
+        ReportedExposure { groups: reported(self.groups), unchecked: reported(self.unchecked), ..self.report }
+    }
+}
+
+/// The findings about the devices that `is_included` chooses, without expired ones. Reads every device.
 ///
 /// # Errors
 /// When the store fails or a row is damaged.
@@ -41,54 +180,44 @@ pub fn evaluate(
     now: Millis,
     is_included: impl Fn(&DeviceRow) -> bool,
 ) -> Result<ReportedExposure, TableError> {
-    let numbers = settings::credential_numbers(&rows::meta(tables)?, settings);
-    let public: Vec<u32> = (settings.snmp.iter().zip(numbers))
-        .filter(|(credential, _)| credential.community().is_some_and(|it| it.expose() == "public"))
-        .map(|(_, number)| number)
-        .collect();
-    let (mut report, mut groups) = (ReportedExposure::default(), Groups::new());
-    let mut models: BTreeMap<(Option<String>, String), ByFirmware> = BTreeMap::new();
+    let mut evaluator = ExposureEvaluator::new(&rows::meta(tables)?, settings, now);
+
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
-        if device.expired_at_ms > 0 || !is_included(&device) {
-            return true;
-        }
-        report.devices += 1;
-        report.web_checked += u64::from(!device.web_ports.is_empty());
-        let reading = convert::decode(&device.reading).unwrap_or_default();
-        let snmp = snmp_findings(&reading.via, public.contains(&device.credential));
-        for finding in
-            snmp.into_iter().chain(web_findings(&device.web_ports, now)).chain(idle_finding(&device))
-        {
-            groups.entry(finding).or_default().push(device.id.clone());
-        }
-        if let (Some(model), Some(firmware)) = (&reading.facts.model, &reading.facts.firmware) {
-            let versions = models.entry((reading.facts.vendor.clone(), model.clone())).or_default();
-            versions.entry(firmware.clone()).or_default().push(device.id);
+        if device.expired_at_ms == 0 && is_included(&device) {
+            let reading = convert::decode(&device.reading).unwrap_or_default();
+            evaluator.add(&ExposureInputs::new(&device, &reading));
         }
         true
     })?;
-    for versions in models.into_values() {
-        add_firmware_findings(&mut groups, versions);
-    }
-    report.groups = groups
-        .into_iter()
-        .map(|((kind, detail), devices)| ReportedExposureGroup {
-            finding: kind.word().to_owned(),
-            detail,
-            devices,
-        })
-        .collect();
-    Ok(report)
+    Ok(evaluator.finish())
 }
 
-fn snmp_findings(via: &[Via], is_public: bool) -> Vec<(ExposureKind, String)> {
-    let detail = match (via.contains(&Via::SnmpV1), via.contains(&Via::SnmpV2c)) {
-        (true, _) => "Read by SNMP v1",
-        (false, true) => "Read by SNMP v2c",
-        (false, false) => return Vec::new(),
+/// What is not known about a device's web ports, in words.
+fn unchecked_ports(device: &ExposureInputs, configured: &[u16]) -> Vec<String> {
+    if device.is_on_cable {
+        return Vec::new();
+    }
+    if configured.is_empty() {
+        return vec!["TLS and web pages".to_owned()];
+    }
+
+    let has_tls =
+        |port: &WebPort| port.current_tls || !port.old_tls.is_empty() || port.valid_until_ms.is_some();
+    let is_known = |number: u16| {
+        let mut ports = device.web_ports.iter().filter(|port| port.port == u32::from(number));
+        ports.any(|port| port.plain || port.without_tls || has_tls(port))
     };
-    let public = is_public.then_some(ExposureKind::SnmpPublic);
-    public.into_iter().chain([ExposureKind::SnmpCommunity]).map(|kind| (kind, detail.to_owned())).collect()
+    let unknown: Vec<String> =
+        configured.iter().filter(|port| !is_known(**port)).map(u16::to_string).collect();
+
+    let mut gaps = Vec::new();
+    if !unknown.is_empty() {
+        gaps.push(format!("TLS and web pages on port {}", unknown.join(", ")));
+    }
+    for port in device.web_ports.iter().filter(|port| has_tls(port) && port.valid_until_ms.is_none()) {
+        gaps.push(format!("the certificate on port {}", port.port));
+    }
+    gaps
 }
 
 /// One finding of each kind at most, whose detail names all ports.
@@ -156,6 +285,11 @@ pub fn changes(
     }
     let mut changes = Vec::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
+        // Silence is no evidence, so the findings of an expired device do not close.
+        if device.expired_at_ms > 0 {
+            return true;
+        }
+
         let groups = open.remove(device.id.as_str()).unwrap_or_default();
         for kind in ExposureKind::ALL {
             let group = groups.iter().find(|group| group.finding == kind.word());

@@ -128,10 +128,16 @@ pub fn canonical_segment(text: &str) -> String {
     target.parse::<IpNet>().map_or(target, |prefix| prefix.trunc().to_string())
 }
 
-/// Whether `text` names the unit by segment, id, prefix or range. An empty text matches all units.
+/// Whether `text` names the unit by segment, id, prefix, range or one of its addresses. An empty text matches all units.
 pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
     let named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
-    text.is_empty() || named() || is_in_range(unit, text)
+    text.is_empty() || named() || is_in_range(unit, text) || has_address(unit, text)
+}
+
+/// Whether the text is one address inside the unit.
+fn has_address(unit: &UnitRow, text: &str) -> bool {
+    let Ok(address) = text.parse::<IpAddr>() else { return false };
+    unit.prefix.parse::<IpNet>().is_ok_and(|prefix| prefix.contains(&address.to_canonical()))
 }
 
 /// Whether the hosts of its segment lie in the range that the text is: ranges of the settings are many segments.
@@ -156,11 +162,13 @@ fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeS
 }
 
 /// The names to request for a sweep of `text`, and a message that gives its size. The cluster knows segments
-/// and unit ids, while users also write a unit's bare prefix or a range. A text that matches nothing is
+/// and unit ids, while users also write a unit's bare prefix, a range or an address. A text that matches nothing is
 /// passed on unchanged, and the state machine rejects it.
 pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, SiteMessage) {
     let text = &canonical_segment(text);
-    let by_prefix = units.iter().filter(|unit| unit.prefix == *text && unit.segment != *text);
+    let by_prefix = units
+        .iter()
+        .filter(|unit| (unit.prefix == *text && unit.segment != *text) || has_address(unit, text));
     let mut names: Vec<String> = by_prefix.map(|unit| unit.unit.clone()).collect();
     names.extend(segments_of_range(units, exclude, text));
     if names.is_empty() || units.iter().any(|unit| unit.segment == *text) {

@@ -13,6 +13,7 @@ pub mod history;
 pub(crate) mod jump_limit;
 pub mod levels;
 pub mod meters;
+pub mod monthly;
 pub(crate) mod replacements;
 pub(crate) mod supplies;
 

@@ -54,6 +54,11 @@ pub fn site_values(tables: &impl TableRead, meta: &Meta) -> Result<MaskedValues,
         }
     }
     add_rule_values(&mut values, &meta.settings_toml);
+    // A network's name usually says where its printers stand.
+    for label in crate::settings::written_labels(&meta.settings_toml) {
+        values.add_field("location", &label.name);
+        values.add_field("location", &label.location);
+    }
     Ok(values)
 }
 

@@ -57,7 +57,7 @@ impl ProfileFixture {
     fn claim(&mut self, heard: &[u64]) {
         let renews = rows::meta(&self.tables).unwrap().claim_epoch;
         let heard = heard.iter().map(|node| Heard { node: *node, ..Heard::default() }).collect();
-        self.apply(Kind::Claim(Claim { node: 1, renews, heard, link: None, overdue: None }));
+        self.apply(Kind::Claim(Claim { node: 1, renews, heard, ..Claim::default() }));
     }
 
     fn row(&self) -> ScriptRow {

@@ -94,6 +94,7 @@ impl Settings {
         let mut said = Vec::new();
         let (old_d, new_d) = (&self.discovery, &new.discovery);
         diff_sets("segment", &labels(&old_d.segments), &labels(&new_d.segments), &mut said);
+        said.extend(old_d.labels.changes(&new_d.labels));
         let hops = |hops: Option<u32>| hops.map_or_else(|| "unset".to_owned(), |hops| hops.to_string());
         diff_value("discovery.hops", hops(old_d.hops), hops(new_d.hops), &mut said);
         diff_value("discovery.accept", old_d.accept.as_str(), new_d.accept.as_str(), &mut said);
@@ -155,6 +156,7 @@ fn site_sections(old: &Settings, new: &Settings, said: &mut Vec<String>) {
     diff_value("remote.private_targets", old.remote.private_targets, new.remote.private_targets, said);
     diff_value("privacy.mask", list(&old.privacy.words()), list(&new.privacy.words()), said);
     diff_value("privacy.send_exposure", old.privacy.send_exposure, new.privacy.send_exposure, said);
+    diff_value("exposure.check", old.exposure.check, new.exposure.check, said);
 }
 
 fn diff_value(key: &str, old: impl Display, new: impl Display, said: &mut Vec<String>) {

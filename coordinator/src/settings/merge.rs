@@ -1,6 +1,7 @@
 //! Merging of a partial settings file into the settings in force, with the comments of both.
 //!
-//! A single value is replaced. A list gains the items that it lacks. An entry such as `[[alert]]` replaces the
+//! A single value is replaced. A list gains the items that it lacks, and a network its new name and location.
+//! An entry such as `[[alert]]` replaces the
 //! entry with the same identity, or is added. So merging a file twice is the same as merging it once.
 //!
 //! A list that the settings leave out has a default, and that is what is added to: otherwise one new community
@@ -10,8 +11,9 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use toml::de::DeTable;
-use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Key, RawString, Table, Value};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Key, RawString, Table, Value};
 
+use super::labels::LABEL_KEYS;
 use super::segments::{prefix, prefixes};
 use super::{BadSettings, Settings, SettingsProblem, syntax_error};
 
@@ -173,17 +175,42 @@ fn merge_section(stored: &mut Table, added: &Table) {
 }
 
 fn extend_list(list: &mut Array, added: &Array) {
-    let mut known: std::collections::BTreeSet<String> = list.iter().map(item_identity).collect();
+    let mut positions: BTreeMap<String, usize> = list.iter().map(item_identity).zip(0..).collect();
     for (n, item) in added.iter().enumerate() {
-        if known.insert(item_identity(item)) {
-            let after = added.get(n + 1).map_or(Some(added.trailing()), |next| next.decor().prefix());
-            let after = format!("{}{}", raw(item.decor().suffix()), raw(after));
-            push_item(list, item.clone(), after.lines().next().filter(|line| line.contains('#')));
+        let position = *positions.entry(item_identity(item)).or_insert(list.len());
+        if let Some(stored) = list.get_mut(position) {
+            relabel(stored, item);
+            continue;
         }
+
+        let after = added.get(n + 1).map_or(Some(added.trailing()), |next| next.decor().prefix());
+        let after = format!("{}{}", raw(item.decor().suffix()), raw(after));
+        push_item(list, item.clone(), after.lines().next().filter(|line| line.contains('#')));
     }
 }
 
-/// Appends an item, on a line of its own if the list spans lines or the item has a comment.
+/// Gives a stored network the name and the location that `added` has.
+fn relabel(stored: &mut Value, added: &Value) {
+    for key in LABEL_KEYS {
+        let field = |item: &Value| item.as_inline_table()?.get(key).map(content);
+        let Some(value) = added.as_inline_table().and_then(|added| added.get(key)) else { continue };
+        if field(stored) == field(added) {
+            continue;
+        }
+
+        let mut table = match stored.as_inline_table() {
+            Some(table) => table.clone(),
+            None => InlineTable::from_iter([("prefix", stored.clone())]),
+        };
+        table.insert(key, value.clone());
+        table.fmt();
+
+        *table.decor_mut() = stored.decor().clone();
+        *stored = Value::InlineTable(table);
+    }
+}
+
+/// Appends an item, on a line of its own if the list spans lines, or the item has a comment or a name.
 fn push_item(list: &mut Array, item: Value, comment: Option<&str>) {
     let mut after = String::new();
     if let Some(last) = list.len().checked_sub(1).and_then(|last| list.get_mut(last)) {
@@ -191,7 +218,9 @@ fn push_item(list: &mut Array, item: Value, comment: Option<&str>) {
         last.decor_mut().set_suffix("");
     }
     after.push_str(raw(Some(list.trailing())));
-    if after.contains('\n') || comment.is_some() {
+    let has_label =
+        item.as_inline_table().is_some_and(|item| LABEL_KEYS.iter().any(|key| item.contains_key(key)));
+    if after.contains('\n') || comment.is_some() || has_label {
         list.push_formatted(item.decorated(format!("{}\n    ", after.trim_end()), ""));
         list.set_trailing(format!("{}\n", comment.unwrap_or_default()));
         list.set_trailing_comma(true);

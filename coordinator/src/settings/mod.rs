@@ -31,6 +31,8 @@ mod changes;
 mod credentials;
 mod form;
 pub mod history;
+mod import;
+mod labels;
 mod masked;
 mod merge;
 mod normalize;
@@ -46,12 +48,14 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10};
+use crate::version::{VERSION_9, VERSION_10, VERSION_12};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub(crate) use credentials::assign_credential_numbers;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
 pub use form::SettingsProblem;
 use form::{ProblemCollector, TomlField, TomlTable};
+pub use import::{ImportEffect, NetworkImport};
+pub use labels::{NetworkLabel, NetworkLabels, written_labels};
 pub use masked::{check_masked, show};
 pub use merge::{is_blank, merge, without_alert_rule};
 pub use normalize::normalize;
@@ -59,7 +63,7 @@ pub use origins::{Provenance, SettingsOrigin};
 pub use placement::Placement;
 pub use quire_proto::input::{format_duration_ms, parse_duration_ms};
 pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
-pub use remote::{JOB_KINDS, PrivacySettings, RemoteSettings, UpdateSettings};
+pub use remote::{ExposureSettings, JOB_KINDS, PrivacySettings, RemoteSettings, UpdateSettings};
 pub use revision::{
     RevisionError, SettingsFile, SettingsInForce, SettingsRevision, has_site_sections, name_list,
     removal_warnings,
@@ -97,6 +101,8 @@ pub struct Settings {
     pub privacy: PrivacySettings,
     /// When and how fast releases are installed.
     pub update: UpdateSettings,
+    /// Whether known printers are checked for the exposure report.
+    pub exposure: ExposureSettings,
     /// Where the parts came from. It is stored beside the text; `None` means all from the site.
     pub provenance: Option<Provenance>,
 }
@@ -106,6 +112,8 @@ pub struct Settings {
 pub struct DiscoverySettings {
     /// Prefixes to sweep, no two alike.
     pub segments: Vec<Segment>,
+    /// Their names and locations.
+    pub labels: NetworkLabels,
     /// How many routers away from each node's own links to look; `None`: segments only.
     pub hops: Option<u32>,
     /// Which found segments are searched without an operator's word.
@@ -268,6 +276,7 @@ impl Default for Settings {
         Settings {
             discovery: DiscoverySettings {
                 segments: Vec::new(),
+                labels: NetworkLabels::default(),
                 hops: None,
                 accept: AcceptPolicy::default(),
                 exclude: Vec::new(),
@@ -295,6 +304,7 @@ impl Default for Settings {
             remote: RemoteSettings::default(),
             privacy: PrivacySettings::default(),
             update: UpdateSettings::default(),
+            exposure: ExposureSettings::default(),
             provenance: None,
         }
     }
@@ -355,6 +365,9 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
     if let Some(form) = root.take_since(VERSION_10, "update").and_then(|field| field.table()) {
         settings.update = remote::update(form, settings.discovery.schedule.time_zone());
     }
+    if let Some(form) = root.take_since(VERSION_12, "exposure").and_then(|field| field.table()) {
+        settings.exposure = remote::exposure(form);
+    }
     root.finish(&[
         "[discovery]",
         "[metering]",
@@ -369,6 +382,7 @@ fn settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Setting
         "[remote]",
         "[privacy]",
         "[update]",
+        "[exposure]",
     ]);
     settings
 }
@@ -382,7 +396,7 @@ fn set_if_some<T>(place: &mut T, value: Option<T>) {
 
 fn discovery(mut form: TomlTable<'_>, into: &mut DiscoverySettings, problems: &ProblemCollector) {
     if let Some(list) = form.take("segments") {
-        into.segments = segments::read(&list, problems);
+        (into.segments, into.labels) = segments::read(&list, problems);
     }
     into.hops = form.take("hops").and_then(|field| field.number(0..=MAX_HOPS));
     set_if_some(&mut into.accept, form.take("accept").and_then(|field| field.parsed("\"private\"", accept)));

@@ -30,7 +30,7 @@ enum Shape {
 }
 
 /// Section, key and shape of each value that has several spellings.
-const KEYS: [(&str, &str, Shape); 26] = [
+const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "segments", Shape::Targets),
     ("discovery", "exclude", Shape::Targets),
     ("discovery", "hide", Shape::Targets),
@@ -61,6 +61,7 @@ const KEYS: [(&str, &str, Shape); 26] = [
     ("alerts", "builtin", Shape::Bare(boolean)),
     ("upstream", "mode", Shape::Text(keyword)),
     ("upstream", "check_in", Shape::Text(duration)),
+    ("exposure", "check", Shape::Bare(boolean)),
 ];
 
 /// The settings with every value in its canonical spelling. A text that is not TOML is returned as it is.
@@ -68,7 +69,7 @@ pub fn normalize(text: &str) -> Zeroizing<String> {
     let text = text.trim_start_matches('\u{feff}');
     let mut edits = Vec::new();
     if let Ok(root) = DeTable::parse(text) {
-        for (section, key, shape) in KEYS {
+        for &(section, key, shape) in KEYS {
             let tables = root.get_ref().get(section).map_or(&[][..], items);
             for value in tables.iter().filter_map(|table| table.get_ref().as_table()?.get(key)) {
                 collect_edits(value, shape, &mut edits);

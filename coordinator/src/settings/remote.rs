@@ -1,5 +1,4 @@
-//! The `[remote]`, `[privacy]` and `[update]` sections, which limit what the Web Admin may do and see. Only the
-//! site can change them.
+//! The `[remote]`, `[privacy]`, `[update]` and `[exposure]` sections, which only the site can change.
 
 use super::form::{TomlField, TomlTable};
 use crate::calendar::hours::WorkingHours;
@@ -7,7 +6,7 @@ use crate::calendar::local_time::SiteTimeZone;
 use crate::version::{VERSION_10, VERSION_11};
 
 /// The sections that settings from the Web Admin never change.
-pub(super) const SITE_SECTIONS: [&str; 3] = ["remote", "privacy", "update"];
+pub(super) const SITE_SECTIONS: [&str; 4] = ["remote", "privacy", "update", "exposure"];
 
 /// The kinds of job, as `[remote] deny` names them.
 pub const JOB_KINDS: [&str; 11] = [
@@ -87,6 +86,19 @@ impl PrivacySettings {
     pub fn words(&self) -> Vec<&'static str> {
         selected(&MASKABLE_FIELDS, &[self.name, self.location, self.address, self.mac])
     }
+}
+
+/// Section `[exposure]`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExposureSettings {
+    /// Whether the web ports, the communities and `public` are tried on known printers once a week.
+    pub check: bool,
+}
+
+pub(super) fn exposure(mut form: TomlTable<'_>) -> ExposureSettings {
+    let check = form.take("check").and_then(|field| field.boolean()) == Some(true);
+    form.finish(&["check"]);
+    ExposureSettings { check }
 }
 
 /// Section `[update]`.

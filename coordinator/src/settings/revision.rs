@@ -154,6 +154,7 @@ impl SettingsInForce<'_> {
             before.remote != after.remote,
             before.privacy != after.privacy,
             before.update.differs_from(&after.update),
+            before.exposure != after.exposure,
         ];
         for (section, is_changed) in SITE_SECTIONS.into_iter().zip(is_changed) {
             if is_changed && file.contains_key(section) {

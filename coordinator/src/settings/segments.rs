@@ -9,6 +9,7 @@ use quire_proto::id::ANY_ZONE;
 use quire_proto::input::{TargetKind, parse_targets};
 
 use super::form::{ProblemCollector, TomlField};
+use super::labels::{self, NetworkLabel, NetworkLabels};
 use super::{DiscoverySettings, zone};
 use crate::network::ip_set::IpSet;
 use crate::network::{self, MIN_V4_PREFIX_LEN};
@@ -75,11 +76,12 @@ fn is_shadowed(parts: &[Segment], zoned: &IpSet) -> bool {
 }
 
 /// All of the list; what is wrong is noted.
-pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> Vec<Segment> {
+pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> (Vec<Segment>, NetworkLabels) {
+    let mut labels = NetworkLabels::default();
     let mut first_seen = BTreeMap::new();
     let mut named = Vec::new();
     for item in list.list("a list of prefixes") {
-        let Some(parts) = segment(&item) else { continue };
+        let Some((parts, label)) = segment(&item) else { continue };
         if problems.is_new
             && let Some(why) = parts.iter().find_map(|part| has_hosts(part.prefix).err())
         {
@@ -98,6 +100,7 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> Vec<Seg
             }
             None => {
                 first_seen.insert(first.clone(), item.at);
+                labels.insert(&parts, label);
                 named.push((item, parts));
             }
         }
@@ -113,7 +116,7 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> Vec<Seg
             network::MAX_UNITS
         ));
     }
-    segments
+    (segments, labels)
 }
 
 /// For each prefix with a zone: the list items that name it, and their zones.
@@ -160,21 +163,23 @@ fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCo
     }
 }
 
-/// One item: a prefix, or the parts of a range.
-fn segment(item: &TomlField<'_>) -> Option<Vec<Segment>> {
+/// One item: a prefix or the parts of a range, with its name and location.
+fn segment(item: &TomlField<'_>) -> Option<(Vec<Segment>, NetworkLabel)> {
     let example = "\"10.1.0.0/16\"";
     if !item.is_table() {
-        return parsed_target(item, example, parts).filter(|parts| size_is_fine(item, parts, false));
+        let parts = parsed_target(item, example, parts).filter(|parts| size_is_fine(item, parts, false))?;
+        return Some((parts, NetworkLabel::default()));
     }
     let mut form = item.table()?;
     let prefix = form.require("prefix", "write prefix = \"10.1.0.0/16\"");
     let prefix = prefix.and_then(|field| parsed_target(&field, example, parts));
     let zone = form.take("zone").map(|field| field.parsed("\"hq\"", zone));
     let confirmed = form.take("confirm_large").and_then(|field| field.boolean()).unwrap_or(false);
-    form.finish(&["prefix", "zone", "confirm_large"]);
+    let label = labels::read(&mut form);
+    form.finish(&["prefix", "name", "location", "zone", "confirm_large"]);
     let parts = prefix.filter(|parts| size_is_fine(item, parts, confirmed))?;
     let zone = zone.unwrap_or_else(|| Some(ANY_ZONE.to_owned()))?;
-    Some(parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect())
+    Some((parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect(), label))
 }
 
 fn size_is_fine(item: &TomlField<'_>, parts: &[Segment], confirmed: bool) -> bool {

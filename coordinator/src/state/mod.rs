@@ -32,6 +32,7 @@ pub(crate) mod put_settings;
 mod reach;
 pub(crate) mod record;
 pub mod recover;
+pub mod timeline;
 pub(crate) mod tokens;
 
 use bytes::Bytes;
@@ -136,6 +137,9 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::NoteExposure(note)) => {
             crate::exposure::apply::note_changes(tables, index, led_at_ms, note)?
         }
+        Some(Kind::RecordExposureChecks(checks)) => {
+            crate::exposure::apply::record_checks(tables, led_at_ms, checks)?
+        }
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
         Some(Kind::Trial(trial)) => coverage::apply_trial(tables, trial)?,
         Some(Kind::Release(releases)) => release(tables, releases)?,
@@ -197,6 +201,7 @@ fn plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result
     if plan.claim != meta.claim_epoch {
         return Ok(refuse(format!("the plan's claim {} is not in force", plan.claim)));
     }
+    timeline::record_plan(tables, &meta, at_ms, plan)?;
     let mut fresh: Vec<&str> = Vec::new();
     for grant in &plan.grants {
         let before: Option<UnitRow> = tables.row(Table::Units, grant.unit.as_bytes())?;
@@ -276,6 +281,7 @@ fn count_devices(tables: &mut Overlay<'_>, fresh: &[&str]) -> Result<(), TableEr
 
 fn claim(tables: &mut Overlay<'_>, index: u64, at_ms: u64, claim: &Claim) -> Result<Answer, TableError> {
     let mut meta = rows::meta(tables)?;
+    timeline::record_claim(tables, &meta, at_ms, claim)?;
     if claim.renews == 0 {
         // Above one that was raised, too.
         meta.claim_epoch = index.max(meta.claim_epoch.saturating_add(1));

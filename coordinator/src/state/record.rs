@@ -38,7 +38,7 @@ use crate::identity::addresses::{self, ReadingLocation};
 use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
-use crate::metering::{expiry, history, meters, supplies};
+use crate::metering::{expiry, history, meters, monthly, supplies};
 use crate::state::prefetch;
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
@@ -46,7 +46,7 @@ use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_11};
+use crate::version::{VERSION_9, VERSION_11, VERSION_12};
 
 /// Applies a record that came at the leader's time `now_ms`, at `sent_ms` by the node's clock; returns the node's highest
 /// kept observation number.
@@ -188,6 +188,7 @@ fn record_reading(
     if newest {
         update_address(tables, meta, clerk, (node, &place), &mut device, sighting)?;
         let used_before = exposure::apply::pages_used(&device);
+        let pages_before = monthly::pages_used(&device);
         turn |=
             update_meters_and_supplies(tables, (meta, clerk), (node, observation.at_ms), &mut device, told);
         expiry::mark_read(tables, meta, clerk, &mut device)?;
@@ -198,7 +199,10 @@ fn record_reading(
             device.web_problem.clone_from(&observation.web_problem);
         }
         if meta.cluster_version >= VERSION_11 {
-            exposure::apply::record_reading(&mut device, observation, used_before);
+            exposure::apply::record_reading(&mut device, observation, used_before, meta.cluster_version);
+        }
+        if meta.cluster_version >= VERSION_12 {
+            monthly::record(&mut device, observation.at_ms, pages_before);
         }
     } else if !is_doubtful {
         addresses::record_past_address(tables, meta, &mut device, &place)?;

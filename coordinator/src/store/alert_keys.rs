@@ -18,6 +18,19 @@ pub fn is_alert(key: &[u8]) -> bool {
     key < PENDING
 }
 
+/// The beginnings of subjects, from the cluster as a whole to a single device.
+const SUBJECTS: [&str; 5] = ["cluster", "node/", "unit/", NETWORKS, "device/"];
+
+/// How much of a site an alert concerns: 0 for the whole cluster.
+pub fn subject_rank(subject: &str) -> usize {
+    SUBJECTS.iter().position(|start| subject.starts_with(start)).unwrap_or(0)
+}
+
+/// The key prefixes of open alerts, by [`subject_rank`].
+pub fn open_prefixes() -> [Vec<u8>; 5] {
+    SUBJECTS.map(|start| [OPEN, start.as_bytes()].concat())
+}
+
 /// The start of every network's subject. As a subject, it stands for all networks.
 pub const NETWORKS: &str = "network/";
 

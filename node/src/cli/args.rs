@@ -57,6 +57,20 @@ pub(crate) struct Arguments {
     pub(crate) command: CliCommand,
 }
 
+/// The sections of `--help`.
+pub(super) const COMMAND_GROUPS: &[quire_web::packaging::CommandGroup] = &[
+    ("Set up", "init join enroll settings login-link api-token proxy node"),
+    ("Find printers", "discover networks segments sweep why units reachability plan"),
+    ("Printers and their readings", "devices device read readings alerts events exposure"),
+    ("Duplicates", "review merge split decisions undo"),
+    (
+        "Run the cluster",
+        "status members timeline token drain resume remove transfer-leader certificates rotate",
+    ),
+    ("Diagnose and recover", "doctor bundle audit backup restore recover"),
+    ("Support more models", "record script"),
+];
+
 /// What can be done.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
@@ -107,6 +121,14 @@ pub(crate) enum CliCommand {
     Status,
     /// List the nodes
     Members,
+    /// List the latest fail-overs: which node took over, why, and how long it took
+    Timeline,
+    /// Explain why a printer at an address is listed or not, and what to do
+    Why {
+        /// The printer's IP address
+        #[arg(value_parser = parse_one::<std::net::IpAddr>)]
+        address: std::net::IpAddr,
+    },
     /// List which node reads which address range
     Plan {
         /// Explain which node reads this address and why, or that it is excluded
@@ -227,7 +249,7 @@ pub(crate) enum CliCommand {
     },
     /// Search one network for devices now, or all networks
     Sweep {
-        /// A network as written in the settings, or the prefix of an address range
+        /// A network as written in the settings, the prefix of an address range, or one address in it
         segment: Option<String>,
     },
     /// Read a device now; exit status 1 if no node can reach it

@@ -3,7 +3,7 @@
 //! Both query the running node. If no node answers, they read its data directory and change nothing in it.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -32,16 +32,45 @@ const FINDINGS: &[Column] = &[
 
 /// Prints what is found; an error where a human is needed.
 pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result<()> {
-    let found = match check_running(data_dir).await {
+    let mut found = match check_running(data_dir).await {
         Some(found) => found,
         None => check_stopped(data_dir).await.1.iter().map(|finding| json!(finding)).collect(),
     };
-    output::list(format, FINDINGS, &found)?;
+    found.sort_by_key(|finding| (finding["state"] == "ok", finding["state"] != "problem"));
+
+    if format == OutputFormat::Table && io::stdout().is_terminal() {
+        print_for_person(&found)?;
+    } else {
+        output::list(format, FINDINGS, &found)?;
+    }
+
     match found.iter().filter(|finding| finding["state"] == "problem").count() {
         0 => Ok(()),
         1 => bail!("1 finding needs attention"),
         count => bail!("{count} findings need attention"),
     }
+}
+
+/// Prints each problem and note as a paragraph, and only counts the checks that passed.
+fn print_for_person(found: &[Value]) -> io::Result<()> {
+    let (passed, others): (Vec<&Value>, Vec<&Value>) =
+        found.iter().partition(|finding| finding["state"] == "ok");
+
+    for finding in others {
+        let cell = |key: &str| output::strip_control_chars(&output::cell(finding, key));
+        let subject = format!("{} {}", cell("check"), cell("about"));
+        output::line(&format!("{}: {}\n  {}", cell("state"), subject.trim_end(), cell("what")))?;
+
+        for (label, key) in [("Fix", "fix"), ("Addresses", "addresses")] {
+            if finding.get(key).is_some() {
+                output::line(&format!("  {label}: {}", cell(key)))?;
+            }
+        }
+        output::line("")?;
+    }
+
+    let passed = output::pluralize(passed.len() as u64, "check");
+    output::line(&format!("{passed} passed. `quire doctor | cat` lists them."))
 }
 
 /// Asks the running node for its findings. `None` if no node answers.

@@ -41,7 +41,8 @@ use crate::cluster::LOCK;
 
 /// Runs the program; the only function of `main`.
 pub fn main() -> ExitCode {
-    let matches = match quire_web::with_environment(Arguments::command()).try_get_matches() {
+    let program = quire_web::packaging::with_command_groups(Arguments::command(), args::COMMAND_GROUPS);
+    let matches = match quire_web::with_environment(program).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
             let status = u8::try_from(error.exit_code()).unwrap_or(2);

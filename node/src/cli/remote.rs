@@ -37,6 +37,8 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Members => node.list("members", MEMBERS, format).await,
         CliCommand::Plan { explain: Some(address) } => explain(&node, address, format).await,
         CliCommand::Plan { explain: None } => node.list("plan", PLAN, format).await,
+        CliCommand::Timeline => node.list("timeline", TIMELINE, format).await,
+        CliCommand::Why { address } => devices::why(&node, address, format).await,
         CliCommand::Networks => node.list("networks", NETWORKS, format).await,
         CliCommand::Units => node.list("units", UNITS, format).await,
         CliCommand::Reachability => node.list("reachability", REACHABILITY, format).await,
@@ -158,6 +160,17 @@ const NETWORKS: &[Column] = &[
     ("DEVICES", "devices"),
     ("SWEPT", "swept_at"),
     ("FOUND", "summary"),
+    ("NAME", "name"),
+    ("LOCATION", "location"),
+];
+const TIMELINE: &[Column] = &[
+    ("AT", "at"),
+    ("KIND", "kind"),
+    ("FROM", "former"),
+    ("TO", "node"),
+    ("RANGES", "range_count"),
+    ("TOOK MS", "took_ms"),
+    ("WHY", "why"),
 ];
 const SEGMENTS: &[Column] = &[
     ("SEGMENT", "segment"),

@@ -9,7 +9,10 @@ use std::path::Path;
 use clap::ArgMatches;
 use ipnet::IpNet;
 use quire_proto::address::{BadTarget, Exclusion, ScanTarget};
-use quire_proto::input::{TargetKind, canonical_target, continues_target, parse_targets};
+use quire_proto::input::{
+    ListedNetwork, SkippedRow, TargetKind, TypedTarget, canonical_target, continues_target,
+    parse_network_list, parse_targets,
+};
 use quire_web::input_file::{display_name, read_text};
 
 use super::args::{DiscoverArgs, UsageError};
@@ -158,8 +161,13 @@ fn read_list<T: std::str::FromStr<Err = BadTarget>>(
         }
         None => UsageError(format!("{option}{why}")),
     };
+    let targets = match path {
+        Some(path) => file_targets(path, &text, purpose),
+        None => parse_targets(&text).map_err(|bad| (bad.line, bad.cause.to_string())),
+    };
+
     let mut parsed = Vec::new();
-    for target in parse_targets(&text).map_err(|bad| error(bad.line, bad.cause.to_string()))? {
+    for target in targets.map_err(|(line, why)| error(line, why))? {
         let words = match target.kind {
             TargetKind::Addresses(word) => vec![word],
             // The name of a file is not sent to a name server.
@@ -186,6 +194,32 @@ fn read_list<T: std::str::FromStr<Err = BadTarget>>(
         _ => {}
     }
     Ok(parsed)
+}
+
+/// The targets of a file with a list or a table, or the line and the reason of a mistake. Exclusions keep the rows that a
+/// search leaves out, and have no unusable ones.
+fn file_targets(path: &Path, text: &str, purpose: Purpose) -> Result<Vec<TypedTarget>, (usize, String)> {
+    let is_host = |name: &str| resolve(name, None, purpose).is_ok();
+    let list = parse_network_list(text, is_host).map_err(|bad| (bad.line, bad.cause.to_string()))?;
+    let file = display_name(path);
+    if let Some(warning) = &list.warning {
+        output::warn(&format!("{file}: {warning}"));
+    }
+
+    let target = |network: ListedNetwork| TypedTarget { line: network.line, kind: network.kind };
+    let mut targets = Vec::from_iter(list.networks.into_iter().map(target));
+    let is_unusable = targets.is_empty() || purpose == Purpose::Exclusion;
+
+    for SkippedRow { line, network, why } in list.skipped {
+        match network {
+            Some(network) if purpose == Purpose::Exclusion => {
+                targets.push(TypedTarget { line, kind: TargetKind::Addresses(network) });
+            }
+            None if is_unusable => return Err((line, why)),
+            _ => output::warn(&format!("{file}, line {line} is left out: {why}")),
+        }
+    }
+    Ok(targets)
 }
 
 /// The addresses of a host name. A target gets its IPv4 addresses if it has any; an exclusion gets all.

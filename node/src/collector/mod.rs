@@ -18,6 +18,7 @@ mod credentials;
 mod cross_sweep;
 mod displaced;
 mod explore;
+mod exposure_check;
 mod firewall_probe;
 mod follow;
 mod handover;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_11;
+use quire_coordinator::version::{VERSION_11, VERSION_12};
 use quire_proto::store::WebPort;
 
 use super::TaskContext;
@@ -41,13 +41,17 @@ impl PortObserver for WebPortLog {
         let place = ports.iter().position(|known| known.port == port);
         let mut known = place.map_or_else(|| WebPort { port, ..WebPort::default() }, |at| ports.remove(at));
         match outcome {
-            PortOutcome::NoPages => {}
+            PortOutcome::NoPlainPages => {}
+            PortOutcome::WithoutTls => known.without_tls = true,
             PortOutcome::Plain => known.plain = true,
-            PortOutcome::Tls(der) => known.valid_until_ms = tls::parse_cert(der).map(|(it, _)| it.until.0),
-            PortOutcome::OldTls(reason) => reason.clone_into(&mut known.old_tls),
+            PortOutcome::Tls { old, certificate } => {
+                known.current_tls |= old.is_none();
+                old.unwrap_or_default().clone_into(&mut known.old_tls);
+                let valid_until = certificate.and_then(tls::parse_cert).map(|(it, _)| it.until.0);
+                known.valid_until_ms = valid_until.or(known.valid_until_ms);
+            }
         }
-        if known.valid_until_ms.is_some() {
-            // One handshake succeeded, so another that broke off says nothing about the version.
+        if known.current_tls {
             known.old_tls.clear();
         }
         ports.push(known);
@@ -58,8 +62,17 @@ impl TaskContext {
     /// The `web_ports` of a reading at `ip`. Empty while a member may not know the field.
     pub(super) fn web_ports(&self, ip: IpAddr) -> Vec<WebPort> {
         let ports = self.web.ports.take(ip);
-        let is_known =
-            || rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_11);
-        if ports.is_empty() || is_known() { ports } else { Vec::new() }
+        if ports.is_empty() {
+            return ports;
+        }
+
+        match rows::meta(&self.cluster.view()).map_or(0, |meta| meta.cluster_version) {
+            VERSION_12.. => ports,
+            VERSION_11 => ports
+                .into_iter()
+                .map(|port| WebPort { without_tls: false, current_tls: false, ..port })
+                .collect(),
+            _ => Vec::new(),
+        }
     }
 }

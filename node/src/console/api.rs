@@ -13,10 +13,12 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use quire_coordinator::state::timeline;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
+use quire_proto::upstream::ReportedTakeover;
 use quire_web::api::{ApiDescription, ApiErrorBody, errors_as_json, refuse_parameters};
 use quire_web::routes;
 use quire_web::routing::get;
@@ -34,7 +36,7 @@ use super::objects::{
     ReadingObject, StatusObject, UnitObject,
 };
 use super::segments::{self, SegmentObject};
-use super::{ConsoleState, devices};
+use super::{ConsoleState, device_metrics, devices, why};
 use crate::cluster::{AlertTargets, DiskSpace};
 
 /// Routes with the declarations of their handlers.
@@ -50,7 +52,9 @@ const DESCRIPTION: ApiDescription = ApiDescription {
 
 /// The API's routes. Listings need a token; the control socket mounts [`listing_routes`] without one.
 pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
-    let guarded = listing_routes().layer(middleware::from_fn_with_state(Arc::clone(site), require_token));
+    let guarded = listing_routes()
+        .route("/metrics/devices", get(device_metrics::scrape))
+        .layer(middleware::from_fn_with_state(Arc::clone(site), require_token));
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
@@ -81,6 +85,8 @@ fn documented_listings() -> DocumentedRoutes {
         .routes(routes!(list_segments))
         .routes(routes!(list_alerts))
         .routes(routes!(audit))
+        .routes(routes!(list_timeline))
+        .merge(why::listing_routes())
         .merge(devices::listing_routes())
         .merge(super::pages::exposure::listing_routes())
         .merge(super::pages::privacy::listing_routes())
@@ -157,6 +163,16 @@ async fn members(State(site): State<Arc<ConsoleState>>, headers: HeaderMap) -> R
     Ok(list_response(&headers, StatusObject::of(&site.cluster)?.members))
 }
 
+/// List the latest changes of the leader and of the owners of address ranges.
+#[utoipa::path(get, path = "/api/v1/timeline", tag = "cluster",
+    responses((status = 200, description = "Changes, newest first", body = [ReportedTakeover])))]
+async fn list_timeline(
+    State(site): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    Ok(list_response(&headers, timeline::takeovers(&site.cluster.view(), &[])?))
+}
+
 /// List the searched networks with what their last sweeps found.
 #[utoipa::path(get, path = "/api/v1/networks", tag = "networks", operation_id = "list_networks",
     responses((status = 200, description = "Networks, those with failures first", body = [NetworkObject])))]
@@ -199,8 +215,10 @@ async fn list_devices(
     StrictQuery(which): StrictQuery<DevicesQuery>,
     headers: HeaderMap,
 ) -> Response {
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
     TableListing::new(&site.cluster, Table::Devices, &headers, move |_, row: DeviceRow, names| {
-        (which.all || row.expired_at_ms == 0).then(|| DeviceObject::new(&row, names))
+        (which.all || row.expired_at_ms == 0)
+            .then(|| DeviceObject::new(&row, names).labelled(&row, &settings))
     })
     .respond_sorted(|view, _| Ok((order::device_keys(view)?, None)))
 }

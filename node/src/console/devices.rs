@@ -11,7 +11,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::{Json, Router};
 use quire_coordinator::identity::lookup;
-use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{reading_index, rows};
 use quire_proto::id::{DeviceId, Millis};
 use quire_proto::store::command::Kind;
@@ -117,58 +117,19 @@ pub(super) fn readings(
     Ok(rows.map(|row| ReadingObject::new(row, &names)).collect())
 }
 
-/// Devices as a page shows them, by zone and address: those from a place on that `keep` chooses, and the place of the
-/// next page.
-fn devices_page(
-    tables: &impl TableRead,
-    from: &[u8],
-    most: usize,
-    mut keep: impl FnMut(&DeviceObject) -> bool,
-) -> Result<(Vec<DeviceObject>, Option<Vec<u8>>), TableError> {
-    /// Devices looked at for one page, so that a rare word holds up nobody: some 200 ms.
-    const LOOKED_AT: usize = 20_000;
-    /// Places fetched at a time.
-    const FETCH: usize = 256;
+/// The first devices by zone and address, without expired ones.
+pub(super) fn first_devices(tables: &impl TableRead, most: usize) -> Result<Vec<DeviceObject>, TableError> {
     let names = objects::node_names(tables)?;
-    let (mut devices, mut from, mut looked) = (Vec::new(), from.to_vec(), 0);
-    loop {
-        let places = tables.range(Table::Places, &from, FETCH)?;
-        let last = places.len() < FETCH;
-        for (place, id) in places {
-            if devices.len() >= most || looked >= LOOKED_AT {
-                return Ok((devices, Some(place.to_vec())));
-            }
-            looked += 1;
-            let row = tables.row::<DeviceRow>(Table::Devices, &id)?;
-            if let Some(row) = row.filter(|row| row.expired_at_ms == 0) {
-                devices.extend(Some(DeviceObject::new(&row, &names)).filter(|device| keep(device)));
-            }
-            from = key_after(&place);
-        }
-        if last {
-            return Ok((devices, None));
-        }
-    }
-}
+    let mut devices = Vec::new();
 
-/// Like [`devices_page`], for a search. A device that `query` names by id, address or serial number is found
-/// at once, however many others come before it.
-pub(super) fn search_devices(
-    tables: &impl TableRead,
-    from: &[u8],
-    most: usize,
-    (query, keep): (&str, impl FnMut(&DeviceObject) -> bool),
-) -> Result<(Vec<DeviceObject>, Option<Vec<u8>>), TableError> {
-    let (mut devices, next) = devices_page(tables, from, most, keep)?;
-    if devices.is_empty()
-        && from.is_empty()
-        && next.is_some()
-        && let Ok(id) = lookup::find_device(tables, query, false)?
-        && let Some(row) = tables.row(Table::Devices, id.as_bytes())?
-    {
-        devices.push(DeviceObject::new(&row, &objects::node_names(tables)?));
+    for (_, id) in tables.range(Table::Places, &[], most * 10)? {
+        let row = tables.row::<DeviceRow>(Table::Devices, &id)?.filter(|row| row.expired_at_ms == 0);
+        devices.extend(row.map(|row| DeviceObject::new(&row, &names)));
+        if devices.len() == most {
+            break;
+        }
     }
-    Ok((devices, next))
+    Ok(devices)
 }
 
 /// Resolves an id, address, serial number or MAC address to the id of exactly one device.
@@ -186,7 +147,8 @@ async fn show(State(site): State<Arc<ConsoleState>>, Path(id): Path<String>) -> 
     let id = resolve_device(&tables, &id).map_err(ApiError::not_found)?;
     let row = tables.row(Table::Devices, id.as_bytes())?;
     let row = row.ok_or_else(|| bad_request(format!("no device `{id}`")).not_found())?;
-    Ok(Json(DeviceObject::with_details(&tables, &row)?))
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    Ok(Json(DeviceObject::with_details(&tables, &row)?.labelled(&row, &settings)))
 }
 
 /// Commits an operator's decision on identity, and returns it in words.
@@ -263,7 +225,7 @@ mod tests {
     use bytes::Bytes;
     use futures::StreamExt as _;
     use prost::Message as _;
-    use quire_coordinator::store::tables::{MemoryTables, RawRow};
+    use quire_coordinator::store::tables::RawRow;
     use quire_proto::convert;
     use quire_proto::reading::{Facts, Reading};
     use quire_proto::store::observation::What as Seen;
@@ -369,29 +331,5 @@ mod tests {
         let nobody = events(&cluster, Some("nobody"), &HeaderMap::new()).into_response();
         assert_eq!(nobody.status(), StatusCode::NOT_FOUND);
         cluster.shutdown().await;
-    }
-
-    #[test]
-    fn who_is_named_is_found_behind_any_number_of_others() {
-        let mut tables = MemoryTables::default();
-        tables.change(|tables| {
-            for n in 0..=20_000 {
-                let (id, address) = (format!("d{n}"), format!("10.0.{}.{}:161", n / 256, n % 256));
-                tables.put_bytes(
-                    Table::Places,
-                    &rows::address_index_key("any", &address, &id),
-                    id.clone().into(),
-                );
-                let row = DeviceRow { id, address, ..DeviceRow::default() };
-                tables.put(Table::Devices, row.id.as_bytes(), &row);
-            }
-        });
-        let found = |query: &str| {
-            let keep = |device: &DeviceObject| device.id == query;
-            let (devices, next) = search_devices(&tables, &[], 10, (query, keep)).unwrap();
-            (devices.into_iter().map(|device| device.id).collect::<Vec<_>>(), next.is_some())
-        };
-        assert_eq!(found("d20000"), (vec!["d20000".to_owned()], true));
-        assert_eq!(found("nobody"), (Vec::new(), true));
     }
 }

@@ -10,6 +10,8 @@ pub(crate) mod bundle;
 mod certificates;
 mod control;
 mod control_socket;
+mod device_index;
+mod device_metrics;
 mod devices;
 mod explain;
 mod guard;
@@ -26,6 +28,7 @@ mod segments;
 mod settings_control;
 mod setup;
 mod tokens;
+mod why;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,6 +50,7 @@ use crate::snmp::Snmp;
 pub(crate) use self::metrics::describe_metrics;
 pub(crate) use control::{EnrollFn, messages};
 pub(crate) use control_socket::{CONTROL_SOCKET, check_socket_path};
+pub(crate) use device_index::DeviceIndex;
 pub(crate) use guard::TokenRole;
 pub(crate) use guard::sessions::ConsoleSessions;
 pub(crate) use setup::join_line::JoinLine;
@@ -61,6 +65,7 @@ pub(crate) struct ConsoleState {
     pub(crate) metrics: PrometheusHandle,
     pub(crate) enroll: EnrollFn,
     pub(crate) sessions: ConsoleSessions,
+    pub(crate) devices: DeviceIndex,
     /// What the doctor's checks inspect.
     pub(crate) doctor: CheckContext,
     /// True where the console listens on loopback without `--login`, so that viewing pages needs no login.

@@ -40,6 +40,7 @@ async fn console_state(dir: &TempDir, open: bool) -> Arc<ConsoleState> {
         cluster,
         snmp: Snmp::bind(snmp::SnmpOptions::default()).await.unwrap(),
         scripts: ProfileRegistry::built_in(),
+        devices: DeviceIndex::default(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
         enroll: Box::new(|_| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
         doctor: patient,

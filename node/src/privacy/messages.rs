@@ -66,6 +66,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         update,
         exposure,
         activity,
+        timeline,
     } = report;
     for outcome in networks.iter_mut().flat_map(|network| &mut network.last_sweep) {
         outcome.reason = masker.text(&outcome.reason);
@@ -89,7 +90,10 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
     }
     let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
     let texts = (nodes.iter_mut().flat_map(|it| [&mut it.address, &mut it.trouble]))
-        .chain(networks.iter_mut().flat_map(|it| [&mut it.id, &mut it.network]))
+        .chain(
+            networks.iter_mut().flat_map(|it| [&mut it.id, &mut it.network, &mut it.name, &mut it.location]),
+        )
+        .chain(timeline.iter_mut().flat_map(|it| it.ranges.iter_mut().chain([&mut it.why])))
         .chain(findings.flat_map(|it| [&mut it.about, &mut it.fix]))
         .chain(duplicates.iter_mut().map(|it| &mut it.id))
         .chain(update.iter_mut().flat_map(|it| &mut it.nodes).map(|it| &mut it.detail))

@@ -7,6 +7,7 @@
 
 mod date;
 mod duration;
+mod network_list;
 mod snmp_names;
 mod targets;
 mod text;
@@ -15,6 +16,9 @@ mod week;
 
 pub use date::{DateInput, parse_date};
 pub use duration::{format_duration_ms, is_compact_duration, parse_duration, parse_duration_ms};
+pub use network_list::{
+    ListedNetwork, MAX_LABEL_CHARS, NetworkList, SkippedRow, clean_label, parse_network_list,
+};
 pub use snmp_names::{parse_auth_protocol, parse_key_extension, parse_priv_protocol, parse_snmp_version};
 pub use targets::{
     BadTargetList, TargetKind, TypedTarget, canonical_target, continues_target, parse_targets,

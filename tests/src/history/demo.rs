@@ -13,6 +13,8 @@ use super::{HistoryPrinter, HistorySite, days_before, import_contracts, now, pas
 /// The site of the demo's running cluster.
 pub const DEMO_SITE: &str = "Head office (simulated)";
 const CUSTOMERS: [&str; 2] = ["Alder Logistics (simulated)", "Birch Health (simulated)"];
+/// Each customer's base fee, and its prices of a monochrome and of a colour page.
+const PRICES: [[&str; 3]; 2] = [["12", "0.0085", "0.0650"], ["9", "0.0095", "0.0720"]];
 
 /// A site without a cluster.
 struct PastSite {
@@ -68,6 +70,9 @@ pub async fn load_demo(
     let (began, now) = (days_before(now(), days + SILENT_DAYS), now());
     sim::rename_default_customer(store, CUSTOMERS[0]).await?;
     store.add_customer(CUSTOMERS[1], began).await?;
+    for (customer, prices) in CUSTOMERS.into_iter().zip(PRICES) {
+        sim::add_price_plan(store, customer, days_before(began, 31), prices).await?;
+    }
 
     let (customer, name) = (CUSTOMERS[0].to_owned(), DEMO_SITE.to_owned());
     let mut sites = vec![HistorySite { customer, name, printers, connected: (began, now), is_continued }];

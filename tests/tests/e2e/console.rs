@@ -1,6 +1,7 @@
 //! End-to-end tests of a node's console over HTTP: the set-up page, logins, and the credential test.
 
 mod browser;
+mod large_site;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

@@ -93,7 +93,7 @@ fn check_pages(browser: Option<&TestBrowser>, console: SocketAddr, name: &str) -
     browser.wait_for_text("Web pages without TLS");
     browser.inspect(name);
     let printed = browser.printout(name);
-    for wanted in ["Expired certificate", "Install a new certificate", "PHC7000002", "devices checked"] {
+    for wanted in ["Expired certificate", "Install a new certificate", "PHC7000002", "The report covers"] {
         ensure!(printed.contains(wanted), "{wanted} is not in {printed}");
     }
     ensure!(!printed.contains("Download as CSV"), "{printed}");
@@ -172,9 +172,13 @@ fn findings_open_and_close_and_leave_the_site_only_by_consent() -> Result<()> {
     expired.kill();
     let _renewed = serve_tls(&cluster, (host(2), tls_port).into(), "-tls1_2", 2120)?;
     let community = "[[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n";
-    cluster.apply(&format!("{}{privacy}", hidden.replace(community, &Snmpd::user(Snmpd::AUTH))))?;
-    await_findings(|| cluster.list(&["exposure"]), &all[6..8])?;
-    await_events(&cluster, "exposure-closed", all.len() - 2)?;
+    let remedied = format!("{}{privacy}", hidden.replace(community, &Snmpd::user(Snmpd::AUTH)));
+    cluster.apply(&format!("{remedied}[exposure]\ncheck = true\n"))?;
+
+    // The printers still answer `public`, although it is no longer used to read them.
+    let open = [&all[1..3], &all[4..]].concat();
+    await_findings(|| cluster.list(&["exposure"]), &open)?;
+    await_events(&cluster, "exposure-closed", 2)?;
     wait("the Web Admin to forget the findings", TIMEOUT, || {
         let (_, page) = http_get(admin, "/exposure")?;
         ensure!(page.contains("No site sends its security findings"), "{page}");

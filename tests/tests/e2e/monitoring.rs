@@ -1,4 +1,4 @@
-//! Tests of the Prometheus rules and the Grafana dashboard in `deploy/monitoring`.
+//! Tests of the Prometheus rules and the Grafana dashboards in `deploy/monitoring`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -36,8 +36,11 @@ fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
     check("test", &file("quire-rules-test.yml"))?;
 
     // As recording rules, which promtool parses. JSON is YAML.
-    let dashboard: Value = serde_json::from_slice(&std::fs::read(file("quire-dashboard.json"))?)?;
-    let panels = dashboard["panels"].as_array().context("no panels")?;
+    let mut panels = Vec::new();
+    for name in ["quire-dashboard.json", "quire-fleet-dashboard.json"] {
+        let dashboard: Value = serde_json::from_slice(&std::fs::read(file(name))?)?;
+        panels.extend(dashboard["panels"].as_array().context("no panels")?.clone());
+    }
     let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
     let rules: Vec<Value> = (targets.filter_map(|target| target["expr"].as_str()).enumerate())
         .map(|(n, expr)| json!({"record": format!("q{n}"), "expr": expr.replace("$__rate_interval", "5m")}))

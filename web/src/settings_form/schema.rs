@@ -25,6 +25,9 @@ pub(super) const NETWORKS: SectionSpec = SectionSpec {
     fields: &[
         field("prefix", "Network", Text, "")
             .doc("Required: an IPv4 network, or an IPv6 prefix of /116 or longer."),
+        field("name", "Its name", Text, "").doc("Shown with the network's devices; at most 100 characters."),
+        field("location", "Its location", Text, "")
+            .doc("Such as a town or a building; at most 100 characters."),
         ZONE,
         field("confirm_large", "Search it even if it has more than a million addresses", Flag, "")
             .doc("Required above the size of a /12. All networks together may have four times a /8.")
@@ -492,8 +495,23 @@ const PRIVACY: SectionSpec = SectionSpec {
     ],
 };
 
+const EXPOSURE: SectionSpec = SectionSpec {
+    id: "exposure",
+    title: "Exposure check",
+    intro: "Without it, the exposure report knows only what ordinary reads show.",
+    path: "exposure",
+    rows: None,
+    fields: &[field(
+        "check",
+        "Check known printers once a week",
+        Flag,
+        "Tries the web ports, the communities of these settings, and the community “public”. It tries no login.",
+    )
+    .doc("Try the web ports, the communities and `public` on known printers [once a week](exposure.md#the-weekly-check).")],
+};
+
 /// The cards, in the order of the page.
-pub(super) const SECTIONS: [&SectionSpec; 15] = [
+pub(super) const SECTIONS: [&SectionSpec; 16] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
@@ -508,5 +526,6 @@ pub(super) const SECTIONS: [&SectionSpec; 15] = [
     &UPSTREAM,
     &REMOTE,
     &PRIVACY,
+    &EXPOSURE,
     &UPDATE,
 ];

@@ -90,7 +90,7 @@ pub(super) enum FieldCondition {
 impl SectionSpec {
     /// Whether only the site itself may change it.
     pub(super) fn is_site_only(&self) -> bool {
-        matches!(self.path, "remote" | "privacy" | "update")
+        matches!(self.path, "remote" | "privacy" | "update" | "exposure")
     }
 }
 

@@ -114,6 +114,9 @@ pub(super) fn with_quotes(message: &str) -> String {
     marks.zip(message.split('`')).flat_map(|(mark, part)| [mark, part]).collect()
 }
 
+/// Stored rows of one card that have fields. A site may have thousands of networks.
+const MAX_SHOWN_ROWS: usize = 100;
+
 /// What the cards are rendered from.
 pub(super) struct CardSource<'a> {
     pub(super) values: &'a FormValues,
@@ -136,13 +139,28 @@ impl CardSource<'_> {
             is_locked: spec.is_site_only() && self.mode != EditorMode::Site,
             row_ids: self.values.row_ids(spec).join(" "),
             groups: self
-                .values
-                .prefixes(spec)
+                .shown_rows(spec)
                 .into_iter()
                 .map(|prefix| self.group(spec, prefix, &errors))
                 .collect(),
         };
         shown.map(card).collect()
+    }
+
+    /// The prefixes of the rows that have fields on the page: the first ones, new ones, and those with an error. The others
+    /// are not posted, and so keep their values.
+    fn shown_rows(&self, spec: &SectionSpec) -> Vec<String> {
+        let is_needed = |prefix: &str| {
+            let has_error =
+                |problem: &ProblemView| problem.target.rsplit_once('.').is_some_and(|it| it.0 == prefix);
+            prefix.rsplit('.').next().is_some_and(|id| id.starts_with('n'))
+                || self.problems.iter().any(has_error)
+        };
+
+        let rows = self.values.prefixes(spec).into_iter().enumerate();
+        rows.filter(|(at, prefix)| *at < MAX_SHOWN_ROWS || is_needed(prefix))
+            .map(|(_, prefix)| prefix)
+            .collect()
     }
 
     fn group(&self, spec: &SectionSpec, prefix: String, errors: &BTreeMap<&str, Vec<&str>>) -> FieldGroup {

@@ -7,6 +7,7 @@
 mod card;
 mod layout;
 mod links;
+pub mod timeline;
 
 use std::collections::BTreeSet;
 

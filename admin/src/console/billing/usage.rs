@@ -55,7 +55,7 @@ pub(super) fn routes() -> RouteTable {
 struct UsageSortKey(i64, String, i64, String);
 
 /// A key in the form that is compared.
-type UsageOrder = (i64, Vec<(u8, usize, Vec<u8>)>, i64, String);
+type UsageOrder = (i64, Vec<u8>, i64, String);
 
 impl UsageSortKey {
     fn of(line: &UsageLine, column: &str) -> Self {

@@ -1,5 +1,7 @@
 //! The exposure report: its page, printout, CSV file and listing in the API.
 
+use std::collections::HashSet;
+
 use askama::Template;
 use axum::response::{Html, IntoResponse as _, Response};
 use quire_web::exposure::{ExposureLine, ExposureSummary};
@@ -77,11 +79,15 @@ async fn show(caller: AdminCaller, list: ListRequest) -> Result<Response, PageEr
     if let Some(file) = table.export("exposure", &exposure_columns(ListingFormat::Csv))? {
         return Ok(file);
     }
+
+    let kinds = table.all_rows().iter().map(|line| line.finding);
+    let unchecked = table.all_rows().iter().filter(|line| !line.not_checked.is_empty());
+    let unchecked: HashSet<(&str, &str)> = unchecked.map(|line| (&*line.site, &*line.device)).collect();
     let page = ExposurePage {
         frame: caller.frame(),
         subject: list.filter.site.clone().or_else(|| list.filter.customer.clone()),
         made_at: quire_web::exact(&clock::now().rfc3339()),
-        summary: ExposureSummary::new(table.all_rows(), fleet.devices, fleet.web_checked),
+        summary: ExposureSummary::new(kinds, unchecked.len(), fleet.devices, fleet.web_checked),
         customers: caller.store.customers().await?.into_iter().map(|customer| customer.name).collect(),
         fleet,
         table,

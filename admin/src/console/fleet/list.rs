@@ -5,10 +5,14 @@ use quire_coordinator::privacy::PrivacyMask;
 use quire_proto::id::Millis;
 use quire_proto::reading::Status;
 use quire_web::JsonRow;
+use quire_web::columns::NETWORK_LABELS;
+use quire_web::list::filter_options;
 
 use crate::clock;
 use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableColumn, TableHead};
 use crate::console::pages::{FormResult, render};
+use crate::console::site::networks::SiteNetworks;
+use crate::console::site::why::SiteAnswers;
 use crate::console::{AdminCaller, PageError, PageFrame};
 use crate::database::fold_case;
 use crate::fleet::filter::DeviceFilter;
@@ -52,8 +56,13 @@ struct ListedDevice {
 }
 
 impl ListedDevice {
-    fn new(store: &AdminStore, line: DeviceLine, terms: &[String], absent_sites: &[(i64, String)]) -> Self {
-        let row = JsonRow::of(&line);
+    fn new(
+        store: &AdminStore,
+        line: DeviceLine,
+        row: JsonRow,
+        terms: &[String],
+        absent_sites: &[(i64, String)],
+    ) -> Self {
         let title = row.title().to_lowercase();
         let is_part = |term: &&String| term.contains(|c: char| c.is_ascii_digit()) && !title.contains(*term);
         let is_found =
@@ -93,13 +102,15 @@ pub(crate) struct DeviceList {
     devices: Vec<ListedDevice>,
     page: ListPage,
     total: u64,
+    answers: SiteAnswers,
 }
 
 impl DeviceList {
-    /// The list of all sites in scope, or of `site` with its mask.
+    /// The list of all sites in scope, or of `site` with its mask and its networks.
     pub(crate) async fn load(
         caller: &AdminCaller,
         site: Option<(&SiteLine, PrivacyMask)>,
+        networks: &SiteNetworks,
         mut list: ListRequest,
     ) -> Result<DeviceList, PageError> {
         // Silent and new devices are those that Home counts, unless others are asked for.
@@ -108,13 +119,14 @@ impl DeviceList {
             list.prefer_managed();
         }
         let (store, (site, mask)) = (&caller.store, site.unzip());
-        let (list, filter, query) = parse(list, site)?;
+        let (list, filter, query) = parse(list, site, networks)?;
         let ListPage { limit, offset } = list.address.page();
         let mut query = DeviceQuery { limit, offset, ..query };
         let names = async { if site.is_some() { Ok(Vec::new()) } else { store.sites_with_devices().await } };
         let makes = store.device_makes(site.map(|site| site.key));
         let ((lines, total), names, makes) = tokio::try_join!(store.device_page(&mut query), names, makes)?;
         let mut choices = if site.is_some() { Vec::new() } else { place_choices(store, names, &list.filter) };
+        choices.extend(network_choices(networks, &list.address));
         let statuses = Status::ALL.iter().map(|status| status.word().to_owned()).collect();
         let managed = [(if prefers_managed { "all" } else { "" }, "All"), ("yes", "Yes"), ("no", "No")]
             .map(|(value, label)| (value.to_owned(), label.to_owned()));
@@ -126,7 +138,14 @@ impl DeviceList {
         ]);
         let absent = if site.is_some() { Vec::new() } else { store.absent_sites(clock::now()).await? };
         let terms = quire_web::search::terms(filter.q.as_deref().unwrap_or_default());
+        let answers = SiteAnswers::load(caller, &list.scope, list.address.value("q")).await?;
+        let listed = |line: DeviceLine| {
+            let row = networks.labelled(&line);
+            ListedDevice::new(store, line, row, &terms, &absent)
+        };
+
         Ok(DeviceList {
+            answers,
             now: clock::now(),
             can_operate: caller.can_operate(),
             address: list.address,
@@ -135,7 +154,7 @@ impl DeviceList {
             is_past: site.is_some_and(|site| !site.is_alive()),
             mask: mask.unwrap_or_default(),
             choices,
-            devices: lines.into_iter().map(|line| ListedDevice::new(store, line, &terms, &absent)).collect(),
+            devices: lines.into_iter().map(listed).collect(),
             page: ListPage { limit, offset: query.offset },
             total,
         })
@@ -196,25 +215,62 @@ fn place_choices(store: &AdminStore, names: Vec<(String, String)>, filter: &List
     vec![FilterChoice::new("customer", "Customer", customers, chosen), sites]
 }
 
+/// The filters by the location and the name of a network, if there is anything to choose.
+fn network_choices(networks: &SiteNetworks, address: &ListAddress) -> Vec<FilterChoice> {
+    let location = address.value("location");
+    let locations = Vec::from_iter(networks.labels().map(|label| label.location.as_str()));
+    let at_location = networks.labels().filter(|label| location.is_empty() || label.location == location);
+    let names = Vec::from_iter(at_location.map(|label| label.title()));
+
+    let choice = |(name, label, values): (&'static str, &'static str, Vec<&str>)| {
+        let chosen = address.value(name);
+        let options = filter_options(values.into_iter(), chosen);
+        (options.len() > 2 || !chosen.is_empty()).then(|| FilterChoice {
+            name,
+            label,
+            options,
+            chosen: chosen.to_owned(),
+        })
+    };
+    [("location", "Location", locations), ("network", "Network", names)]
+        .into_iter()
+        .filter_map(choice)
+        .collect()
+}
+
 /// The request with the page's default order and its `site`, its filter, and its query.
 fn parse(
     mut list: ListRequest,
     site: Option<&SiteLine>,
+    networks: &SiteNetworks,
 ) -> Result<(ListRequest, DeviceFilter, DeviceQuery), PageError> {
     if list.address.value("sort").is_empty() {
         list.address.set("sort", "model");
     }
     list.scope.site = site.map(|site| site.name.clone()).or(list.scope.site);
     let filter: DeviceFilter = list.address.parse()?;
-    let query = filter.query(&list.scope)?;
+    let addresses = networks.chosen(list.address.value("network"), list.address.value("location"));
+    let query = DeviceQuery { addresses, ..filter.query(&list.scope)? };
     Ok((list, filter, query))
 }
 
 /// All matching devices in the order of the page.
-pub(crate) async fn download(list: ListRequest, site: Option<&SiteLine>) -> FormResult {
-    let (list, _, query) = parse(list, site)?;
-    let mut file = CsvDownload::new(list.store(), &device_columns(ListingFormat::Csv))?;
-    list.scope.caller.each_device(&query, |line| file.line(line)).await?;
+pub(crate) async fn download(
+    list: ListRequest,
+    site: Option<&SiteLine>,
+    networks: &SiteNetworks,
+) -> FormResult {
+    let (list, _, query) = parse(list, site, networks)?;
+    let mut columns = device_columns(ListingFormat::Csv);
+    let has_labels = networks.labels().any(|label| !label.description().is_empty());
+    if has_labels {
+        columns.extend(NETWORK_LABELS);
+    }
+
+    let mut file = CsvDownload::new(list.store(), &columns)?;
+    let write =
+        |line: &DeviceLine| if has_labels { file.line(&networks.labelled(line).0) } else { file.line(line) };
+    list.scope.caller.each_device(&query, write).await?;
     file.finish("devices")
 }
 
@@ -226,8 +282,12 @@ struct AllDevicesPage {
 }
 
 pub(super) async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let networks = SiteNetworks::default();
     if list.address.is_csv() {
-        return download(list, None).await;
+        return download(list, None, &networks).await;
     }
-    render(&AllDevicesPage { frame: caller.frame(), list: DeviceList::load(&caller, None, list).await? })
+    render(&AllDevicesPage {
+        frame: caller.frame(),
+        list: DeviceList::load(&caller, None, &networks, list).await?,
+    })
 }

@@ -5,7 +5,6 @@ use std::io::{BufWriter, Seek as _, Write as _};
 
 use anyhow::Context as _;
 use axum::body::Body;
-use axum::http::header;
 use axum::response::IntoResponse as _;
 use quire_web::columns::Column;
 use serde::Serialize;
@@ -50,10 +49,7 @@ impl CsvDownload {
     pub(crate) fn finish(mut self, name: &str) -> FormResult {
         self.writer.finish()?;
         self.file.rewind().context("go back to the file's beginning")?;
-        let headers = [
-            (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
-            (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}.csv\"")),
-        ];
+        let headers = quire_web::list::csv_headers(name);
         Ok((headers, Body::from_stream(stream_file(self.file))).into_response())
     }
 }

@@ -1,15 +1,14 @@
-//! The one mechanism of lists in the console, for pages and for the API.
+//! The Web Admin's part of lists, for pages and for the API. `quire_web::list` has what both consoles share.
 //!
-//! A handler takes a [`ListRequest`], which has the filters of every list already resolved. `address` makes a page's links,
-//! `request` the API's, `table` searches and sorts a list that fits in memory, and `csv` is the download.
-//! `templates/table.html` draws the controls.
+//! A handler takes a [`ListRequest`], which has the filters of every list already resolved. `request` makes the API's
+//! links, `table` restricts a list that fits in memory to the caller's scope, and `csv` is the download.
 
-mod address;
 mod csv;
 mod request;
 mod table;
 
-pub(super) use self::address::{ListAddress, ListPager, TableColumn, TableHead};
+pub(super) use quire_web::list::{ListAddress, ListPager, TableColumn, TableHead, natural_key};
+
 pub(super) use self::csv::CsvDownload;
 pub(super) use self::request::{CustomerParams, ListRequest, ListResult, PageParams, parse_cursor};
-pub(super) use self::table::{TableView, natural_key};
+pub(super) use self::table::TableView;

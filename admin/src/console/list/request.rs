@@ -14,7 +14,7 @@ use utoipa::openapi::path::{Parameter, ParameterIn};
 
 use crate::console::AdminCaller;
 use crate::console::error::{AdminApiError, refusal};
-use crate::console::list::address::ListAddress;
+use crate::console::list::ListAddress;
 use crate::database::strip_nul;
 use crate::list::{ListFilter, ListPage, ManagedFilter};
 use crate::model::ActionError;

@@ -5,6 +5,7 @@
 //! names the version which was edited, so the site refuses it if its settings have changed since.
 
 mod api;
+mod networks;
 mod proposed;
 mod several;
 
@@ -51,6 +52,7 @@ pub(crate) fn routes() -> RouteTable {
         .post("/sites/{site}/settings", RouteAccess::Operator, submit)
         .takes_settings()
         .merge(several::routes())
+        .merge(networks::routes())
         .merge(proposed::routes())
         .merge(api::routes())
 }

@@ -24,9 +24,10 @@ pub(super) async fn show(
     request: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/devices", &followed).await?;
+    let networks = head.networks();
     if request.address.is_csv() {
-        return list::download(request, Some(&head.site)).await;
+        return list::download(request, Some(&head.site), &networks).await;
     }
-    let list = DeviceList::load(&caller, Some((&head.site, head.privacy.mask)), request).await?;
+    let list = DeviceList::load(&caller, Some((&head.site, head.privacy.mask)), &networks, request).await?;
     render(&DevicesPage { frame: caller.frame(), head, list })
 }

@@ -2,7 +2,7 @@
 //!
 //! `overview` is the site's own page and its networks, `devices` the device list, `device` one device, `identity`
 //! duplicates, merges and splits, and `profiles` uploaded profiles. `actions` turns a button into a job.
-//! `advice` says why readings do not arrive, and `wording` rewords what a site says.
+//! `networks` finds the network of an address, `why` explains a missing printer, `advice` says why readings do not arrive, and `wording` rewords what a site says.
 //!
 //! A button leads back to its page with `?job=ID`. The page shows that job's state, which live refresh keeps current.
 
@@ -11,8 +11,10 @@ mod advice;
 mod device;
 mod devices;
 mod identity;
+pub(crate) mod networks;
 mod overview;
 mod profiles;
+pub(crate) mod why;
 pub(crate) mod wording;
 
 use askama::Template;
@@ -23,6 +25,7 @@ use quire_proto::upstream::SiteReport;
 use crate::clock;
 use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::pages::find_site;
+use crate::console::site::networks::SiteNetworks;
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 use crate::import::networks::{ProposedNetwork, proposed_networks};
 use crate::jobs::{SiteStatus, site_status};
@@ -132,6 +135,12 @@ impl SiteHeader {
 
     fn report(&self) -> Option<&SiteReport> {
         self.status.report.as_ref()
+    }
+
+    /// None if the site masks what devices would show of them.
+    fn networks(&self) -> SiteNetworks {
+        let mask = self.privacy.mask;
+        SiteNetworks::of(self.report().filter(|_| !mask.address && !mask.location))
     }
 
     /// Whether the site left out the end of a list of its report.

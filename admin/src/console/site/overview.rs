@@ -54,6 +54,8 @@ const NETWORK_CSV: &[Column] = &[
     ("DEVICES", "devices"),
     ("SWEPT", "swept_at"),
     ("FOUND", "summary"),
+    ("NAME", "name"),
+    ("LOCATION", "location"),
 ];
 
 #[derive(Serialize)]

@@ -45,7 +45,7 @@ const LOGIN_FIXES: [(&str, &str); 7] = [
 ];
 
 /// What to do about an outcome; empty if nothing. `is_only` says that all addresses of the network have it.
-pub(super) fn fix(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'static str {
+pub fn fix(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'static str {
     // The reason begins with the user's name.
     let cause = reason.split_once(": ").map_or(reason, |(_, cause)| cause);
     match outcome {

@@ -60,7 +60,7 @@ impl ExpiryFixture {
     fn renew(&mut self, renews: u64, later_ms: u64, heard: bool) {
         self.at_ms += later_ms;
         let heard = heard.then(|| Heard { node: 1, ..Heard::default() }).into_iter().collect();
-        self.apply(Kind::Claim(Claim { node: 1, renews, heard, link: None, overdue: None }));
+        self.apply(Kind::Claim(Claim { node: 1, renews, heard, ..Claim::default() }));
     }
 
     fn grant(&mut self, node: u64) {

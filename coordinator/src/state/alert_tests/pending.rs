@@ -104,7 +104,7 @@ fn a_new_leader_ends_nothing_of_nodes_and_the_cluster_before_it_has_looked_aroun
     let say = |world: &mut StateFixture, heard: u64, state: &str| {
         let heard = vec![Heard { node: heard, ..Heard::default() }];
         let link = Some(Link { state: state.into(), ..Link::default() });
-        world.apply_ok(Kind::Claim(Claim { overdue: None, node: 1, renews: world.claim, heard, link }));
+        world.apply_ok(Kind::Claim(Claim { node: 1, renews: world.claim, heard, link, ..Claim::default() }));
     };
     say(&mut world, 2, "refused");
     assert!(world.raised_by_another(0, &rules) && world.waiting() == 1);

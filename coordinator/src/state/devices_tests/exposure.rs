@@ -2,7 +2,7 @@
 
 use quire_proto::id::Millis;
 use quire_proto::reading::Via;
-use quire_proto::store::{NoteExposure, WebPort};
+use quire_proto::store::{CheckedDevice, ExposureCheck, NoteExposure, RecordExposureChecks, WebPort};
 
 use super::*;
 use crate::settings::Settings;
@@ -98,7 +98,7 @@ fn firmware_differs_only_from_a_majority_of_the_included_devices() {
 }
 
 #[test]
-fn a_port_is_remembered_until_a_read_shows_otherwise_or_for_a_week() {
+fn a_port_is_remembered_until_a_read_shows_otherwise() {
     let mut site = ExposedSite::new();
     let plain = WebPort { port: 80, plain: true, ..WebPort::default() };
     let secure = WebPort { port: 443, valid_until_ms: Some(2 * DAY_MS), ..WebPort::default() };
@@ -110,6 +110,53 @@ fn a_port_is_remembered_until_a_read_shows_otherwise_or_for_a_week() {
         site.findings(|_| true),
         ["1 expired-certificate: Port 443 has a certificate that expired on 1970-01-03"]
     );
-    site.read(7, 1, 100, |_, _| ());
+
+    let silent = WebPort { port: 443, ..WebPort::default() };
+    site.read(70, 1, 101, |_, seen| seen.web_ports = vec![silent.clone()]);
+    assert_eq!(site.findings(|_| true).len(), 1, "neither time nor a failed handshake is evidence");
+
+    site.read(71, 1, 102, |_, seen| seen.web_ports = vec![WebPort { without_tls: true, ..silent }]);
     assert!(site.findings(|_| true).is_empty());
+}
+
+#[test]
+fn a_community_finding_closes_only_by_a_conclusive_check() {
+    let mut site = ExposedSite::new();
+    site.read(0, 1, 100, |read, seen| (read.via, seen.credential) = (vec![Via::SnmpV2c], 1));
+    site.note();
+    site.read(1, 1, 101, |read, seen| (read.via, seen.credential) = (vec![Via::SnmpV3], 8));
+
+    let device = site.world.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
+    let mut check = |conclusive: bool, ports: &[u32]| {
+        let closed = |port: &u32| WebPort { port: *port, without_tls: true, ..WebPort::default() };
+        let checked = CheckedDevice {
+            device: device.id.clone(),
+            address: device.address.clone(),
+            check: Some(ExposureCheck { conclusive, ..ExposureCheck::default() }),
+            web_ports: ports.iter().map(closed).collect(),
+        };
+        site.world.apply_at(
+            site.now_ms,
+            Kind::RecordExposureChecks(RecordExposureChecks { devices: vec![checked] }),
+        );
+
+        let report =
+            crate::exposure::evaluate(&site.world.tables, &Settings::default(), Millis(0), |_| true).unwrap();
+        (report.groups.len(), report.unchecked.into_iter().map(|group| group.detail).collect::<String>())
+    };
+
+    assert_eq!(check(false, &[80]), (2, "Not checked: TLS and web pages on port 443, 8080".to_owned()));
+    assert_eq!(check(true, &[443, 8080]), (0, String::new()));
+}
+
+#[test]
+fn pages_count_in_the_month_of_their_reading() {
+    let mut site = ExposedSite::new();
+    for (day, total) in [(0, 1_000), (20, 1_100), (30, 1_150), (31, 1_170), (70, 1_170)] {
+        site.read(day, 1, total, |_, _| ());
+    }
+
+    let device = site.world.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
+    let months: Vec<(u32, u64)> = device.months.iter().map(|pages| (pages.month, pages.total)).collect();
+    assert_eq!(months, [(197_001, 150), (197_002, 20)]);
 }

@@ -13,6 +13,7 @@ mod charset;
 mod client;
 mod digest;
 pub(crate) mod fuzz;
+mod hello;
 mod ports;
 mod tls;
 
@@ -25,7 +26,7 @@ use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Method, StatusCode, Url};
 use zeroize::Zeroizing;
 
-pub use ports::{PortObserver, PortOutcome};
+pub use ports::{PortObserver, PortOutcome, check_port};
 pub use tls::Fingerprint;
 
 use super::{RequestLog, RequestPacer};
@@ -163,6 +164,8 @@ pub struct HttpSession {
     /// The certificate whose owner alone the client speaks TLS with.
     bound: Option<Fingerprint>,
     tls_problem: Option<String>,
+    /// The ports whose TLS was probed after a failed handshake. Once a session is enough.
+    probed_ports: Vec<u16>,
     pacer: Option<Arc<dyn RequestPacer>>,
     observer: Option<Arc<dyn PortObserver>>,
     log: Arc<RequestLog>,
@@ -211,6 +214,7 @@ impl HttpSession {
             client: client::build(&seen, None)?,
             bound: None,
             tls_problem: None,
+            probed_ports: Vec::new(),
             pacer: None,
             observer: None,
             log: Arc::default(),
@@ -543,15 +547,38 @@ impl HttpSession {
         {
             observer.observe(self.access.ip, port, outcome);
         }
+        if sent.as_ref().is_err_and(|error| client::is_refused_handshake(error, &url)) {
+            self.probe_tls(url.port_or_known_default().unwrap_or(self.start)).await;
+        }
         self.is_server_known = sent.is_ok() || self.log.knows_server(&url);
         sent.map_err(|error| {
-            self.tls_problem = self.tls_problem.take().or_else(|| client::tls_problem(&error, &url));
             // Before its first response, only a connection that stays open shows that a server is there.
             if error.is_timeout() && !error.is_connect() || self.is_server_known {
                 self.record_miss(&url);
             }
             failure(&error)
         })
+    }
+
+    /// Finds out which TLS a port has. A failed handshake does not say: the device may also want a client certificate, or
+    /// have a kind of key that the TLS library lacks.
+    async fn probe_tls(&mut self, port: u16) {
+        if self.probed_ports.contains(&port) {
+            return;
+        }
+        self.probed_ports.push(port);
+
+        let Some(offer) = hello::probe(SocketAddr::new(self.access.ip, port), self.pacer.as_deref()).await
+        else {
+            return;
+        };
+        if let Some(reason) = offer.old {
+            self.tls_problem.get_or_insert_with(|| client::tls_problem(reason, port));
+        }
+        if let Some(observer) = &self.observer {
+            let outcome = PortOutcome::Tls { old: offer.old, certificate: offer.certificate.as_deref() };
+            observer.observe(self.access.ip, port, outcome);
+        }
     }
 
     fn keep_cookies(&mut self, headers: &HeaderMap) {

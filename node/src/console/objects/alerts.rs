@@ -2,8 +2,12 @@
 //!
 //! Open alerts come first in listings, because their keys sort first.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use quire_coordinator::alert::CLEARED_RETENTION_MS;
-use quire_coordinator::store::tables::{Table, TableError, TableRead as _};
+use quire_coordinator::store::alert_keys;
+use quire_coordinator::store::tables::{Table, TableError, TableRead as _, prefix_end};
 use quire_proto::id::Millis;
 use quire_proto::store::{AlertDelivery, AlertRow};
 use quire_web::api::{ApiTime, non_empty, non_empty_list};
@@ -22,7 +26,7 @@ use crate::cluster::{AlertTargets, Cluster};
 pub(crate) struct AlertObject {
     id: String,
     /// The name of its rule.
-    name: String,
+    pub(crate) name: String,
     /// `open` or `cleared`.
     pub(crate) state: &'static str,
     subject: String,
@@ -61,19 +65,39 @@ impl AlertObject {
         is_shown(row, clock::now()).then(|| alert(row, targets))
     }
 
-    /// The alerts of at most `most` rows from a key on, and the key of the next page.
-    pub(crate) fn page(
-        cluster: &Cluster,
-        from: &[u8],
-        most: usize,
-    ) -> Result<(Vec<Self>, Option<Vec<u8>>), TableError> {
-        let (rows, targets) =
-            (cluster.view().range(Table::Alerts, from, most + 1)?, AlertTargets::in_force(cluster));
-        let mut alerts = Vec::new();
-        for (_, stored) in rows.iter().take(most) {
-            alerts.extend(AlertObject::listed(&decode(Table::Alerts, stored)?, &targets));
+    /// All alerts: open ones first, then faults of the cluster before those of devices, then by rule, newest first.
+    pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Self>, TableError> {
+        let targets = AlertTargets::in_force(cluster);
+        let mut rows = cluster.view().range(Table::Alerts, &[], usize::MAX)?;
+        rows.retain(|(key, _)| alert_keys::is_alert(key));
+
+        let mut groups: BTreeMap<(bool, usize, String), Vec<Self>> = BTreeMap::new();
+        for (_, stored) in &rows {
+            let row: AlertRow = decode(Table::Alerts, stored)?;
+            let Some(alert) = AlertObject::listed(&row, &targets) else { continue };
+            groups
+                .entry((!row.open, alert_keys::subject_rank(&row.subject), row.rule))
+                .or_default()
+                .push(alert);
         }
-        Ok((alerts, rows.get(most).map(|(key, _)| key.to_vec())))
+
+        groups.values_mut().for_each(|group| group.sort_by_cached_key(|alert| Reverse(alert.raised_at.0)));
+        Ok(groups.into_values().flatten().collect())
+    }
+
+    /// The first open alerts, faults of the cluster before those of devices.
+    pub(crate) fn most_urgent(cluster: &Cluster, most: usize) -> Result<Vec<Self>, TableError> {
+        let tables = cluster.view();
+        let targets = AlertTargets::in_force(cluster);
+
+        let mut alerts = Vec::new();
+        for prefix in alert_keys::open_prefixes() {
+            for (_, stored) in tables.between(Table::Alerts, &prefix, &prefix_end(&prefix), most)? {
+                alerts.push(alert(&decode(Table::Alerts, &stored)?, &targets));
+            }
+        }
+        alerts.truncate(most);
+        Ok(alerts)
     }
 }
 

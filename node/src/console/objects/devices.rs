@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use data_encoding::HEXLOWER;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::metering::meters;
+use quire_coordinator::settings::{NetworkLabel, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::Millis;
@@ -45,6 +46,10 @@ pub(crate) struct DeviceObject {
     mac: Option<String>,
     name: Option<String>,
     location: Option<String>,
+    /// The name of its network in the settings.
+    network_name: Option<String>,
+    /// The location of its network in the settings.
+    network_location: Option<String>,
     firmware: Option<String>,
     asset: Option<String>,
     status: Option<Status>,
@@ -110,6 +115,8 @@ impl DeviceObject {
             mac: facts.mac.map(|mac| mac.to_string()),
             name: facts.name.clone(),
             location: facts.location.clone(),
+            network_name: None,
+            network_location: None,
             firmware: facts.firmware.clone(),
             asset: facts.asset.clone(),
             status: rows::status(row, reading.status),
@@ -130,6 +137,23 @@ impl DeviceObject {
             certificate: None,
             evidence: None,
             events: None,
+        }
+    }
+
+    /// The device with the name and the location of its network.
+    pub(crate) fn in_network(self, network: &NetworkLabel) -> Self {
+        DeviceObject {
+            network_name: non_empty(&network.name),
+            network_location: non_empty(&network.location),
+            ..self
+        }
+    }
+
+    /// The same for the network that the settings have around the device of `row`.
+    pub(crate) fn labelled(self, row: &DeviceRow, settings: &Settings) -> Self {
+        match settings.discovery.labels.of_device(row) {
+            Some(network) => self.in_network(network),
+            None => self,
         }
     }
 
@@ -154,7 +178,7 @@ impl DeviceObject {
 }
 
 /// Replaces values that were read with those that an operator set.
-fn apply_overrides(row: &DeviceRow, reading: &mut Reading) {
+pub(crate) fn apply_overrides(row: &DeviceRow, reading: &mut Reading) {
     for typed in &row.typed {
         let place = match typed.field.as_str() {
             "name" => &mut reading.facts.name,

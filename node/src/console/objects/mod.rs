@@ -24,7 +24,7 @@ use utoipa::ToSchema;
 
 pub(super) use alerts::AlertObject;
 pub(super) use devices::{
-    DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, events_of,
+    DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, apply_overrides, events_of,
 };
 pub(super) use networks::{ReachabilityObject, UnitObject, lost_percent, rtt_ms};
 pub(crate) use searched::NetworkObject;

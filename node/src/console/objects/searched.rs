@@ -1,11 +1,12 @@
 //! The searched networks, with what their last sweeps found.
 
-use quire_coordinator::discovery::networks::{self, AddressScope};
+use quire_coordinator::discovery::networks::{self, AddressScope, SearchedNetwork};
 use quire_coordinator::schedule::progress;
+use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::upstream::ReportedOutcome;
-use quire_web::api::ApiTime;
+use quire_web::api::{ApiTime, non_empty};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
@@ -20,6 +21,10 @@ pub(crate) struct NetworkObject {
     /// A prefix, or a range of the settings as `FIRST-LAST`.
     pub(crate) network: String,
     pub(crate) zone: String,
+    /// As in the settings.
+    pub(crate) name: Option<String>,
+    /// As in the settings.
+    pub(crate) location: Option<String>,
     /// `unassigned` (no node has a part of it), `sweeping` or `swept`.
     pub(crate) state: &'static str,
     /// The known devices.
@@ -39,24 +44,39 @@ impl NetworkObject {
             (rows::units(&cluster.view())?, cluster.settings().ok().flatten().unwrap_or_default());
         let mut searched = networks::searched(&units, &settings.discovery, &[]);
         searched.sort_by_cached_key(|network| !network.may_have_failures());
-        let objects = searched.iter().take(most).map(|network| {
-            let last_sweep = network.outcomes(&settings.discovery.exclude, AddressScope::All);
-            let state = match () {
-                () if network.units.iter().any(|unit| unit.node == 0) => "unassigned",
-                () if network.units.iter().all(|unit| progress::is_done(unit)) => "swept",
-                () => "sweeping",
-            };
-            NetworkObject {
-                network: network.name.clone(),
-                zone: network.zone.to_owned(),
-                state,
-                devices: network.units.iter().map(|unit| u64::from(unit.devices)).sum(),
-                swept_at: ApiTime::known(network.swept_at_ms()),
-                summary: quire_web::sweep::summary(&last_sweep),
-                last_sweep,
-            }
-        });
-        Ok((objects.collect(), searched.len()))
+        let labels = settings.discovery.labels.by_network();
+
+        let object = |network: &SearchedNetwork<'_>| {
+            let label = labels.get(&(network.name.as_str(), network.zone)).copied();
+            NetworkObject::new(network, label, &settings.discovery)
+        };
+        Ok((searched.iter().take(most).map(object).collect(), searched.len()))
+    }
+
+    /// One network, with its label if the settings name it.
+    pub(crate) fn new(
+        network: &SearchedNetwork<'_>,
+        label: Option<&NetworkLabel>,
+        discovery: &DiscoverySettings,
+    ) -> Self {
+        let last_sweep = network.outcomes(&discovery.exclude, AddressScope::All);
+        let state = match () {
+            () if network.units.iter().any(|unit| unit.node == 0) => "unassigned",
+            () if network.units.iter().all(|unit| progress::is_done(unit)) => "swept",
+            () => "sweeping",
+        };
+
+        NetworkObject {
+            network: network.name.clone(),
+            zone: network.zone.to_owned(),
+            name: label.and_then(|label| non_empty(&label.name)),
+            location: label.and_then(|label| non_empty(&label.location)),
+            state,
+            devices: network.units.iter().map(|unit| u64::from(unit.devices)).sum(),
+            swept_at: ApiTime::known(network.swept_at_ms()),
+            summary: quire_web::sweep::summary(&last_sweep),
+            last_sweep,
+        }
     }
 
     /// Empty if a part of it was never swept.

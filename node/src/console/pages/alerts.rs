@@ -1,54 +1,111 @@
-//! The page of open and recently cleared alerts.
+//! The page of open and recently cleared alerts, grouped by rule.
 
 use std::sync::Arc;
 
 use askama::Template;
 use axum::Router;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use quire_coordinator::alert;
-use quire_coordinator::store::{alert_keys, rows};
+use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
 use quire_web::JsonRow;
+use quire_web::columns::Column;
+use quire_web::list::{ListAddress, ListTable, csv_response};
 use quire_web::routing::get;
 
-use super::{PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page};
+use super::{ListQuery, PageHeader, PageResult, render_page};
 use crate::clock;
+use crate::cluster::Cluster;
 use crate::console::ConsoleState;
+use crate::console::control::ApiError;
 use crate::console::objects::AlertObject;
+
+/// The alerts of each rule that are shown while no rule is chosen.
+const ALERTS_PER_GROUP: usize = 5;
+
+const CSV_COLUMNS: [Column; 7] = [
+    ("RULE", "name"),
+    ("STATE", "state"),
+    ("WHAT", "what"),
+    ("DEVICE", "device"),
+    ("RAISED", "raised_at"),
+    ("CLEARED", "cleared_at"),
+    ("WHY", "why"),
+];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/alerts", get(list_alerts))
 }
 
-#[derive(Template)]
+/// The open or the cleared alerts of one rule.
+struct AlertGroup {
+    rule: String,
+    state: &'static str,
+    count: u64,
+    shown: Vec<JsonRow>,
+}
+
+/// Groups alerts that are in the order of [`AlertObject::all`], and keeps the first `most` of each group.
+fn group(alerts: &[AlertObject], most: usize) -> Vec<AlertGroup> {
+    let groups = alerts.chunk_by(|one, other| one.name == other.name && one.state == other.state);
+
+    let group = |alike: &[AlertObject]| AlertGroup {
+        rule: alike[0].name.clone(),
+        state: alike[0].state,
+        count: alike.len() as u64,
+        shown: alike.iter().take(most).map(JsonRow::of).collect(),
+    };
+    groups.map(group).collect()
+}
+
+#[derive(Default, Template)]
 #[template(path = "alerts.html")]
 struct AlertsPage {
     head: PageHeader,
     now: Millis,
-    alerts: Vec<JsonRow>,
+    table: ListTable<AlertObject>,
+    groups: Vec<AlertGroup>,
+    /// The page lists every match, and not the first of each rule.
+    is_filtered: bool,
     open: u64,
     rules: usize,
-    next: String,
-    later: bool,
 }
 
 async fn list_alerts(
     State(site): State<Arc<ConsoleState>>,
     head: PageHeader,
-    Query(search): Query<SearchQuery>,
+    ListQuery(address): ListQuery,
 ) -> PageResult {
-    let (tables, from) = (site.cluster.view(), search.from());
-    let (alerts, next) = AlertObject::page(&site.cluster, &from, PAGE_ROWS)?;
-    let next = next.filter(|key| alert_keys::is_alert(key));
-    let (meta, settings) = (rows::meta(&tables)?, site.cluster.settings().ok().flatten().unwrap_or_default());
+    let page = tokio::task::spawn_blocking(move || respond(&site.cluster, head, address)).await;
+    page.map_err(ApiError::internal)?
+}
+
+fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageResult {
+    let mut alerts = AlertObject::all(cluster)?;
+    let allows = |key: &str, value: &str| address.value(key).is_empty() || address.value(key) == value;
+    alerts.retain(|alert| allows("rule", &alert.name) && allows("state", alert.state));
+
+    let table = ListTable::new(alerts, address, &[]);
+    if table.address.is_csv() {
+        let rows = table.into_rows().into_iter().map(|alert| Ok(JsonRow::of(&alert).0));
+        return Ok(csv_response("alerts", &CSV_COLUMNS, rows));
+    }
+
+    let is_filtered = table.address.has_any(["q", "rule"]);
+    let groups =
+        if is_filtered { group(table.rows(), usize::MAX) } else { group(table.all_rows(), ALERTS_PER_GROUP) };
+    let meta = rows::meta(&cluster.view())?;
+    let settings = cluster.settings().ok().flatten().unwrap_or_default();
+    let rules = alert::rules_in_force(&settings, meta.cluster_version).len();
+
     Ok(render_page(&AlertsPage {
         head,
         now: clock::now(),
-        alerts: alerts.iter().map(JsonRow::of).collect(),
+        table,
+        groups,
+        is_filtered,
         open: meta.alerts_open,
-        rules: alert::rules_in_force(&settings, meta.cluster_version).len(),
-        next: cursor(next),
-        later: !from.is_empty(),
+        rules,
     }))
 }
 
@@ -57,11 +114,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_behind_the_last_alert_does_not_say_that_all_is_well() {
-        let page = |later| {
-            let (head, now, next) = (PageHeader::default(), Millis::default(), String::new());
-            AlertsPage { head, now, alerts: Vec::new(), open: 7, rules: 1, next, later }.render().unwrap()
+    fn a_search_without_a_match_does_not_say_that_all_is_well() {
+        let page = |is_filtered| {
+            AlertsPage { is_filtered, open: 7, rules: 1, ..AlertsPage::default() }.render().unwrap()
         };
+
         assert!(page(false).contains("All is well"));
         assert!(page(true).contains("7 open") && !page(true).contains("All is well"));
     }

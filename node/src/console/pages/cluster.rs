@@ -9,11 +9,12 @@ use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use quire_coordinator::health;
+use quire_coordinator::state::timeline;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
-use quire_proto::upstream::ReportedNode;
+use quire_proto::upstream::{ReportedNode, ReportedTakeover};
 use quire_web::routing::{get, post};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
@@ -49,15 +50,16 @@ struct ClusterPage {
     diagram: TopologyDiagram,
     /// Some of the open alerts.
     alerts: Vec<JsonRow>,
+    takeovers: Vec<ReportedTakeover>,
     now: Millis,
 }
 
 async fn show(State(site): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
     let status = StatusObject::of(&site.cluster)?;
     let (diagram, status) = (diagram(&site.cluster, &status)?, JsonRow::of(&status));
-    let (alerts, _) = AlertObject::page(&site.cluster, &[], MAX_ALERTS)?;
-    let alerts = alerts.iter().filter(|alert| alert.state == "open").map(JsonRow::of).collect();
-    Ok(render_page(&ClusterPage { head, status, diagram, alerts, now: clock::now() }))
+    let alerts = AlertObject::most_urgent(&site.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();
+    let takeovers = timeline::takeovers(&site.cluster.view(), &[])?;
+    Ok(render_page(&ClusterPage { head, status, diagram, alerts, takeovers, now: clock::now() }))
 }
 
 fn diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, TableError> {
@@ -180,10 +182,16 @@ mod tests {
             JsonRow(json!({"cluster": "hq", "quorum": true, "alerts": 7, "units": 1, "unassigned": 1}));
         let alerts = vec![JsonRow(json!({"what": "toner, 4 % left", "state": "open"}))];
         let diagram = TopologyDiagram::new(TopologyFacts::default());
-        let html =
-            ClusterPage { head: PageHeader::default(), status, diagram, alerts, now: Millis::default() }
-                .render()
-                .unwrap();
+        let html = ClusterPage {
+            head: PageHeader::default(),
+            status,
+            diagram,
+            alerts,
+            takeovers: Vec::new(),
+            now: Millis::default(),
+        }
+        .render()
+        .unwrap();
         for text in
             ["No node reaches 1 of 1 address range.", ">Open alerts</h2>", r#"<a href="/alerts">All 7</a>"#]
         {

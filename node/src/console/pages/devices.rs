@@ -1,4 +1,4 @@
-//! The list of devices and the page of one device, with "Read now" and the form for its name and location.
+//! The page of one device, with "Read now" and the form for its name and location.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use axum::extract::{Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use quire_coordinator::identity::lookup;
+use quire_coordinator::store::reading_index;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
-use quire_coordinator::store::{reading_index, rows};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
@@ -18,20 +18,15 @@ use quire_web::routing::{get, post};
 use quire_web::{Chart, JsonRow, ReadingPager};
 use serde::Deserialize;
 
-use super::{
-    MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page, sentence,
-    show_result,
-};
+use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::clock;
 use crate::cluster::READ_TIMEOUT;
 use crate::console::control::{ApiError, bad_request};
-use crate::console::listing::order;
 use crate::console::objects::{self, DeviceObject, ReadingObject};
 use crate::console::{ConsoleState, devices};
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
-        .route("/devices", get(list))
         .route("/devices/{id}", get(show))
         .route("/devices/{id}/read", post(read_now))
         .route("/devices/{id}/edit", get(edit).merge(post(save)))
@@ -48,54 +43,14 @@ pub(super) fn find(site: &ConsoleState, text: &str) -> Result<Option<DeviceRow>,
 pub(super) fn as_json(site: &ConsoleState, id: &str) -> Result<JsonRow, ApiError> {
     let tables = site.cluster.view();
     let (row, names) = (tables.row(Table::Devices, id.as_bytes())?, objects::node_names(&tables)?);
-    Ok(JsonRow::of(&row.map(|row| DeviceObject::with_meters(&row, &names))))
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    Ok(JsonRow::of(&row.map(|row| DeviceObject::with_meters(&row, &names).labelled(&row, &settings))))
 }
 
 pub(super) fn not_found(head: PageHeader) -> Response {
     let text = "No single device has this id, address or serial number.";
     MessagePage { head, title: "Device not found", text, href: "/devices", button: "Show all devices" }
         .respond(StatusCode::NOT_FOUND)
-}
-
-#[derive(Template)]
-#[template(path = "devices.html")]
-struct DevicesPage {
-    head: PageHeader,
-    now: Millis,
-    devices: Vec<JsonRow>,
-    query: String,
-    all: u64,
-    has_networks: bool,
-    /// Possible duplicates.
-    to_review: usize,
-    next: String,
-    later: bool,
-}
-
-async fn list(
-    State(site): State<Arc<ConsoleState>>,
-    head: PageHeader,
-    Query(search): Query<SearchQuery>,
-) -> PageResult {
-    let terms = quire_web::search::device_terms(&search.q);
-    let matches = |device: &DeviceObject| {
-        terms.is_empty() || quire_web::search::matches(&JsonRow::of(device).search_text(), &terms)
-    };
-    let (tables, from) = (site.cluster.view(), search.from());
-    let (devices, next) = devices::search_devices(&tables, &from, PAGE_ROWS, (search.q.as_str(), matches))?;
-    let mut to_review = 0;
-    order::scan(&tables, Table::Review, &[], |_, _| to_review += 1)?;
-    Ok(render_page(&DevicesPage {
-        head,
-        now: clock::now(),
-        devices: devices.iter().map(JsonRow::of).collect(),
-        query: search.q,
-        all: rows::active_device_count(&rows::meta(&tables)?),
-        has_networks: super::networks::has_networks(&site),
-        to_review,
-        next: cursor(next),
-        later: !from.is_empty(),
-    }))
 }
 
 #[derive(Template)]

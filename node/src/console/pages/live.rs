@@ -72,7 +72,9 @@ fn affects_page(path: &str, seen: &ChangeSet, reach_changed: bool) -> bool {
     let touched = |table: Table| seen.everything || seen.rows.iter().any(|(other, _)| *other == table);
     match path {
         "/units" => touched(Table::Units),
-        "/devices" | "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
+        "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
+        // The answer for an address follows the sweep.
+        "/devices" => [Table::Devices, Table::Units, Table::Audit].into_iter().any(touched),
         "/alerts" => touched(Table::Alerts),
         "/reachability" => reach_changed,
         // A network's state also depends on its distance and on the settings, whose changes add to the audit log.

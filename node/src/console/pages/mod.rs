@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod cluster;
 mod credentials;
+mod device_list;
 mod devices;
 mod duplicates;
 pub(super) mod exposure;
@@ -14,9 +15,12 @@ mod live;
 mod login;
 mod networks;
 pub(super) mod privacy;
+mod searched;
 mod settings;
 mod start;
+mod supplies;
 mod support;
+mod usage;
 mod web_admin;
 
 use std::convert::Infallible;
@@ -30,12 +34,13 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::{Router, middleware};
 use data_encoding::BASE64URL_NOPAD;
 use quire_web::Notice;
+use quire_web::list::ListAddress;
 use quire_web::routing::get;
 use quire_web::sidebar::{ALERTS, DEVICES, NavigationLink, Sidebar};
 use serde::Deserialize;
 
 use super::ConsoleState;
-use super::control::ApiError;
+use super::control::{ApiError, bad_request};
 use super::guard::{Caller, LoginKind, TokenRole};
 
 use login::Operator;
@@ -43,7 +48,7 @@ use login::Operator;
 /// Rows on one page: about a screenful of scrolling, and a bound on what one request renders.
 const PAGE_ROWS: usize = 200;
 
-/// Size limit of a form. The longest input is a pasted list of networks.
+/// Size limit of a form without settings or networks.
 pub(super) const MAX_FORM_BYTES: usize = 64 << 10;
 
 /// The main navigation.
@@ -68,6 +73,7 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(alerts::routes())
         .merge(cluster::routes())
         .merge(credentials::routes())
+        .merge(device_list::routes())
         .merge(devices::routes())
         .merge(duplicates::routes())
         .merge(exposure::routes())
@@ -76,7 +82,9 @@ pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(privacy::routes())
         .merge(settings::routes())
         .merge(start::routes())
+        .merge(supplies::routes())
         .merge(support::routes())
+        .merge(usage::routes())
         .merge(web_admin::routes())
         .route_layer(middleware::from_fn_with_state(Arc::clone(site), login::require_login));
     login::routes()
@@ -150,7 +158,7 @@ impl PageHeader {
 fn tab_of(path: &str) -> &'static str {
     match path.split('/').nth(1).unwrap_or_default() {
         "" | "nodes" | "start" => "/",
-        "duplicates" | "exposure" => "/devices",
+        "duplicates" | "exposure" | "supplies" | "usage" => "/devices",
         "units" | "reachability" | "credential-test" => "/segments",
         "privacy" => "/web-admin",
         first => TABS.iter().map(|(tab, ..)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),
@@ -164,6 +172,17 @@ impl FromRequestParts<Arc<ConsoleState>> for PageHeader {
         let path = parts.uri.path();
         let live = parts.method == Method::GET && live::is_live(path);
         Ok(PageHeader { live, ..PageHeader::new(site, parts.extensions.get(), path) })
+    }
+}
+
+/// Extracts the search, filters, order and page of a list.
+struct ListQuery(ListAddress);
+
+impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        ListAddress::of(&parts.uri).map(ListQuery).map_err(|bad| bad_request(bad.0))
     }
 }
 

@@ -17,9 +17,10 @@ use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
+use super::searched::SearchedList;
 use super::{
-    MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page, sentence,
-    show_result,
+    ListQuery, MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page,
+    sentence, show_result,
 };
 use crate::clock;
 use crate::console::ConsoleState;
@@ -27,7 +28,7 @@ use crate::console::control::messages::SegmentDecisionRequest;
 use crate::console::control::{self, bad_request};
 use crate::console::guard::Caller;
 use crate::console::listing::order;
-use crate::console::objects::{self, NetworkObject, UnitObject};
+use crate::console::objects::{self, UnitObject};
 use crate::console::reachability::ReachMatrix;
 use crate::console::segments;
 
@@ -63,12 +64,10 @@ fn has_several_zones<'z>(zones: impl Iterator<Item = &'z str>) -> bool {
 
 #[derive(Default, Template)]
 #[template(path = "segments.html")]
-struct NetworksPage {
+struct NetworksPage<'u> {
     head: PageHeader,
     now: Millis,
-    searched: Vec<NetworkObject>,
-    /// Searched networks that do not fit on the page.
-    more_searched: usize,
+    searched: SearchedList<'u>,
     has_networks: bool,
     /// The networks that nodes found.
     segments: Vec<JsonRow>,
@@ -85,26 +84,30 @@ async fn list(
     head: PageHeader,
     Extension(caller): Extension<Caller>,
     Query(search): Query<SearchQuery>,
+    ListQuery(address): ListQuery,
 ) -> PageResult {
-    let (settings, tables, from) =
-        (site.cluster.settings().ok().flatten(), site.cluster.view(), search.from());
-    let (segments, next) = segments::page(&tables, settings.as_deref(), &from, PAGE_ROWS)?;
-    let (searched, all_searched) = NetworkObject::list(&site.cluster, PAGE_ROWS)?;
-    let more_searched = all_searched - searched.len();
+    let settings = site.cluster.settings().ok().flatten().unwrap_or_default();
+    let tables = site.cluster.view();
+    let units = rows::units(&tables)?;
+    let searched = SearchedList::new(&units, &settings.discovery, address);
+    if searched.table.address.is_csv() {
+        return Ok(searched.download());
+    }
+
+    let from = search.from();
+    let (segments, next) = segments::page(&tables, Some(&settings), &from, PAGE_ROWS)?;
     let members = rows::members(&tables)?;
     let zones = members.iter().map(|member| member.zone.as_str());
-    let zones =
-        zones.chain(searched.iter().map(|network| network.zone.as_str()).filter(|zone| *zone != ANY_ZONE));
+    let zones = zones.chain(units.iter().map(|unit| unit.zone.as_str()).filter(|zone| *zone != ANY_ZONE));
     let show_zones = has_several_zones(zones);
     Ok(render_page(&NetworksPage {
         head,
         now: clock::now(),
         searched,
-        more_searched,
         has_networks: has_networks(&site),
         segments: segments.iter().map(JsonRow::of).collect(),
         show_zones,
-        exploring: settings.is_some_and(|settings| settings.discovery.hops.is_some()),
+        exploring: settings.discovery.hops.is_some(),
         decides: caller.may_decide_segments(),
         next: cursor(next),
         later: !from.is_empty(),

@@ -1,24 +1,24 @@
 //! The short form that adds networks and a community, alone and as the first step of "Get started".
 //!
-//! It only adds to the settings. Everything else is changed on the settings page.
+//! A table of networks is shown in a preview first. The form only adds to the settings, or renames. Everything else is changed on the settings page.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use askama::Template;
 use axum::Router;
-use axum::extract::{Form, State};
+use axum::extract::{DefaultBodyLimit, Form, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse as _;
 use ipnet::IpNet;
-use quire_coordinator::settings::Settings;
+use quire_coordinator::settings::{NetworkImport, Settings};
+use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
-use quire_proto::input::{TargetKind, parse_targets};
-use quire_web::routing::{get, post};
-use quire_web::{JsonRow, Notice};
+use quire_web::routing::get;
+use quire_web::{JsonRow, Notice, settings_form};
 use zeroize::Zeroizing;
 
-use super::{Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
+use super::{ListQuery, Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
 use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin};
 use crate::console::control::COMMAND_TIMEOUT;
 use crate::console::objects::{NetworkObject, StatusObject};
@@ -30,9 +30,11 @@ const MAX_DEVICES: usize = 10;
 const MAX_NETWORKS: usize = 3;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new()
-        .route("/start", get(show).merge(post(add)))
-        .route("/segments/add", get(show).merge(post(add)))
+    let form = || {
+        let limited = get(show).post(add).route_layer(axum::middleware::from_fn(settings_form::limit_work));
+        limited.layer(DefaultBodyLimit::max(settings_form::MAX_FORM_BYTES))
+    };
+    Router::new().route("/start", form()).route("/segments/add", form())
 }
 
 /// What the admin entered.
@@ -43,6 +45,10 @@ struct NetworkForm {
     typed: String,
     community: Zeroizing<String>,
     port: String,
+    /// The comparison of `typed` with the settings, while it is shown.
+    preview: Option<NetworkImport>,
+    /// The community or the port was saved with the preview.
+    has_saved_options: bool,
 }
 
 /// A network that this node is connected to.
@@ -82,7 +88,7 @@ fn own_networks(links: Vec<IpNet>, selected: &[String]) -> Vec<OwnNetwork> {
 }
 
 fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, error: String) -> PageResult {
-    let (devices, _) = devices::search_devices(&site.cluster.view(), &[], MAX_DEVICES, ("", |_: &_| true))?;
+    let devices = devices::first_devices(&site.cluster.view(), MAX_DEVICES)?;
     let settings = site.cluster.settings().ok().flatten();
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
     let (mut rejecting, _) = NetworkObject::list(&site.cluster, MAX_NETWORKS)?;
@@ -103,8 +109,15 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
     Ok((status, render_page(&page)).into_response())
 }
 
-async fn show(State(site): State<Arc<ConsoleState>>, _: Operator, head: PageHeader, uri: Uri) -> PageResult {
-    page(&site, head, &uri, NetworkForm::default(), String::new())
+async fn show(
+    State(site): State<Arc<ConsoleState>>,
+    _: Operator,
+    head: PageHeader,
+    uri: Uri,
+    ListQuery(query): ListQuery,
+) -> PageResult {
+    let fields = NetworkForm { typed: query.value("networks").to_owned(), ..NetworkForm::default() };
+    page(&site, head, &uri, fields, String::new())
 }
 
 async fn add(
@@ -114,22 +127,57 @@ async fn add(
     uri: Uri,
     Form(posted): Form<Vec<(String, String)>>,
 ) -> PageResult {
-    let text = |name| field_values(&posted, name).next().unwrap_or_default().trim().to_owned();
-    let fields = NetworkForm {
+    let raw = |name| field_values(&posted, name).next().unwrap_or_default();
+    let mut fields = NetworkForm {
         selected: field_values(&posted, "own").map(str::to_owned).collect(),
-        typed: text("networks"),
-        community: text("community").into(),
-        port: text("port"),
+        // A table may begin with an empty cell.
+        typed: raw("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
+        community: raw("community").trim().to_owned().into(),
+        port: raw("port").trim().to_owned(),
+        ..NetworkForm::default()
     };
-    match apply(&site, &fields, &caller.by).await {
+
+    let meta = rows::meta(&site.cluster.view())?;
+    let import = match NetworkImport::of_text(&fields.typed, &meta.settings_toml, meta.cluster_version) {
+        Ok(import) => import,
+        Err(why) => return page(&site, head, &uri, fields, format!("Other networks: {why}.")),
+    };
+    if import.needs_preview() && raw("previewed") != import.fingerprint() {
+        let saved = save_options(&site, &fields, &caller.by).await;
+        fields.has_saved_options = saved == Ok(true);
+        fields.preview = Some(import);
+        return page(&site, head, &uri, fields, saved.err().unwrap_or_default());
+    }
+
+    let selected = fields.selected.iter().map(|prefix| quoted(prefix));
+    let segments = Vec::from_iter(selected.chain(import.segment_items()));
+    let has_options = !fields.community.is_empty() || !fields.port.is_empty();
+    if segments.is_empty() && !(has_options && networks::has_networks(&site)) {
+        return page(&site, head, &uri, fields, "Select or enter at least one network.".to_owned());
+    }
+
+    match apply(&site, &fields, &segments, &caller.by).await {
         Ok(notice) => Ok(notice.redirect(if uri.path() == "/start" { "/start" } else { "/segments" })),
         Err(error) => page(&site, head, &uri, fields, error),
     }
 }
 
-async fn apply(site: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<Notice, String> {
+/// Saves the community and the port, if one is given. A preview cannot carry them on, because no page holds a secret.
+async fn save_options(site: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<bool, String> {
+    if fields.community.is_empty() && fields.port.is_empty() {
+        return Ok(false);
+    }
+    apply(site, fields, &[], by).await.map(|_| true)
+}
+
+async fn apply(
+    site: &ConsoleState,
+    fields: &NetworkForm,
+    segments: &[String],
+    by: &str,
+) -> Result<Notice, String> {
     let current = site.cluster.settings().map_err(|error| sentence(&error.to_string()))?;
-    let text = addition(fields, current.as_deref(), networks::has_networks(site))?;
+    let text = addition(fields, segments, current.as_deref(), networks::has_networks(site))?;
     let change = SettingsChange { merge: true, ..SettingsChange::new(&text, by, SettingsOrigin::Site) };
     match site.cluster.change_settings(change, COMMAND_TIMEOUT).await {
         Ok(outcome) if !outcome.warnings.is_empty() => {
@@ -159,29 +207,17 @@ fn in_page_words(reason: &str) -> String {
     }
 }
 
-/// The settings to merge into the `current` ones.
+fn quoted(text: &str) -> String {
+    toml::Value::from(text).to_string()
+}
+
+/// The settings to merge into the `current` ones. `segments` are TOML values.
 fn addition(
     fields: &NetworkForm,
+    segments: &[String],
     current: Option<&Settings>,
     has_networks: bool,
 ) -> Result<Zeroizing<String>, String> {
-    let quoted = |text: &str| toml::Value::from(text).to_string();
-    let mut segments: Vec<String> = fields.selected.iter().map(|prefix| quoted(prefix)).collect();
-    if !fields.typed.is_empty() {
-        for target in parse_targets(&fields.typed).map_err(|error| format!("Other networks: {error}."))? {
-            match target.kind {
-                TargetKind::Addresses(addresses) => segments.push(quoted(&addresses)),
-                TargetKind::HostName(name, _) => {
-                    return Err(format!(
-                        "“{name}” is not a network. Write it like 10.1.0.0/24, or enter an IP address."
-                    ));
-                }
-            }
-        }
-    }
-    if segments.is_empty() && (!has_networks || fields.community.is_empty() && fields.port.is_empty()) {
-        return Err("Select or enter at least one network.".to_owned());
-    }
     let mut text = Zeroizing::new("[discovery]\n".to_owned());
     if !segments.is_empty() {
         text.push_str(&format!("segments = [{}]\n", segments.join(", ")));
@@ -226,13 +262,9 @@ mod tests {
     #[test]
     fn a_first_community_does_not_displace_the_default_that_is_in_use() {
         let community = "a\"b\\\n[http]";
-        let fields = NetworkForm {
-            typed: "10.2.0.*".into(),
-            community: community.to_owned().into(),
-            ..NetworkForm::default()
-        };
+        let fields = NetworkForm { community: community.to_owned().into(), ..NetworkForm::default() };
         let communities = |current: Option<&Settings>| {
-            let text = addition(&fields, current, current.is_some()).unwrap();
+            let text = addition(&fields, &[quoted("10.2.0.0/24")], current, current.is_some()).unwrap();
             assert!(text.contains("10.2.0.0/24"), "{}", *text);
             let parsed: toml::Table = text.parse().unwrap();
             let entries = parsed["snmp"].as_array().unwrap().iter();

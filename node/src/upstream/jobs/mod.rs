@@ -367,9 +367,13 @@ impl JobRunner {
     /// One prefix may mean units in several zones. Each is committed as a job of its own, so that none is
     /// swept twice.
     async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<Accepted, JobFailure> {
-        let units = rows::units(&self.cluster.view())?;
+        let mut units = rows::units(&self.cluster.view())?;
         let settings = session::settings(&self.cluster);
-        if HiddenAddresses::of(&rows::meta(&self.cluster.view())?).covers_network(segment) {
+        let hidden = HiddenAddresses::of(&rows::meta(&self.cluster.view())?);
+        if segment.parse::<std::net::IpAddr>().is_ok() {
+            // The answer must not tell a hidden address from its neighbours.
+            units.retain(|unit| !hidden.covers_network(&unit.prefix));
+        } else if hidden.covers_network(segment) {
             return Err(refusal(message::network_not_searched(segment)));
         }
         let (names, asked) = lookup::sweep_targets(&units, &settings.discovery.exclude, segment);

@@ -10,14 +10,16 @@ use quire_coordinator::health;
 use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::{DiscoverySettings, history};
+use quire_coordinator::state::timeline;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::{DecisionRow, Member, Meta, ReviewRow, UnitRow};
 use quire_proto::upstream::{
-    ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedExposure, ReportedFinding, ReportedNetwork,
-    ReportedNode, ReportedProfile, ReportedSettings, ReportedSweep, SiteReport,
+    ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedExposure, ReportedExposureGroup,
+    ReportedFinding, ReportedNetwork, ReportedNode, ReportedProfile, ReportedSettings, ReportedSweep,
+    SiteReport,
 };
 use ring::hmac;
 
@@ -27,7 +29,7 @@ use crate::doctor::{DoctorFinding, FindingState, check_sweeps};
 use crate::upstream::session;
 use crate::{clock, privacy};
 
-/// Size limits of the networks, of each of the six other lists, and of the settings. They keep a report at about 1 MiB.
+/// Size limits of the networks, of each other list, and of the settings. They keep a report at about 1 MiB.
 const MAX_NETWORKS_BYTES: usize = 160 << 10;
 const MAX_LIST_BYTES: usize = 64 << 10;
 const MAX_SETTINGS_BYTES: usize = 512 << 10;
@@ -61,7 +63,7 @@ pub(super) fn build(
     if toml.len() > MAX_SETTINGS_BYTES {
         truncated.push("settings".to_owned());
     }
-    let configured = searched_networks(&tables, (&hidden, discovery), &units, is_due)?;
+    let configured = searched_networks(&tables, (&hidden, discovery), &units, &members, is_due)?;
     let networks = all_networks(&tables, (&hidden, discovery), &members, configured)?;
     // By the same view as the devices, because the site may just have withdrawn its consent.
     let exposure = match cluster.settings_of(&meta).ok().flatten().filter(|it| it.privacy.send_exposure) {
@@ -72,12 +74,15 @@ pub(super) fn build(
         None => None,
     };
     let activity = cluster.activity(&meta, &members, &units, discovery, &hidden.0);
+    let mut takeovers = timeline::takeovers(&tables, &hidden.0)?;
+    takeovers.iter_mut().for_each(|takeover| takeover.why = hidden.redact(&takeover.why));
     let mut report = SiteReport {
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_version: meta.cluster_version,
         nodes: bounded("nodes", nodes(cluster, &meta, &members), &mut truncated),
         activity: bounded("activity", activity, &mut truncated),
+        timeline: bounded("timeline", takeovers, &mut truncated),
         networks: bounded_networks(networks, &mut truncated),
         sweep: (sweep.units > 0).then_some(ReportedSweep {
             addresses: sweep.addresses,
@@ -120,14 +125,16 @@ fn bounded_exposure(mut exposure: ReportedExposure, truncated: &mut Vec<String>)
     /// The most that the encoding adds to a text or a group.
     const FRAMING: usize = 4;
     let mut bytes = 0;
-    exposure.groups.retain_mut(|group| {
+    let mut fits = |group: &mut ReportedExposureGroup| {
         bytes += group.finding.len() + group.detail.len() + 3 * FRAMING;
         group.devices.retain(|id| {
             bytes += id.len() + FRAMING;
             bytes <= MAX_EXPOSURE_BYTES
         });
         !group.devices.is_empty()
-    });
+    };
+    exposure.groups.retain_mut(&mut fits);
+    exposure.unchecked.retain_mut(&mut fits);
     if bytes > MAX_EXPOSURE_BYTES {
         truncated.push("exposure".to_owned());
     }
@@ -196,6 +203,7 @@ fn searched_networks(
     tables: &impl TableRead,
     (hidden, discovery): (&HiddenAddresses, &DiscoverySettings),
     units: &[UnitRow],
+    members: &[Member],
     is_due: impl Fn(&UnitRow) -> bool,
 ) -> Result<NetworkMap, TableError> {
     let mut hidden_devices: BTreeMap<String, u32> = BTreeMap::new();
@@ -214,12 +222,14 @@ fn searched_networks(
         let (name, zone, units) = (&searched.name, searched.zone, &searched.units);
         let swept = units.iter().map(|unit| unit.swept_at_ms);
         let is_complete = swept.clone().all(|at_ms| at_ms > 0);
+        let owners = members.iter().filter(|member| units.iter().any(|unit| unit.node == member.id));
         let summed = ReportedNetwork {
             hops: units.iter().filter_map(|unit| unit.hops).min(),
             devices: units.iter().map(visible).sum(),
             swept_at: timestamp(swept.max().filter(|_| is_complete).unwrap_or(0)),
             sweeping: units.iter().any(|unit| is_due(unit)),
             last_sweep: searched.outcomes(&discovery.exclude, AddressScope::Without(&hidden.0)),
+            nodes: owners.map(|member| member.name.clone()).collect(),
             ..network(name, zone)
         };
         ((name.clone(), zone.to_owned()), summed)
@@ -254,6 +264,15 @@ fn all_networks(
         all.push(ReportedNetwork { state, why, coded, hops: evaluated.hops, ..take(&row.prefix, &row.zone) });
     }
     all.retain(|network| !hidden.covers_network(&network.network));
+
+    let labels = discovery.labels.by_network();
+    for network in &mut all {
+        if let Some(label) = labels.get(&(network.network.as_str(), network.zone.as_str())).copied() {
+            network.name = hidden.redact(&label.name);
+            network.location = hidden.redact(&label.location);
+        }
+    }
+
     let waits = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
     all.sort_by_cached_key(|network| {
         let is_rejected = network.last_sweep.iter().any(|it| it.outcome == "rejected");

@@ -1,11 +1,11 @@
 //! The settings as the Web Admin sees them, and the way back for those that it sends.
 //!
 //! Comments are dropped, because they may hold old passwords. Secrets are masked as in `settings show`. A value
-//! that names a hidden address, or a URL with a password, is replaced with an alias: a keyed hash of the value
+//! that names a hidden address or describes a hidden network, or a URL with a password, is replaced with an alias: a keyed hash of the value
 //! and its key. The alias is resolved only under that key, so a job cannot move the value to a place from which
 //! it would be sent upstream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::HEXLOWER;
 use quire_coordinator::settings;
@@ -37,8 +37,14 @@ pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) 
     let settings_toml = without_comments(&meta.settings_toml);
     let shown = settings::show(&Meta { settings_toml, ..meta.clone() });
     let (hidden, mut withheld) = (HiddenAddresses::of(meta), Withheld::new());
+    let labels = settings::written_labels(&shown);
+    let hidden_labels = labels.iter().filter(|label| hidden.is_named_in(&label.network));
+    let hidden_labels: BTreeSet<(&str, &str)> =
+        hidden_labels.flat_map(|label| [("name", &*label.name), ("location", &*label.location)]).collect();
+
     let text = rewrite_strings(&shown, &mut |key, value| {
-        if key != "hide" && !hidden.is_named_in(value) && !has_user_info(value) {
+        let is_secret = key == "hide" || hidden_labels.contains(&(key, value));
+        if !is_secret && !hidden.is_named_in(value) && !has_user_info(value) {
             return None;
         }
         let alias = format!("{ALIAS_PREFIX}{}", alias(secret, key, value));

@@ -198,7 +198,7 @@ impl Leader {
         let heard = heard.collect();
         let link = Some(self.node.link.borrow().clone());
         let mut command =
-            Claim { node: self.node.setup.me, renews: proposal.renews, heard, link, overdue: None };
+            Claim { node: self.node.setup.me, renews: proposal.renews, heard, link, ..Claim::default() };
         self.work.amend_claim(
             &mut command,
             &lock(&self.node.health),

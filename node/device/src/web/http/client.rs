@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use reqwest::{Response, Url, header};
-use rustls::{AlertDescription, PeerIncompatible, PeerMisbehaved};
 
 use super::{Fingerprint, WebError, is_secure, tls};
 
@@ -68,40 +67,29 @@ pub(super) fn failure(error: &reqwest::Error) -> WebError {
     if error.is_timeout() || has_io_kind(error, &absent) { WebError::NoAnswer } else { WebError::Garbled }
 }
 
-/// What the device does, if a request failed because its TLS is too old.
-pub(super) fn old_tls_reason(error: &reqwest::Error, url: &Url) -> Option<&'static str> {
-    use rustls::Error::{AlertReceived, PeerIncompatible as Incompatible, PeerMisbehaved as Misbehaved};
-    let port = url.port_or_known_default().filter(|_| url.scheme() == "https" && error.is_connect())?;
+/// Whether a server that may speak TLS refused the handshake.
+pub(super) fn is_refused_handshake(error: &reqwest::Error, url: &Url) -> bool {
+    use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible, PeerMisbehaved};
+    let Some(port) = url.port_or_known_default().filter(|_| url.scheme() == "https") else { return false };
     let closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
-    let reason = match causes(error).find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
-        Some(
-            AlertReceived(AlertDescription::ProtocolVersion)
-            | Incompatible(
-                PeerIncompatible::ServerDoesNotSupportTls12Or13
-                | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig,
-            ),
-        ) => "offers only TLS 1.1 or older",
-        Some(
-            AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity)
-            | Misbehaved(PeerMisbehaved::SelectedUnofferedCipherSuite),
-        ) => "offers only old cipher suites (RSA key exchange or CBC), or only TLS 1.1 or older",
+
+    match causes(error).find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
+        Some(AlertReceived(_) | PeerIncompatible(_) | PeerMisbehaved(_)) => true,
+        // The other reason is a certificate that is not the pinned one.
+        Some(InvalidCertificate(why)) => *why != rustls::CertificateError::ApplicationVerificationFailure,
+        Some(_) => false,
         // On other ports, this is how a server without TLS answers a handshake.
-        None if is_secure(port) && has_io_kind(error, &closed) => {
-            "closes the connection during the TLS handshake, as devices with only old TLS versions or cipher suites do"
-        }
-        _ => return None,
-    };
-    Some(reason)
+        None => error.is_connect() && is_secure(port) && has_io_kind(error, &closed),
+    }
 }
 
-/// A sentence for the device's administrator, if a request failed because the device's TLS is too old.
-pub(super) fn tls_problem(error: &reqwest::Error, url: &Url) -> Option<String> {
-    let (reason, port) = (old_tls_reason(error, url)?, url.port_or_known_default()?);
-    Some(format!(
+/// A sentence for the device's administrator about TLS that is too old for this `reason`.
+pub(super) fn tls_problem(reason: &str, port: u16) -> String {
+    format!(
         "Quire cannot read this device on port {port}: it {reason}. In the device's security settings, enable \
          TLS 1.2 with an ECDHE and AES-GCM cipher suite; this may need a firmware update. Or enable SNMP or plain \
          HTTP on the device."
-    ))
+    )
 }
 
 #[cfg(test)]

@@ -1,25 +1,32 @@
-//! What a session's requests show about the security of a device's ports. Nothing here sends a request.
+//! What a session's requests show about the security of a device's ports, and the check of one port.
 
 use std::fmt;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use reqwest::tls::TlsInfo;
 use reqwest::{Response, StatusCode, Url};
 
-use super::client;
+use super::{HttpAccess, HttpSession, WebError, client, is_secure};
+use crate::web::RequestPacer;
 
 /// What one request showed of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortOutcome<'a> {
-    /// It is closed, or redirects or refuses a request without TLS.
-    NoPages,
+    /// It is closed, or redirects a request without TLS.
+    WithoutTls,
+    /// It refuses a request without TLS, as a port with TLS may.
+    NoPlainPages,
     /// It serves pages without TLS.
     Plain,
-    /// It speaks TLS 1.2 or later, with this certificate in DER.
-    Tls(&'a [u8]),
-    /// Its TLS is too old. The text continues a sentence about the port.
-    OldTls(&'static str),
+    /// It speaks TLS.
+    Tls {
+        /// Why its TLS is too old, if it is. The text continues a sentence about the port.
+        old: Option<&'static str>,
+        /// In DER, if the handshake showed it.
+        certificate: Option<&'a [u8]>,
+    },
 }
 
 /// The receiver of [`PortOutcome`]s.
@@ -35,20 +42,54 @@ pub(super) fn outcome<'a>(
     sent: &'a Result<Response, reqwest::Error>,
 ) -> Option<PortOutcome<'a>> {
     match sent {
-        Err(error) if client::has_io_kind(error, &[ErrorKind::ConnectionRefused]) => {
-            Some(PortOutcome::NoPages)
+        Err(error) => {
+            client::has_io_kind(error, &[ErrorKind::ConnectionRefused]).then_some(PortOutcome::WithoutTls)
         }
-        Err(error) => client::old_tls_reason(error, url).map(PortOutcome::OldTls),
         Ok(response) if url.scheme() == "https" => {
-            response.extensions().get::<TlsInfo>()?.peer_certificate().map(PortOutcome::Tls)
+            let certificate = response.extensions().get::<TlsInfo>()?.peer_certificate();
+            Some(PortOutcome::Tls { old: None, certificate })
         }
-        Ok(response) if !is_page || response.status().is_server_error() => None,
-        Ok(response) => {
-            let status = response.status();
-            // A port that requires TLS answers with a redirect, 400, 403 or 426.
-            let serves =
-                status.is_success() || [StatusCode::UNAUTHORIZED, StatusCode::NOT_FOUND].contains(&status);
-            Some(if serves { PortOutcome::Plain } else { PortOutcome::NoPages })
+        Ok(response) if is_page => plain_outcome(response.status()),
+        Ok(_) => None,
+    }
+}
+
+fn plain_outcome(status: StatusCode) -> Option<PortOutcome<'static>> {
+    match status {
+        _ if status.is_server_error() => None,
+        _ if status.is_redirection() => Some(PortOutcome::WithoutTls),
+        _ if status.is_success() => Some(PortOutcome::Plain),
+        StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => Some(PortOutcome::Plain),
+        _ => Some(PortOutcome::NoPlainPages),
+    }
+}
+
+/// Asks a port for its start page, with and without TLS, and tells `observer` what that shows. It offers no login, and
+/// follows a redirect only to another plain page on the same port.
+pub async fn check_port(peer: SocketAddr, pacer: Arc<dyn RequestPacer>, observer: Arc<dyn PortObserver>) {
+    /// Redirects that are followed.
+    const MAX_REDIRECTS: usize = 3;
+    let access = HttpAccess { ip: peer.ip(), ports: vec![peer.port()], login: None, pin: None };
+    let Ok(mut session) = HttpSession::new(access, peer.port()) else { return };
+    session.set_pacer(Some(pacer));
+    session.set_observer(Some(observer));
+
+    let schemes = if is_secure(peer.port()) { ["https", "http"] } else { ["http", "https"] };
+    for scheme in schemes {
+        let mut loaded = session.load(&format!("{scheme}://{peer}/"), None).await;
+        for _ in 0..MAX_REDIRECTS {
+            let next = loaded.as_ref().ok().and_then(|page| page.url.join(page.location.as_deref()?).ok());
+            let is_plain = |url: &Url| url.scheme() == "http" && session.permits(url.as_str()).is_ok();
+            let Some(next) = next.filter(is_plain) else { break };
+            loaded = session.load(next.as_str(), None).await;
+        }
+
+        match loaded {
+            // How a port with TLS answers plain HTTP.
+            Ok(page) if scheme == "http" && [400, 403, 426].contains(&page.status) => {}
+            Err(WebError::Garbled) if scheme == "https" => session.probe_tls(peer.port()).await,
+            Err(WebError::Garbled) => {}
+            Ok(_) | Err(_) => return,
         }
     }
 }

@@ -3,15 +3,15 @@
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use quire_proto::reading::{Reading, Via};
 use quire_test_support::{Need, skip};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::web::http::{HttpAccess, HttpSession, WebError};
-use crate::web::{WebFindings, WebReadOptions, fill_gaps};
+use crate::web::http::{HttpAccess, HttpSession, PortObserver, PortOutcome, WebError, check_port};
+use crate::web::{RequestPacer, WebFindings, WebReadOptions, fill_gaps};
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -88,6 +88,57 @@ async fn tls_that_is_too_old_is_named() {
         assert!(problem.contains(reason) && problem.contains("enable TLS 1.2"), "{ciphers}: {problem}");
         assert!(problem.contains(&format!("port {}", server.port)) && reading.counters.is_empty());
     }
+}
+
+/// For each handshake that a check saw: whether its TLS is old, and whether it showed a certificate.
+#[derive(Debug, Default)]
+struct SeenHandshakes(Mutex<Vec<(bool, bool)>>);
+
+impl PortObserver for SeenHandshakes {
+    fn observe(&self, _: IpAddr, _: u16, outcome: PortOutcome<'_>) {
+        if let PortOutcome::Tls { old, certificate } = outcome {
+            self.0.lock().unwrap().push((old.is_some(), certificate.is_some()));
+        }
+    }
+}
+
+impl RequestPacer for SeenHandshakes {
+    fn wait(&self) -> futures::future::BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
+
+async fn checked_handshakes(port: u16) -> Vec<(bool, bool)> {
+    let seen = Arc::new(SeenHandshakes::default());
+    check_port((HOST, port).into(), seen.clone(), seen.clone()).await;
+    seen.0.lock().unwrap().clone()
+}
+
+#[tokio::test]
+async fn only_a_server_that_chooses_old_tls_is_accused_of_it() {
+    let p521 = "ec -pkeyopt ec_paramgen_curve:P-521";
+    let cases: [(&str, &[&str], (bool, bool)); 5] = [
+        (p521, &["-tls1_3"], (false, false)),
+        (p521, &[], (false, true)),
+        ("rsa:2048", &["-tls1_2", "-Verify", "1"], (false, true)),
+        ("rsa:2048", &["-Verify", "1"], (false, true)),
+        ("rsa:2048", &["-tls1", "-cipher", "DEFAULT:@SECLEVEL=0"], (true, true)),
+    ];
+
+    for (key, options, wanted) in cases {
+        let Some(server) = OpensslServer::start(key, options) else { return };
+        assert_eq!(checked_handshakes(server.port).await, [wanted], "{key} {options:?}");
+        assert_eq!(server.read().await.1.tls_problem.is_some(), wanted.0, "{key} {options:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_port_that_only_closes_shows_nothing() {
+    let listener = TcpListener::bind((HOST, 0)).await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+
+    assert_eq!(checked_handshakes(port).await, []);
 }
 
 /// Answers every request over TLS with `response`, and closes the socket without close_notify.

@@ -4,41 +4,50 @@ use axum::extract::Query;
 use axum::http::Uri;
 use serde::de::DeserializeOwned;
 
-use crate::list::{ListPage, PAGE_ROWS};
-use crate::model::ActionError;
-use crate::model::href::percent_encode;
+use super::{ListPage, PAGE_ROWS, percent_encode};
 
 /// Parameters that a link to another view of the list does not keep.
 const TRANSIENT_KEYS: [&str; 5] = ["page", "after", "before", "format", "job"];
 
 /// A column: its JSON key, its heading, and its CSS class. Without a key it cannot be sorted.
-pub(crate) type TableColumn = (&'static str, &'static str, &'static str);
+pub type TableColumn = (&'static str, &'static str, &'static str);
 
 /// A column's heading.
-pub(crate) struct TableHead {
-    pub(crate) label: &'static str,
-    pub(crate) class: &'static str,
+#[derive(Debug)]
+pub struct TableHead {
+    /// Its text.
+    pub label: &'static str,
+    /// Its CSS class.
+    pub class: &'static str,
     /// Sorts by this column; empty if it cannot.
-    pub(crate) href: String,
+    pub href: String,
     /// The value of `aria-sort`.
-    pub(crate) sorted: &'static str,
+    pub sorted: &'static str,
 }
 
 /// The links to the pages beside one.
-pub(crate) struct ListPager {
-    pub(crate) previous: Option<String>,
-    pub(crate) next: Option<String>,
+#[derive(Debug)]
+pub struct ListPager {
+    /// `None` on the first page.
+    pub previous: Option<String>,
+    /// `None` on the last page.
+    pub next: Option<String>,
 }
 
 /// The path and the parameters of a list. An empty parameter, which a form sends for "any", counts as absent.
-#[derive(Clone, Debug)]
-pub(crate) struct ListAddress {
-    pub(crate) path: String,
+#[derive(Clone, Debug, Default)]
+pub struct ListAddress {
+    /// Without the query.
+    pub path: String,
     pairs: Vec<(String, String)>,
 }
 
-fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ActionError> {
-    Query::try_from_uri(uri).map(|query| query.0).map_err(|error| ActionError::Invalid(error.body_text()))
+/// Why the parameters of a list cannot be read.
+#[derive(Debug)]
+pub struct BadListQuery(pub String);
+
+fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, BadListQuery> {
+    Query::try_from_uri(uri).map(|query| query.0).map_err(|error| BadListQuery(error.body_text()))
 }
 
 fn encode<'p>(pairs: impl Iterator<Item = (&'p str, &'p str)>) -> String {
@@ -47,36 +56,44 @@ fn encode<'p>(pairs: impl Iterator<Item = (&'p str, &'p str)>) -> String {
 }
 
 impl ListAddress {
-    pub(crate) fn of(uri: &Uri) -> Result<Self, ActionError> {
+    /// The address that a request names.
+    ///
+    /// # Errors
+    /// When the query is malformed.
+    pub fn of(uri: &Uri) -> Result<Self, BadListQuery> {
         let mut pairs: Vec<(String, String)> = parse_query(uri)?;
         pairs.retain(|(_, value)| !value.trim().is_empty());
         Ok(ListAddress { path: uri.path().to_owned(), pairs })
     }
 
     /// The same parameters at another path.
-    pub(crate) fn at(&self, path: &str) -> Self {
+    #[must_use]
+    pub fn at(&self, path: &str) -> Self {
         ListAddress { path: path.to_owned(), pairs: self.pairs.clone() }
     }
 
     /// The parameters that `T` has. The route table has refused those that an API route does not take.
-    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, ActionError> {
+    ///
+    /// # Errors
+    /// When a value does not fit its field.
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, BadListQuery> {
         let query = encode(self.pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-        let too_long = |_| ActionError::Invalid("the query is too long".to_owned());
+        let too_long = |_| BadListQuery("the query is too long".to_owned());
         parse_query(&format!("/?{query}").parse().map_err(too_long)?)
     }
 
     /// Empty if it is absent.
-    pub(crate) fn value(&self, key: &str) -> &str {
+    pub fn value(&self, key: &str) -> &str {
         self.pairs.iter().find(|pair| pair.0 == key).map_or("", |pair| &pair.1)
     }
 
     /// Whether any of these parameters is given.
-    pub(crate) fn has_any<'k>(&self, keys: impl AsRef<[&'k str]>) -> bool {
+    pub fn has_any<'k>(&self, keys: impl AsRef<[&'k str]>) -> bool {
         self.pairs.iter().any(|pair| keys.as_ref().iter().any(|key| *key == pair.0))
     }
 
     /// Sets a parameter for all links. An empty value removes it.
-    pub(crate) fn set(&mut self, key: &str, value: &str) {
+    pub fn set(&mut self, key: &str, value: &str) {
         match self.pairs.iter_mut().find(|pair| pair.0 == key) {
             Some(pair) => value.clone_into(&mut pair.1),
             None => self.pairs.push((key.to_owned(), value.to_owned())),
@@ -85,7 +102,7 @@ impl ListAddress {
     }
 
     /// The parameters that a form must send along, beside the `fields` that it has.
-    pub(crate) fn kept<'k>(&self, fields: impl AsRef<[&'k str]>) -> Vec<(&str, &str)> {
+    pub fn kept<'k>(&self, fields: impl AsRef<[&'k str]>) -> Vec<(&str, &str)> {
         let pairs = self.pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         pairs
             .filter(|(key, _)| TRANSIENT_KEYS.iter().chain(fields.as_ref()).all(|other| other != key))
@@ -93,7 +110,7 @@ impl ListAddress {
     }
 
     /// The query of the list's beginning, with some values replaced. An empty value removes its key.
-    pub(crate) fn query(&self, changes: &[(&str, &str)]) -> String {
+    pub fn query(&self, changes: &[(&str, &str)]) -> String {
         let changed: Vec<&str> = changes.iter().map(|change| change.0).collect();
         encode(
             self.kept(changed)
@@ -103,41 +120,43 @@ impl ListAddress {
     }
 
     /// The path with [`Self::query`].
-    pub(crate) fn href(&self, changes: &[(&str, &str)]) -> String {
+    pub fn href(&self, changes: &[(&str, &str)]) -> String {
         format!("{}?{}", self.path, self.query(changes)).trim_end_matches('?').to_owned()
     }
 
     /// The address of the list's beginning without these parameters.
-    pub(crate) fn without<'k>(&self, keys: impl AsRef<[&'k str]>) -> String {
+    pub fn without<'k>(&self, keys: impl AsRef<[&'k str]>) -> String {
         self.href(&keys.as_ref().iter().map(|key| (*key, "")).collect::<Vec<_>>())
     }
 
     /// The address of the list's beginning with no other parameters than these.
-    pub(crate) fn only(&self, keys: &[&str]) -> String {
+    pub fn only(&self, keys: &[&str]) -> String {
         let others = self.pairs.iter().map(|pair| pair.0.as_str()).filter(|key| !keys.contains(key));
         self.without(others.collect::<Vec<_>>())
     }
 
     /// The address of the page that is shown.
-    pub(crate) fn current_href(&self) -> String {
+    pub fn current_href(&self) -> String {
         self.href(&[("page", self.value("page"))])
     }
 
     /// Downloads all matching rows.
-    pub(crate) fn csv_href(&self) -> String {
+    pub fn csv_href(&self) -> String {
         self.href(&[("format", "csv")])
     }
 
-    pub(crate) fn is_csv(&self) -> bool {
+    /// Whether the download is asked for.
+    pub fn is_csv(&self) -> bool {
         self.value("format") == "csv"
     }
 
-    pub(crate) fn is_descending(&self) -> bool {
+    /// Whether the order is reversed.
+    pub fn is_descending(&self) -> bool {
         self.value("desc") == "true"
     }
 
     /// A column's heading, whose link sorts by it or reverses the order.
-    pub(crate) fn head(&self, &(key, label, class): &TableColumn) -> TableHead {
+    pub fn head(&self, &(key, label, class): &TableColumn) -> TableHead {
         let (is_sorted, is_descending) = (!key.is_empty() && key == self.value("sort"), self.is_descending());
         let desc = if is_sorted && !is_descending { "true" } else { "" };
         let href = if key.is_empty() { String::new() } else { self.href(&[("sort", key), ("desc", desc)]) };
@@ -146,20 +165,20 @@ impl ListAddress {
     }
 
     /// The rows that `page`, from 0, asks for. Links of release 0.2.0 have an offset in `after` instead.
-    pub(crate) fn page(&self) -> ListPage {
+    pub fn page(&self) -> ListPage {
         let number = |key| self.value(key).parse::<u32>().ok();
         let page = number("page").or(number("after").map(|offset| offset / PAGE_ROWS)).unwrap_or(0);
         ListPage { limit: PAGE_ROWS, offset: page.saturating_mul(PAGE_ROWS) }
     }
 
     /// The links beside the page that is shown.
-    pub(crate) fn pager(&self, shown: ListPage, has_next: bool) -> ListPager {
+    pub fn pager(&self, shown: ListPage, has_next: bool) -> ListPager {
         let (page, href) = (shown.offset / PAGE_ROWS, |page: u32| self.href(&[("page", &page.to_string())]));
         ListPager { previous: page.checked_sub(1).map(href), next: has_next.then(|| href(page + 1)) }
     }
 
     /// The same for rows that were loaded for [`ListPage::with_next`]. It removes the extra row.
-    pub(crate) fn cut<T>(&self, rows: &mut Vec<T>) -> ListPager {
+    pub fn cut<T>(&self, rows: &mut Vec<T>) -> ListPager {
         let pager = self.pager(self.page(), rows.len() > PAGE_ROWS as usize);
         rows.truncate(PAGE_ROWS as usize);
         pager

@@ -1,20 +1,25 @@
 //! `quire-demo`, the program behind `make demo`: a whole cluster on this machine's loopback addresses.
 //!
 //! It starts simulated printers and three nodes. Once these have found the printers, it fills a Web Admin with
-//! their simulated history, and enrols the cluster as the site of that history. Ctrl-C removes everything.
+//! their simulated history, and enrols the cluster as the site of that history. Keys kill, freeze
+//! and revive nodes. Ctrl-C removes everything.
 //!
 //! It must not need root, must touch nothing outside 127.0.0.0/8 and its own temporary directory, and must
 //! leave no process behind however it ends.
 
+mod keys;
+
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
+use keys::{Keyboard, NodeFaults};
 use quire_admin::store::AdminStore;
 use quire_tests::cluster::{Ports, Programs, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::history::demo::{DEMO_SITE, load_demo};
 use quire_tests::history::{DEALER_MODELS, HistoryPrinter, read_fleet};
 use quire_tests::process::{interrupt, interrupted, wait};
+use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -29,6 +34,8 @@ const LOOK: Duration = Duration::from_millis(500);
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const DEPARTMENTS: [&str; 6] = ["Sales", "Accounts", "Engineering", "Dispatch", "Reception", "Training"];
+const BUILDINGS: [&str; 3] = ["Main building", "Annex", "Depot"];
 const USER: &str = "demo@example.com";
 /// Further printers are new to the Web Admin, which bounds the time until the demo is ready.
 const MAX_PRINTERS_WITH_HISTORY: usize = 200;
@@ -152,7 +159,8 @@ fn run(
     printers.truncate(MAX_PRINTERS_WITH_HISTORY);
     if !options.history_only {
         cluster.form(&NAMES)?;
-        cluster.apply(&settings(&[&segment(fleet)?], spec.port, 2000))?;
+        let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
+        cluster.apply(&settings(&[], spec.port, 2000).replace("segments = []", &networks))?;
         take_device_ids(cluster, &mut printers)?;
     }
     print_line(&format!("history    simulating {} days of two customers", options.days))?;
@@ -227,13 +235,20 @@ fn add_user(cluster: &TestCluster) -> Result<String> {
     Ok(file)
 }
 
-/// The smallest prefix that holds every simulated device.
-fn segment(fleet: &Fleet) -> Result<String> {
-    let addresses = || fleet.truth().iter().map(|truth| u32::from(truth.address));
-    let (low, high) = (addresses().min().context("no device")?, addresses().max().context("no device")?);
-    let length = (low ^ high).leading_zeros().min(24);
-    let net = u32::MAX.checked_shl(32 - length).unwrap_or(0) & low;
-    Ok(format!("{}/{length}", Ipv4Addr::from(net)))
+/// An item of `segments` for each /24 that has simulated devices.
+fn named_networks(fleet: &Fleet) -> Vec<String> {
+    let networks = BTreeSet::from_iter(fleet.truth().iter().map(|truth| u32::from(truth.address) & !0xff));
+
+    let item = |(number, network): (usize, u32)| {
+        let department = DEPARTMENTS[number % DEPARTMENTS.len()];
+        let floor = number / DEPARTMENTS.len() + 1;
+        let building = BUILDINGS[number / 2 % BUILDINGS.len()];
+        let prefix = Ipv4Addr::from(network);
+        format!(
+            "{{ prefix = \"{prefix}/24\", name = \"{department}, floor {floor}\", location = \"{building}\" }}"
+        )
+    };
+    networks.into_iter().enumerate().map(item).collect()
 }
 
 fn refuse_taken_ports(first: u16) -> Result<()> {
@@ -247,8 +262,8 @@ fn refuse_taken_ports(first: u16) -> Result<()> {
     Ok(())
 }
 
-/// Shows devices as they are found, until told to end.
-fn watch(cluster: &TestCluster, expected: u64, seconds: Option<u64>) -> Result<()> {
+/// Shows devices as they are found and acts on keys, until told to end.
+fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Result<()> {
     let began = Instant::now();
     let terminal = std::io::stderr().is_terminal();
     let bar = if terminal { ProgressBar::new(expected) } else { ProgressBar::hidden() };
@@ -256,9 +271,19 @@ fn watch(cluster: &TestCluster, expected: u64, seconds: Option<u64>) -> Result<(
     bar.set_style(style.context("draw a bar")?);
     let mut said = (u64::MAX, Instant::now());
     let mut last_leader: Option<String> = None;
+    let keyboard = Keyboard::open();
+    let mut faults = NodeFaults::default();
+    if !cluster.nodes().is_empty() {
+        bar.suspend(|| print_line(keys::HELP))?;
+    }
+
     while !interrupted() && seconds.is_none_or(|limit| began.elapsed() < Duration::from_secs(limit)) {
         // A node that is killed by hand, to see what happens, is no reason to end.
-        if let Ok(status) = cluster.first_status() {
+        let mut running = cluster
+            .nodes()
+            .iter()
+            .filter(|node| node.process_id().is_some() && !faults.is_frozen(&node.name));
+        if let Some(status) = running.find_map(|node| cluster.status_of(&node.name).ok()) {
             let leader = status.leader.as_deref().unwrap_or("no node");
             if status.leader.is_some() && status.leader != last_leader {
                 let line = leader_line(cluster, leader, last_leader.as_deref())?;
@@ -282,10 +307,21 @@ fn watch(cluster: &TestCluster, expected: u64, seconds: Option<u64>) -> Result<(
                 said = (status.devices, Instant::now());
             }
         }
-        std::thread::sleep(LOOK);
+
+        let Some(key) = keyboard.next(LOOK) else { continue };
+        if key == b'q' {
+            break;
+        }
+        let done = faults
+            .press(cluster, key, last_leader.as_deref())
+            .unwrap_or_else(|error| Some(format!("{error:#}")));
+        if let Some(done) = done {
+            bar.suspend(|| print_line(&format!("key {}      {done}", char::from(key))))?;
+        }
     }
+
     bar.abandon();
-    Ok(())
+    faults.thaw(cluster).map(drop)
 }
 
 /// How to cause a fail-over, or that one has happened.
@@ -294,8 +330,7 @@ fn leader_line(cluster: &TestCluster, leader: &str, former: Option<&str>) -> Res
         return Ok(format!("fail-over  {leader} has taken over from {former}"));
     }
     let follower = cluster.nodes().iter().find(|node| node.name != leader).context("no other node")?;
-    let pid = cluster.node(leader)?.process_id().context("the leader does not run")?;
-    Ok(format!("fail-over  open http://{}, then kill the leader {leader}: kill -9 {pid}", follower.console))
+    Ok(format!("fail-over  open http://{}, then kill the leader {leader}: press k", follower.console))
 }
 
 fn print_line(line: &str) -> Result<()> {

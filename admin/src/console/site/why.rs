@@ -1,0 +1,247 @@
+//! The answer to "why is this printer not listed?", from a site's report.
+//!
+//! Invariant: it uses only what the site has sent. A hidden address therefore reads like one without a printer.
+
+use std::net::IpAddr;
+
+use quire_proto::id::{ANY_ZONE, Millis};
+use quire_proto::upstream::{ReportedNetwork, ReportedOutcome, SiteReport};
+use quire_web::api::{ApiTime, non_empty};
+use quire_web::sweep::why::{AddressAnswer, searched_address};
+
+use super::networks::{SiteNetworks, inner_first, span};
+use crate::clock;
+use crate::console::{AdminCaller, PageError};
+use crate::jobs::site_status;
+use crate::model::href::site_href;
+use crate::model::{DeviceLine, SiteLine};
+use crate::privacy::site_privacy_by_name;
+use crate::store::device_query::DeviceQuery;
+use crate::store::{AdminStore, ListScope};
+
+/// A search of all sites reads the reports of at most so many, and shows the answers of at most so many.
+const MAX_SITES_READ: usize = 100;
+const MAX_ANSWERS: usize = 5;
+
+/// One site's answer. `templates/site/why.html` shows it.
+pub(crate) struct SiteAnswer {
+    pub(crate) site: String,
+    /// Of the site's own page.
+    pub(crate) href: String,
+    pub(crate) answer: AddressAnswer,
+    pub(crate) now: Millis,
+    pub(crate) can_operate: bool,
+    /// The site takes a sweep job.
+    pub(crate) can_sweep: bool,
+}
+
+/// The answers for a search.
+#[derive(Default)]
+pub(crate) struct SiteAnswers {
+    pub(crate) shown: Vec<SiteAnswer>,
+    /// Some sites were not asked, or their answers are left out.
+    pub(crate) is_partial: bool,
+}
+
+impl SiteAnswers {
+    /// The answers of the sites in scope, if the search is for an address. A customer's viewer gets none.
+    pub(crate) async fn load(
+        caller: &AdminCaller,
+        scope: &ListScope,
+        query: &str,
+    ) -> Result<Self, PageError> {
+        let store = &scope.store;
+        let Some(ip) = searched_address(query).filter(|_| store.customer_view.is_none()) else {
+            return Ok(SiteAnswers::default());
+        };
+        let mut sites = store.current_sites(clock::now()).await?;
+        sites.retain(|site| {
+            site.state == "enrolled" && scope.site.as_ref().is_none_or(|name| *name == site.name)
+        });
+
+        let mut shown = Vec::new();
+        for site in sites.iter().take(MAX_SITES_READ) {
+            shown.extend(site_answer(store, site, ip, caller.can_operate()).await?);
+        }
+
+        let count = shown.len();
+        if shown.iter().any(|site| site.answer.network.is_some()) {
+            shown.retain(|site| site.answer.network.is_some());
+        }
+        shown.truncate(MAX_ANSWERS);
+        Ok(SiteAnswers { is_partial: shown.len() < count || sites.len() > MAX_SITES_READ, shown })
+    }
+}
+
+async fn site_answer(
+    store: &AdminStore,
+    site: &SiteLine,
+    ip: IpAddr,
+    can_operate: bool,
+) -> Result<Option<SiteAnswer>, PageError> {
+    let Some(status) = site_status(store, site.key).await? else { return Ok(None) };
+    let Some(report) = &status.report else { return Ok(None) };
+
+    let answer = if site_privacy_by_name(store, &site.name).await?.mask.address {
+        AddressAnswer::new(ip, "masked")
+    } else {
+        let site = Some(site.name.clone());
+        let query = DeviceQuery {
+            site,
+            addresses: Some(vec![ip..=ip]),
+            all: true,
+            limit: 10,
+            ..DeviceQuery::default()
+        };
+        let devices = store.devices(&query).await?;
+        answer(
+            report,
+            devices.iter().min_by_key(|device| device.expired_at.is_some()).map(KnownDevice::of),
+            ip,
+        )
+    };
+
+    Ok(Some(SiteAnswer {
+        site: site.name.clone(),
+        href: site_href(&site.name),
+        answer,
+        now: clock::now(),
+        can_operate,
+        can_sweep: status.jobs.why_not("sweep").is_none(),
+    }))
+}
+
+/// The device that the Web Admin has at an address, and the outcome that its state suggests.
+struct KnownDevice(String, &'static str);
+
+impl KnownDevice {
+    fn of(line: &DeviceLine) -> Self {
+        let outcome = match line.expired_at {
+            Some(_) => "expired",
+            None if line.silent => "silent",
+            None => "printer",
+        };
+        KnownDevice(line.id.clone(), outcome)
+    }
+}
+
+fn answer(report: &SiteReport, device: Option<KnownDevice>, ip: IpAddr) -> AddressAnswer {
+    let labels = SiteNetworks::of(Some(report));
+    let label = labels.at(ANY_ZONE, ip);
+    let around = report.networks.iter().filter_map(|network| Some((span(&network.network)?, network)));
+    let around = around.filter(|(span, _)| span.contains(&ip));
+    // A proposal inside a network of the settings does not stop its sweep.
+    let network = around
+        .min_by_key(|(span, it)| (it.state == "proposed", inner_first(span)))
+        .map(|(_, network)| network);
+    let listed = network.and_then(|network| network.last_sweep.iter().find(|outcome| lists(outcome, ip)));
+    let rejection = listed.filter(|listed| listed.outcome == "rejected");
+
+    let outcome = match (network, &device) {
+        _ if is_excluded(report, ip) => "excluded",
+        (None, _) if label.is_some() || report.truncated.iter().any(|list| list == "networks") => {
+            "not-reported"
+        }
+        (None, _) => "not-searched",
+        (Some(network), _) if matches!(network.state.as_str(), "proposed" | "refused") => &network.state,
+        _ if rejection.is_some() => "rejected",
+        (_, Some(KnownDevice(_, outcome))) => outcome,
+        (Some(network), None) => swept_outcome(network, listed),
+    };
+
+    let mut answer = AddressAnswer {
+        node: network.and_then(|network| non_empty(&network.nodes.join(" or "))),
+        network: network.map(|network| &network.network).or(label.map(|label| &label.network)).cloned(),
+        network_name: label.and_then(|label| non_empty(&label.description())),
+        zone: network.map(|network| network.zone.clone()),
+        swept_at: network.and_then(|network| network.swept_at.parse().ok()).map(|at: Millis| ApiTime(at.0)),
+        sweeping: network.is_some_and(|network| network.sweeping),
+        device: device.as_ref().map(|device| device.0.clone()),
+        ..AddressAnswer::new(ip, outcome)
+    };
+    if let Some(rejection) = rejection.filter(|_| outcome == "rejected") {
+        answer.reason = non_empty(&rejection.reason);
+        answer.remedy.clone_from(&rejection.fix);
+    }
+    answer
+}
+
+fn lists(outcome: &ReportedOutcome, ip: IpAddr) -> bool {
+    outcome.addresses.iter().filter_map(|text| span(text)).any(|span| span.contains(&ip))
+}
+
+fn is_excluded(report: &SiteReport, ip: IpAddr) -> bool {
+    let settings = report.settings.as_ref().and_then(|settings| settings.toml.parse::<toml::Table>().ok());
+    let exclusions =
+        settings.as_ref().and_then(|settings| settings.get("discovery")?.get("exclude")?.as_array());
+
+    exclusions.into_iter().flatten().filter_map(|item| span(item.as_str()?)).any(|span| span.contains(&ip))
+}
+
+/// The outcome at an address without a known device. A report lists only the first addresses of each outcome.
+fn swept_outcome<'r>(network: &'r ReportedNetwork, listed: Option<&'r ReportedOutcome>) -> &'r str {
+    let partly_listed = network.last_sweep.iter().filter(|it| it.unlisted > 0 && it.outcome != "printer");
+    let possible = Vec::from_iter(partly_listed.map(|it| it.outcome.as_str()));
+
+    match (listed.map(|it| it.outcome.as_str()), &possible[..]) {
+        // Its first reading is on its way, or it is listed under another address.
+        (Some("printer"), _) => "not-reported",
+        (Some(outcome), _) => outcome,
+        _ if network.swept_at.is_empty() => "not-swept",
+        _ if network.last_sweep.is_empty() => "not-reported",
+        (None, []) => "not-asked",
+        (None, ["silent"]) => "silent",
+        (None, ["other-device"] | ["other-device", "silent"]) => "no-printer",
+        _ => "not-reported",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::upstream::ReportedSettings;
+
+    use super::*;
+
+    #[test]
+    fn an_address_gets_what_the_report_says_of_it() {
+        let outcome = |outcome: &str, addresses: &[&str], unlisted| ReportedOutcome {
+            outcome: outcome.into(),
+            addresses: addresses.iter().map(|&text| text.into()).collect(),
+            unlisted,
+            ..ReportedOutcome::default()
+        };
+        let network = |network: &str, state: &str, last_sweep| ReportedNetwork {
+            network: network.into(),
+            state: state.into(),
+            swept_at: "2026-12-01T00:00:00Z".into(),
+            last_sweep,
+            ..ReportedNetwork::default()
+        };
+        // As a site reports a network with hidden addresses.
+        let found = vec![outcome("rejected", &["10.1.0.7-10.1.0.8"], 0), outcome("silent", &[], 250)];
+        let toml = "[discovery]\nsegments = [{ prefix = \"10.1.0.0/24\", name = \"Shop\" }]\nexclude = [\"10.1.0.20-29\"]\n";
+        let report = SiteReport {
+            networks: vec![
+                network("10.1.0.0/24", "configured", found),
+                network("10.2.0.0/24", "proposed", Vec::new()),
+            ],
+            settings: Some(ReportedSettings { version: 1, toml: toml.into() }),
+            ..SiteReport::default()
+        };
+
+        let cases = [
+            ("10.1.0.8", "rejected"),
+            ("10.1.0.9", "silent"),
+            ("10.1.0.25", "excluded"),
+            ("10.2.0.5", "proposed"),
+            ("10.3.0.5", "not-searched"),
+        ];
+        for (address, outcome) in cases {
+            let found = answer(&report, None, address.parse().unwrap());
+            assert_eq!(found.outcome, outcome, "{address}");
+            assert_eq!(found.network_name.is_some(), address.starts_with("10.1."), "{address}");
+        }
+        let known = answer(&report, Some(KnownDevice("d1".into(), "printer")), "10.1.0.9".parse().unwrap());
+        assert_eq!((known.outcome.as_str(), known.device.as_deref()), ("printer", Some("d1")));
+    }
+}

@@ -1,0 +1,51 @@
+//! The pages of a device by month, kept in its row so that a report reads no history.
+//!
+//! Pages count in the month of the reading that shows them, in UTC. Bills are the Web Admin's, which has the
+//! customer's time zone and billing day.
+
+use quire_proto::store::{DeviceRow, MonthPages};
+
+use crate::metering::meters;
+
+/// A year, and the same month of the year before.
+const MAX_MONTHS: usize = 13;
+
+/// The month of a time in UTC: 202612 for December 2026.
+pub fn month_of(at_ms: u64) -> u32 {
+    let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let date = jiff::tz::Offset::UTC.to_datetime(at.unwrap_or_default());
+
+    u32::from(date.year().unsigned_abs()) * 100 + u32::from(date.month().unsigned_abs())
+}
+
+/// What the total, mono and colour meters have counted since the device is known. Lengths and hours are no pages.
+pub(crate) fn pages_used(device: &DeviceRow) -> [u64; 3] {
+    ["total", "mono", "color"].map(|field| {
+        let meter = device.meters.iter().find(|meter| meter.field == field);
+        let in_pages = meter.filter(|meter| matches!(meter.unit.as_str(), "" | "impressions" | "sheets"));
+        in_pages.map_or(0, meters::usage)
+    })
+}
+
+/// Adds what the meters have counted since [`pages_used`] gave `before`.
+pub(crate) fn record(device: &mut DeviceRow, at_ms: u64, before: [u64; 3]) {
+    let after = pages_used(device);
+    let [total, mono, color] = std::array::from_fn(|at| after[at].saturating_sub(before[at]));
+    if [total, mono, color] == [0; 3] {
+        return;
+    }
+
+    let month = month_of(at_ms);
+    let position = device.months.partition_point(|known| known.month < month);
+    if device.months.get(position).is_none_or(|known| known.month != month) {
+        device.months.insert(position, MonthPages { month, ..MonthPages::default() });
+    }
+
+    let pages = &mut device.months[position];
+    pages.total = pages.total.saturating_add(total);
+    pages.mono = pages.mono.saturating_add(mono);
+    pages.color = pages.color.saturating_add(color);
+
+    let excess = device.months.len().saturating_sub(MAX_MONTHS);
+    device.months.drain(..excess);
+}

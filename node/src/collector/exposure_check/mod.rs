@@ -1,0 +1,228 @@
+//! `[exposure] check`: once a week, each node tries the web ports and the communities on the printers that it reads.
+//!
+//! `device` checks one printer. The results are committed to the devices' rows, which also say when the next check is
+//! due, so a restart or a fail-over repeats none.
+//!
+//! Invariant: the settings are read again before each device, so nothing is sent once the check is turned off or the
+//! address is excluded. No SNMPv3 user and no web login is tried.
+
+mod device;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use quire_coordinator::discovery::segments;
+use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows::{self, DAY_MS};
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_coordinator::version::VERSION_12;
+use quire_proto::address;
+use quire_proto::id::Millis;
+use quire_proto::store::command::Kind;
+use quire_proto::store::{CheckedDevice, DeviceRow, RecordExposureChecks, UnitRow};
+use tokio_util::sync::CancellationToken;
+
+use super::credentials::{CredentialCache, ScopedCredentials};
+use super::{Collector, is_excluded};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::snmp::Snmp;
+use crate::web_probe::WebProbe;
+
+const CHECK_INTERVAL_MS: u64 = 7 * DAY_MS;
+/// The wait after a check at which the printer was off.
+const RETRY_INTERVAL_MS: u64 = DAY_MS;
+
+/// Printers that are checked at a time. Most of a check is the wait for communities that get no answer.
+const MAX_CONCURRENT_CHECKS: usize = 64;
+/// The printers of one round. Further ones that are due wait for the next.
+const MAX_ROUND_DEVICES: usize = 4_096;
+
+/// The pause after a search for due printers is this many times its duration, which bounds the load at a large site.
+const PAUSE_PER_SEARCH: u32 = 100;
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a failure. Results that were not committed are checked again.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(300);
+
+/// The checks of one node.
+pub(crate) struct ExposureChecker {
+    cluster: Cluster,
+    snmp: Snmp,
+    web_probe: Arc<WebProbe>,
+}
+
+/// A printer whose check is due.
+struct DueDevice {
+    id: String,
+    /// As in its row.
+    address: String,
+    peer: SocketAddr,
+}
+
+impl Collector {
+    /// The checker, which shares this collector's part of the packet rate for TCP.
+    pub(crate) fn exposure_checker(&self) -> ExposureChecker {
+        let snmp = self.tools.snmp.clone();
+        ExposureChecker { cluster: self.cluster.clone(), snmp, web_probe: Arc::clone(&self.tools.web_probe) }
+    }
+}
+
+impl ExposureChecker {
+    /// Works until told to stop.
+    pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
+        let mut credentials = CredentialCache::default();
+        let rounds = async {
+            loop {
+                let pause = self.run_round(&mut credentials).await.unwrap_or_else(|error| {
+                    tracing::debug!(%error, "the exposure check waits for its next round");
+                    PAUSE_AFTER_FAILURE
+                });
+                tokio::time::sleep(pause).await;
+            }
+        };
+
+        let _: Option<()> = stop.run_until_cancelled(rounds).await;
+        Ok(())
+    }
+
+    /// The settings, if they allow checks and the results can be committed.
+    fn settings(&self) -> Option<Arc<Settings>> {
+        let has_quorum = self.cluster.watch_status().borrow().quorum;
+        self.cluster.settings().ok().flatten().filter(|settings| settings.exposure.check && has_quorum)
+    }
+
+    /// Checks the printers that are due, and returns the pause until the next round.
+    async fn run_round(&self, credentials: &mut CredentialCache) -> anyhow::Result<Duration> {
+        let Some(settings) = self.settings() else { return Ok(MIN_PAUSE) };
+
+        let started = clock::monotonic();
+        let search = {
+            let cluster = self.cluster.clone();
+            let settings = Arc::clone(&settings);
+            tokio::task::spawn_blocking(move || due_devices(&cluster, &settings))
+        };
+        let due = search.await??;
+        let pause = (clock::monotonic().duration_since(started) * PAUSE_PER_SEARCH).max(MIN_PAUSE);
+        if due.is_empty() {
+            return Ok(pause);
+        }
+
+        let credentials = credentials.get(&self.cluster, &settings)?;
+        let checks =
+            futures::stream::iter(due).map(|device| self.check(device, &settings, credentials.clone()));
+        let mut results = checks.buffer_unordered(MAX_CONCURRENT_CHECKS).ready_chunks(MAX_CONCURRENT_CHECKS);
+        while let Some(checked) = results.next().await {
+            self.commit(checked.into_iter().flatten().collect()).await?;
+        }
+        Ok(pause)
+    }
+
+    /// `None` if the settings have changed since the round began. The next round has the new ones.
+    async fn check(
+        &self,
+        device: DueDevice,
+        settings: &Arc<Settings>,
+        credentials: ScopedCredentials,
+    ) -> Option<CheckedDevice> {
+        let is_current = || self.settings().is_some_and(|current| Arc::ptr_eq(&current, settings));
+        let allowed =
+            credentials.partition([device.peer]).into_iter().find(|(peers, _)| !peers.is_empty())?.1;
+
+        let check = device::DeviceCheck {
+            snmp: &self.snmp,
+            pacer: self.web_probe.pacer(),
+            peer: device.peer,
+            ports: &settings.http.ports,
+            credentials: allowed,
+            may_continue: &is_current,
+        };
+        let (check, web_ports) = check.run().await?;
+        Some(CheckedDevice { device: device.id, address: device.address, check: Some(check), web_ports })
+    }
+
+    /// Also waits until this node has applied the results, so that the next round does not repeat them.
+    async fn commit(&self, devices: Vec<CheckedDevice>) -> anyhow::Result<()> {
+        if devices.is_empty() {
+            return Ok(());
+        }
+
+        let command = Kind::RecordExposureChecks(RecordExposureChecks { devices });
+        let index = self.cluster.propose(command, COMMIT_TIMEOUT).await?.index;
+        let mut status = self.cluster.watch_status();
+        status.wait_for(|status| status.applied >= index).await?;
+        Ok(())
+    }
+}
+
+/// The printers in this node's units that answer reads and whose check is due. Reads every device.
+fn due_devices(cluster: &Cluster, settings: &Settings) -> Result<Vec<DueDevice>, TableError> {
+    let tables = cluster.view();
+    if rows::meta(&tables)?.cluster_version < VERSION_12 {
+        return Ok(Vec::new());
+    }
+
+    let now = clock::now();
+    let is_own = |device: &DeviceRow, peer: SocketAddr| -> Result<bool, TableError> {
+        let unit: Option<UnitRow> = tables.row(Table::Units, device.unit.as_bytes())?;
+        Ok(unit.is_some_and(|unit| unit.node == cluster.me().id.0)
+            && !segments::is_refused(&tables, &device.unit, peer.ip())?)
+    };
+    let may_contact = |peer: &SocketAddr| {
+        peer.port() == settings.discovery.port && !is_excluded(peer.ip(), &settings.discovery.exclude)
+    };
+
+    let mut due = Vec::new();
+    tables.each(Table::Devices, &[], |_, device: DeviceRow| {
+        let peer = address::socket(&device.address).filter(may_contact);
+        if let Some(peer) =
+            peer.filter(|peer| is_due(&device, settings, now) && is_own(&device, *peer).unwrap_or(false))
+        {
+            due.push(DueDevice { id: device.id, address: device.address, peer });
+        }
+        due.len() < MAX_ROUND_DEVICES
+    })?;
+    Ok(due)
+}
+
+/// "Read now" and a new web port make a check due early. Only "Read now" starts one outside working hours.
+fn is_due(device: &DeviceRow, settings: &Settings, now: Millis) -> bool {
+    if device.expired_at_ms > 0 || device.misses > 0 {
+        return false;
+    }
+
+    let is_working_time = settings.metering.hours.contains(now);
+    let Some(last) = &device.exposure_check else { return is_working_time };
+    let interval_ms = if last.conclusive { CHECK_INTERVAL_MS } else { RETRY_INTERVAL_MS };
+    let has_new_port = settings.http.ports.iter().any(|port| !last.ports.contains(&u32::from(*port)));
+
+    let is_requested = (last.at_ms + 1..=now.0 + rows::CLOCK_TOLERANCE_MS).contains(&device.asked_at_ms);
+    is_requested || is_working_time && (has_new_port || now.0.abs_diff(last.at_ms) >= interval_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::store::ExposureCheck;
+
+    use super::*;
+
+    #[test]
+    fn a_check_is_due_after_a_week_or_on_request() {
+        let check = ExposureCheck {
+            at_ms: DAY_MS,
+            ports: vec![80, 443, 8080],
+            conclusive: true,
+            ..Default::default()
+        };
+        let checked = DeviceRow { exposure_check: Some(check), ..DeviceRow::default() };
+        let is_due_on =
+            |device: &DeviceRow, day: u64| is_due(device, &Settings::default(), Millis(day * DAY_MS));
+
+        assert!(is_due_on(&DeviceRow::default(), 1));
+        assert!(!is_due_on(&checked, 7) && is_due_on(&checked, 8));
+        assert!(is_due_on(&DeviceRow { asked_at_ms: 2 * DAY_MS, ..checked.clone() }, 2));
+        assert!(!is_due_on(&DeviceRow { misses: 1, ..checked }, 8));
+    }
+}

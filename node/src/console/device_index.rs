@@ -1,0 +1,332 @@
+//! What lists and metrics need of every device, kept in memory while somebody asks for it.
+//!
+//! A sorted list needs all devices, and decoding 30,000 rows takes too long for a page. The first request reads them all,
+//! and later ones only those that the change feed names.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use quire_coordinator::exposure::ExposureInputs;
+use quire_coordinator::settings::{NetworkLabel, Settings};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_proto::id::ANY_ZONE;
+use quire_proto::reading::{Reading, Status};
+use quire_proto::store::{DeviceRow, MonthPages, UnitRow};
+use quire_proto::{address, convert};
+use quire_web::search::{DeviceSearchText, NOT_REPORTED};
+use serde_json::Value;
+
+use super::control::ApiError;
+use super::objects::{DeviceObject, NodeNames, apply_overrides};
+use crate::cluster::{ChangeSet, ChangeSubscriber, Cluster};
+
+/// The time without a request after which the memory is freed.
+const IDLE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// A device without its history.
+pub(super) struct DeviceSummary {
+    pub(super) id: String,
+    pub(super) zone: String,
+    pub(super) ip: Option<IpAddr>,
+    /// All its texts are empty if the device is in no searched network.
+    pub(super) network: Arc<NetworkLabel>,
+    /// With the values that an operator set, and without sources.
+    pub(super) reading: Reading,
+    pub(super) status: Option<Status>,
+    pub(super) metered_at_ms: u64,
+    pub(super) is_expired: bool,
+    pub(super) months: Vec<MonthPages>,
+    pub(super) exposure: ExposureInputs,
+    pub(super) search_text: String,
+}
+
+impl DeviceSummary {
+    fn new(row: DeviceRow, network: Arc<NetworkLabel>) -> Self {
+        let mut reading = convert::decode(&row.reading).unwrap_or_default();
+        apply_overrides(&row, &mut reading);
+
+        let mut summary = DeviceSummary {
+            ip: address::socket(&row.address).map(|at| at.ip()),
+            network,
+            status: rows::status(&row, reading.status),
+            metered_at_ms: row.metered_at_ms,
+            is_expired: row.expired_at_ms > 0,
+            exposure: ExposureInputs::new(&row, &reading),
+            reading: Reading { sources: Default::default(), others: Vec::new(), ..reading },
+            search_text: String::new(),
+            id: row.id,
+            zone: row.zone,
+            months: row.months,
+        };
+        summary.search_text = summary.words();
+        summary
+    }
+
+    fn words(&self) -> String {
+        let facts = &self.reading.facts;
+        let mut text = DeviceSearchText::default();
+
+        let addresses = [self.ip.map(|ip| ip.to_string()), facts.mac.map(|mac| mac.to_string())];
+        let names = [
+            &facts.vendor,
+            &facts.model,
+            &facts.serial,
+            &facts.name,
+            &facts.location,
+            &facts.asset,
+            &facts.firmware,
+        ];
+        addresses.iter().chain(names).flatten().for_each(|value| text.add(value));
+        [&self.id, &self.network.name, &self.network.location].into_iter().for_each(|value| text.add(value));
+        if self.zone != ANY_ZONE {
+            text.add(&self.zone);
+        }
+
+        text.add(self.status.map_or(NOT_REPORTED, Status::word));
+        self.reading.conditions.iter().for_each(|condition| text.add(condition.word()));
+        for supply in &self.reading.supplies {
+            text.add_supply(&supply.name, supply.kind.word(), supply.state.word());
+        }
+        text.finish()
+    }
+
+    /// Its make, or an empty text.
+    pub(super) fn vendor(&self) -> &str {
+        self.reading.facts.vendor.as_deref().unwrap_or_default()
+    }
+
+    /// Its make and model, for sorting.
+    pub(super) fn title(&self) -> String {
+        let model = self.reading.facts.model.as_deref().unwrap_or_default();
+        if model.starts_with(self.vendor()) { model.to_owned() } else { format!("{} {model}", self.vendor()) }
+    }
+
+    /// Its own location, or else that of its network.
+    pub(super) fn location(&self) -> &str {
+        self.reading.facts.location.as_deref().unwrap_or(&self.network.location)
+    }
+
+    /// The device as the API shows it, with its network. `None` if it was merged meanwhile.
+    pub(super) fn to_json(
+        &self,
+        tables: &impl TableRead,
+        names: &NodeNames,
+    ) -> Result<Option<Value>, TableError> {
+        let Some(row) = tables.row(Table::Devices, self.id.as_bytes())? else { return Ok(None) };
+        let device = DeviceObject::new(&row, names).in_network(&self.network);
+
+        let mut json = serde_json::json!(device);
+        json["network"] = self.network.network.as_str().into();
+        Ok(Some(json))
+    }
+}
+
+/// The summaries, by the key that sorts them by zone and address.
+#[derive(Default)]
+struct Summaries {
+    by_place: BTreeMap<Vec<u8>, Arc<DeviceSummary>>,
+    /// The keys of `by_place` by device id.
+    places: HashMap<Vec<u8>, Vec<u8>>,
+    /// The networks that are not in the settings, by unit.
+    found: HashMap<String, Arc<NetworkLabel>>,
+    settings: Arc<Settings>,
+}
+
+impl Summaries {
+    /// Reads the devices that `changed` names, or all if the settings are others than before.
+    fn update(
+        &mut self,
+        tables: &impl TableRead,
+        settings: Arc<Settings>,
+        changed: &ChangeSet,
+    ) -> Result<(), TableError> {
+        let is_same = Arc::ptr_eq(&settings, &self.settings)
+            || settings.discovery.labels == self.settings.discovery.labels;
+        self.settings = settings;
+
+        if changed.everything || !is_same {
+            *self = Summaries { settings: Arc::clone(&self.settings), ..Summaries::default() };
+            let mut added = Ok(());
+            tables.each(Table::Devices, &[], |_, row| {
+                added = self.add(tables, row);
+                added.is_ok()
+            })?;
+            return added;
+        }
+
+        for (_, id) in changed.rows.iter().filter(|(table, _)| *table == Table::Devices) {
+            if let Some(place) = self.places.remove(id.as_ref()) {
+                self.by_place.remove(&place);
+            }
+            if let Some(row) = tables.row(Table::Devices, id)? {
+                self.add(tables, row)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, tables: &impl TableRead, row: DeviceRow) -> Result<(), TableError> {
+        let network = match self.settings.discovery.labels.of_device(&row) {
+            Some(label) => Arc::clone(label),
+            None => self.found_network(tables, &row.unit)?,
+        };
+        let place = rows::address_index_key(&row.zone, &row.address, &row.id);
+
+        self.places.insert(row.id.clone().into_bytes(), place.clone());
+        self.by_place.insert(place, Arc::new(DeviceSummary::new(row, network)));
+        Ok(())
+    }
+
+    fn found_network(
+        &mut self,
+        tables: &impl TableRead,
+        unit: &str,
+    ) -> Result<Arc<NetworkLabel>, TableError> {
+        if let Some(known) = self.found.get(unit) {
+            return Ok(Arc::clone(known));
+        }
+
+        let row: UnitRow = tables.row(Table::Units, unit.as_bytes())?.unwrap_or_default();
+        let label =
+            Arc::new(NetworkLabel { network: row.segment, zone: row.zone, ..NetworkLabel::default() });
+        self.found.insert(unit.to_owned(), Arc::clone(&label));
+        Ok(label)
+    }
+}
+
+struct FollowedSummaries {
+    summaries: Summaries,
+    changes: ChangeSubscriber,
+    used_at: Instant,
+}
+
+/// The summaries of all devices. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct DeviceIndex(Arc<Mutex<Option<FollowedSummaries>>>);
+
+impl DeviceIndex {
+    /// Runs `work` on a blocking thread with the current devices, expired ones included, by zone and address.
+    pub(super) async fn with_all<T: Send + 'static>(
+        &self,
+        cluster: &Cluster,
+        work: impl FnOnce(&Cluster, Vec<Arc<DeviceSummary>>) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let index = self.clone();
+        let cluster = cluster.clone();
+
+        let done = tokio::task::spawn_blocking(move || work(&cluster, index.current(&cluster)?)).await;
+        done.map_err(ApiError::internal)?
+    }
+
+    /// The same without expired devices.
+    pub(super) async fn with_active<T: Send + 'static>(
+        &self,
+        cluster: &Cluster,
+        work: impl FnOnce(&Cluster, Vec<Arc<DeviceSummary>>) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let active = |cluster: &Cluster, mut devices: Vec<Arc<DeviceSummary>>| {
+            devices.retain(|device| !device.is_expired);
+            work(cluster, devices)
+        };
+        self.with_all(cluster, active).await
+    }
+
+    fn current(&self, cluster: &Cluster) -> Result<Vec<Arc<DeviceSummary>>, TableError> {
+        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_empty = slot.is_none();
+        // After an error the slot stays empty, so that no change is missed.
+        let mut followed = slot.take().unwrap_or_else(|| FollowedSummaries {
+            summaries: Summaries::default(),
+            changes: cluster.changes(),
+            used_at: Instant::now(),
+        });
+
+        let changed = followed.changes.take();
+        let settings = cluster.settings().ok().flatten().unwrap_or_default();
+        followed.summaries.update(&cluster.view(), settings, &changed)?;
+        followed.used_at = Instant::now();
+
+        let devices = followed.summaries.by_place.values().cloned().collect();
+        *slot = Some(followed);
+        if was_empty {
+            tokio::spawn(self.clone().free_when_idle());
+        }
+        Ok(devices)
+    }
+
+    async fn free_when_idle(self) {
+        loop {
+            tokio::time::sleep(IDLE_AFTER / 3).await;
+            let Ok(mut slot) = self.0.try_lock() else { continue };
+
+            slot.take_if(|followed| followed.used_at.elapsed() >= IDLE_AFTER);
+            if slot.is_none() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use quire_coordinator::store::tables::MemoryTables;
+
+    use super::*;
+
+    /// The summary of a device at 10.1.0.5 with this reading, in a network of this name.
+    pub(in crate::console) fn summary(
+        row: DeviceRow,
+        reading: &Reading,
+        network: &str,
+    ) -> Arc<DeviceSummary> {
+        let row = DeviceRow { address: "10.1.0.5:161".into(), reading: convert::encode(reading), ..row };
+        let label =
+            NetworkLabel { network: "10.1.0.0/24".into(), name: network.into(), ..NetworkLabel::default() };
+        Arc::new(DeviceSummary::new(row, Arc::new(label)))
+    }
+
+    #[test]
+    fn the_summaries_follow_moves_merges_and_renamed_networks() {
+        let settings = |name: &str| {
+            let text =
+                format!("[discovery]\nsegments = [{{ prefix = \"10.1.0.0/24\", name = \"{name}\" }}]\n");
+            Arc::new(Settings::parse(&text).unwrap())
+        };
+        let put = |tables: &mut MemoryTables, id: &str, address: &str| {
+            let row = DeviceRow {
+                id: id.into(),
+                zone: ANY_ZONE.into(),
+                address: address.into(),
+                ..DeviceRow::default()
+            };
+            tables.change(|tables| tables.put(Table::Devices, id.as_bytes(), &row));
+        };
+        let listed = |summaries: &Summaries| {
+            Vec::from_iter(
+                summaries.by_place.values().map(|device| format!("{} {}", device.id, device.network.name)),
+            )
+        };
+
+        let mut tables = MemoryTables::default();
+        let mut summaries = Summaries::default();
+        put(&mut tables, "a", "10.1.0.10:161");
+        put(&mut tables, "b", "10.1.0.9:161");
+        put(&mut tables, "c", "10.1.0.11:161");
+        summaries
+            .update(&tables, settings("Shop"), &ChangeSet { everything: true, rows: Vec::new() })
+            .unwrap();
+        assert_eq!(listed(&summaries), ["b Shop", "a Shop", "c Shop"]);
+
+        put(&mut tables, "b", "10.2.0.1:161");
+        tables.change(|tables| tables.delete(Table::Devices, b"c"));
+        let rows = vec![(Table::Devices, "b".into()), (Table::Devices, "c".into())];
+        summaries.update(&tables, settings("Shop"), &ChangeSet { everything: false, rows }).unwrap();
+        assert_eq!(listed(&summaries), ["a Shop", "b "]);
+
+        summaries.update(&tables, settings("Depot"), &ChangeSet::default()).unwrap();
+        assert_eq!(listed(&summaries), ["a Depot", "b "]);
+    }
+}

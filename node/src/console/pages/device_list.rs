@@ -1,0 +1,206 @@
+//! The list of devices with its filters and its download, and the answer for an address that is searched for.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::{Form, State};
+use axum::response::Response;
+use quire_coordinator::store::tables::Table;
+use quire_proto::id::Millis;
+use quire_proto::reading::Status;
+use quire_web::columns::{DEVICES, NETWORK_LABELS};
+use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
+use quire_web::routing::{get, post};
+use quire_web::sweep::why::{AddressAnswer, searched_address};
+use quire_web::{JsonRow, search};
+use serde::Deserialize;
+
+use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::console::device_index::DeviceSummary;
+use crate::console::listing::order;
+use crate::console::{ConsoleState, control, objects, why};
+
+const COLUMNS: &[TableColumn] = &[
+    ("model", "Device", ""),
+    ("address", "Address", "extra"),
+    ("serial", "Serial number", "extra"),
+    ("location", "Location", "extra"),
+    ("status", "Status", ""),
+    ("supplies", "Supplies", ""),
+    ("total", "Total pages", "number extra"),
+    ("read", "Last read", "extra"),
+];
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new().route("/devices", get(list)).route("/segments/ask", post(ask))
+}
+
+/// A filter by one value of a device: its parameter, its label and the value.
+type DeviceFilter = (&'static str, &'static str, fn(&DeviceSummary) -> &str);
+
+const FILTERS: [DeviceFilter; 4] = [
+    ("location", "Location", |device| &device.network.location),
+    ("network", "Network", |device| device.network.title()),
+    ("vendor", "Make", |device| device.vendor()),
+    ("status", "Status", |device| device.status.unwrap_or(Status::Unknown).word()),
+];
+
+/// A filter as a toolbar shows it.
+pub(super) struct FilterChoice {
+    pub(super) name: &'static str,
+    pub(super) label: &'static str,
+    pub(super) options: Vec<(String, String)>,
+}
+
+/// Keeps the devices that the filters of `address` choose. Each filter offers what the ones before it have left.
+pub(super) fn apply_filters(
+    devices: &mut Vec<Arc<DeviceSummary>>,
+    address: &ListAddress,
+) -> Vec<FilterChoice> {
+    let mut choices = Vec::new();
+
+    for (name, label, value_of) in FILTERS {
+        let chosen = address.value(name);
+        let options = filter_options(devices.iter().map(|device| value_of(device)), chosen);
+        if options.len() > 1 {
+            choices.push(FilterChoice { name, label, options });
+        }
+
+        if !chosen.is_empty() {
+            devices.retain(|device| {
+                value_of(device) == chosen || name == "network" && device.network.network == chosen
+            });
+        }
+    }
+    choices
+}
+
+/// What a device is ordered by in a column.
+pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
+    let reading = &device.reading;
+
+    match column {
+        "model" => SortKey::text(&device.title()),
+        "address" => SortKey::address(device.ip),
+        "serial" => SortKey::text(reading.facts.serial.as_deref().unwrap_or_default()),
+        "location" => SortKey::text(device.location()),
+        "status" => SortKey::text(device.status.map_or("", Status::word)),
+        // Devices without levels come last, so that the first click shows the emptiest.
+        "supplies" => SortKey::Number(
+            reading.supplies.iter().filter_map(|it| it.percent).min().unwrap_or(u8::MAX).into(),
+        ),
+        "total" => SortKey::number(reading.counters.total),
+        _ => SortKey::Number(device.metered_at_ms.into()),
+    }
+}
+
+#[derive(Template)]
+#[template(path = "devices.html")]
+struct DevicesPage {
+    head: PageHeader,
+    now: Millis,
+    table: ListTable<Arc<DeviceSummary>>,
+    /// The rows of this page.
+    devices: Vec<JsonRow>,
+    choices: Vec<FilterChoice>,
+    all: usize,
+    has_networks: bool,
+    /// Possible duplicates.
+    to_review: usize,
+    /// One for each zone, if the search is for an address.
+    answers: Vec<AddressAnswer>,
+}
+
+async fn list(
+    State(site): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    ListQuery(address): ListQuery,
+) -> PageResult {
+    let has_networks = super::networks::has_networks(&site);
+
+    site.devices
+        .with_active(&site.cluster, move |cluster, devices| {
+            respond(cluster, devices, head, address, has_networks)
+        })
+        .await
+}
+
+fn respond(
+    cluster: &Cluster,
+    mut devices: Vec<Arc<DeviceSummary>>,
+    head: PageHeader,
+    address: ListAddress,
+    has_networks: bool,
+) -> PageResult {
+    let all = devices.len();
+    let choices = apply_filters(&mut devices, &address);
+    let ip = searched_address(address.value("q"));
+    let terms = search::device_terms(address.value("q"));
+    let matches = search::matcher(&terms);
+    // 10.1.0.5 must not find 10.1.0.50.
+    devices.retain(|device| if ip.is_some() { device.ip == ip } else { matches(&device.search_text) });
+    let table = ListTable::sorted(devices, address, COLUMNS, |device, column| sort_key(device, column));
+
+    let tables = cluster.view();
+    let names = objects::node_names(&tables)?;
+    if table.address.is_csv() {
+        let rows = table
+            .into_rows()
+            .into_iter()
+            .filter_map(move |device| device.to_json(&tables, &names).transpose());
+        let columns = [DEVICES.csv, &NETWORK_LABELS].concat();
+        return Ok(csv_response("devices", &columns, rows.map(|row| row.map_err(io::Error::other))));
+    }
+
+    let mut shown = Vec::new();
+    for device in table.rows() {
+        shown.extend(device.to_json(&tables, &names)?.map(JsonRow));
+    }
+
+    let mut answers = Vec::new();
+    if let Some(ip) = ip {
+        let settings = cluster.settings().ok().flatten().unwrap_or_default();
+        let mut first = why::answer(&tables, &settings, ip)?;
+        answers = std::mem::take(&mut first.others);
+        answers.insert(0, first);
+    }
+
+    let mut to_review = 0;
+    order::scan(&tables, Table::Review, &[], |_, _| to_review += 1)?;
+    let now = clock::now();
+    Ok(render_page(&DevicesPage {
+        head,
+        now,
+        table,
+        devices: shown,
+        choices,
+        all,
+        has_networks,
+        to_review,
+        answers,
+    }))
+}
+
+#[derive(Deserialize)]
+struct AskForm {
+    address: IpAddr,
+}
+
+/// Sweeps the address range around an address, and returns to the answer, which follows the sweep.
+async fn ask(
+    State(site): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(AskForm { address }): Form<AskForm>,
+) -> Response {
+    let asked = control::request_sweep(&site, &address.to_string(), &caller.by).await;
+
+    show_result(
+        &format!("/devices?q={address}"),
+        asked.map(|_| format!("The sweep around {address} has started.")),
+    )
+}

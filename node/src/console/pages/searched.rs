@@ -1,0 +1,108 @@
+//! The list of searched networks on the Networks page: its search, its order and its download.
+//!
+//! Summing a network's sweeps is the costly part, so it is done only for the rows that are shown.
+
+use axum::response::Response;
+use ipnet::IpNet;
+use quire_coordinator::discovery::networks::{self, SearchedNetwork};
+use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
+use quire_proto::store::UnitRow;
+use quire_web::columns::Column;
+use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
+use quire_web::sweep::why::searched_address;
+use quire_web::{JsonRow, search};
+
+use crate::console::objects::NetworkObject;
+
+const COLUMNS: &[TableColumn] = &[
+    ("network", "Network", ""),
+    ("name", "Name", "extra"),
+    ("devices", "Devices", "number extra"),
+    ("swept", "Last sweep", ""),
+];
+
+const CSV_COLUMNS: [Column; 8] = [
+    ("NETWORK", "network"),
+    ("NAME", "name"),
+    ("LOCATION", "location"),
+    ("ZONE", "zone"),
+    ("STATE", "state"),
+    ("DEVICES", "devices"),
+    ("SWEPT", "swept_at"),
+    ("FOUND", "summary"),
+];
+
+/// A network with its label, if the settings name it.
+pub(super) struct LabelledNetwork<'u>(SearchedNetwork<'u>, Option<&'u NetworkLabel>);
+
+impl LabelledNetwork<'_> {
+    fn location(&self) -> &str {
+        self.1.map_or("", |label| &label.location)
+    }
+
+    fn prefixes(&self) -> impl Iterator<Item = IpNet> {
+        self.0.units.iter().filter_map(|unit| unit.prefix.parse().ok())
+    }
+
+    fn search_text(&self) -> String {
+        let description = self.1.map(NetworkLabel::description).unwrap_or_default();
+        format!("{} {description}", self.0.label()).to_lowercase()
+    }
+
+    fn sort_key(&self, column: &str) -> SortKey {
+        match column {
+            "network" => SortKey::address(self.prefixes().next().map(|prefix| prefix.addr())),
+            "name" => SortKey::text(self.1.map_or("", |label| &label.name)),
+            "devices" => SortKey::Number(self.0.units.iter().map(|unit| i128::from(unit.devices)).sum()),
+            _ => SortKey::Number(self.0.swept_at_ms().into()),
+        }
+    }
+}
+
+/// The searched networks that a request chooses, those with failures first.
+#[derive(Default)]
+pub(super) struct SearchedList<'u> {
+    pub(super) table: ListTable<LabelledNetwork<'u>>,
+    /// The rows of this page.
+    pub(super) shown: Vec<NetworkObject>,
+    /// The options of the filter by location.
+    pub(super) locations: Vec<(String, String)>,
+    /// Whether any network is searched.
+    pub(super) has_any: bool,
+}
+
+impl<'u> SearchedList<'u> {
+    pub(super) fn new(units: &'u [UnitRow], discovery: &'u DiscoverySettings, address: ListAddress) -> Self {
+        let labels = discovery.labels.by_network();
+        let labelled = |network: SearchedNetwork<'u>| {
+            let label = labels.get(&(network.name.as_str(), network.zone)).copied();
+            LabelledNetwork(network, label)
+        };
+        let mut rows = Vec::from_iter(networks::searched(units, discovery, &[]).into_iter().map(labelled));
+        rows.sort_by_cached_key(|row| !row.0.may_have_failures());
+
+        let location = address.value("location");
+        let locations = filter_options(rows.iter().map(LabelledNetwork::location), location);
+        rows.retain(|row| location.is_empty() || row.location() == location);
+
+        let terms = search::terms(address.value("q"));
+        match searched_address(address.value("q")) {
+            Some(ip) => rows.retain(|row| row.prefixes().any(|prefix| prefix.contains(&ip))),
+            None if terms.is_empty() => {}
+            None => rows.retain(|row| search::matches(&row.search_text(), &terms)),
+        }
+
+        let table = ListTable::sorted(rows, address, COLUMNS, LabelledNetwork::sort_key);
+        let rows = if table.address.is_csv() { table.all_rows() } else { table.rows() };
+        let shown = rows.iter().map(|row| NetworkObject::new(&row.0, row.1, discovery)).collect();
+        SearchedList { table, shown, locations, has_any: !units.is_empty() }
+    }
+
+    pub(super) fn download(self) -> Response {
+        csv_response(
+            "networks",
+            &CSV_COLUMNS,
+            self.shown.into_iter().map(|network| Ok(JsonRow::of(&network).0)),
+        )
+    }
+}

@@ -1,0 +1,173 @@
+//! The splitting of an exported table into rows and cells, in each layout that it may have.
+
+use crate::input::text::{csv_unguarded, normalize_name};
+
+/// The lines that one quoted cell may span.
+const MAX_CELL_LINES: usize = 20;
+
+/// One row with at least one cell that is not empty.
+#[derive(Clone, Debug)]
+pub(super) struct TextRow {
+    /// Counted from 1.
+    pub(super) line: usize,
+    pub(super) cells: Vec<String>,
+}
+
+impl TextRow {
+    fn new<'c>(line: usize, cells: impl Iterator<Item = &'c str>) -> Option<TextRow> {
+        let cells: Vec<String> = cells.map(clean_cell).collect();
+        let is_rule = |cell: &String| cell.chars().all(|c| "-=+:_ ".contains(c));
+
+        (!cells.iter().all(is_rule)).then_some(TextRow { line, cells })
+    }
+
+    /// Empty if the row is shorter.
+    pub(super) fn cell(&self, column: usize) -> &str {
+        self.cells.get(column).map_or("", String::as_str)
+    }
+}
+
+/// A cell without quotes, and without the marks that keep spreadsheets from evaluating it.
+fn clean_cell(cell: &str) -> String {
+    let cell = normalize_name(cell);
+    let quoted = cell.strip_prefix('=').unwrap_or(&cell);
+    let unquoted = ['"', '\''].into_iter().find_map(|quote| quoted.strip_prefix(quote)?.strip_suffix(quote));
+
+    match unquoted.unwrap_or(&cell).trim() {
+        // NetBox shows an empty value as a dash.
+        "—" | "–" | "-" => String::new(),
+        text => csv_unguarded(text),
+    }
+}
+
+/// The rows of the text in each layout that it may have.
+pub(super) fn layouts(text: &str) -> impl Iterator<Item = Vec<TextRow>> {
+    let lines: Vec<&str> = text.lines().map(without_comment).collect();
+    let delimiters = ['\t', ';', ',', '|'].into_iter().filter(|delimiter| text.contains(*delimiter));
+
+    let mut layouts = vec![underlined(&lines), property_blocks(&lines)];
+    layouts.extend(delimiters.map(|delimiter| delimited(&lines, delimiter)));
+    if text.contains(" - ") {
+        // `netsh dhcp server show scope`
+        layouts.push(split_lines(&lines, |line| line.split(" -").collect()));
+    }
+    layouts.push(split_lines(&lines, |line| line.split("  ").filter(|it| !it.trim().is_empty()).collect()));
+    layouts.into_iter()
+}
+
+/// Empty for a comment, PowerShell's `#TYPE` line and Excel's `sep=` line. `#` alone heads a column of row numbers.
+fn without_comment(line: &str) -> &str {
+    let start = line.trim_start().trim_start_matches('"');
+    let is_comment = start.strip_prefix('#').is_some_and(|rest| !rest.starts_with([',', ';', '\t', '"']));
+
+    if is_comment || start.starts_with("//") || start.to_lowercase().starts_with("sep=") { "" } else { line }
+}
+
+fn split_lines(lines: &[&str], split: impl Fn(&str) -> Vec<&str>) -> Vec<TextRow> {
+    (1..).zip(lines).filter_map(|(number, line)| TextRow::new(number, split(line).into_iter())).collect()
+}
+
+/// CSV. A quote that is never closed is dropped, so that it does not take in the rows after it.
+fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
+    let mut text = String::new();
+    let mut quoted_through = None;
+    for (at, line) in lines.iter().enumerate() {
+        let is_inside = quoted_through.is_some_and(|end| at <= end);
+        let opens_quote = !is_inside && has_odd_quotes(line);
+        if opens_quote {
+            quoted_through = closing_line(lines, at, delimiter);
+        }
+
+        match *line {
+            // The reader would skip an empty line without counting it.
+            "" if !is_inside => text.push(delimiter),
+            line if opens_quote && quoted_through.is_none() => text.push_str(&line.replace('"', "")),
+            line => text.push_str(&line.replace(&format!("{delimiter} \""), &format!("{delimiter}\""))),
+        }
+        text.push('\n');
+    }
+
+    let mut builder = csv::ReaderBuilder::new();
+    let reader = builder.delimiter(delimiter as u8).has_headers(false).flexible(true);
+    let row = |record: csv::StringRecord| TextRow::new(record.position()?.line() as usize, record.iter());
+    reader.from_reader(text.as_bytes()).into_records().flatten().filter_map(row).collect()
+}
+
+fn has_odd_quotes(line: &str) -> bool {
+    line.matches('"').count() % 2 == 1
+}
+
+/// The line that ends the quoted cell which the line at `start` leaves open.
+fn closing_line(lines: &[&str], start: usize, delimiter: char) -> Option<usize> {
+    let mut following = lines.iter().enumerate().skip(start + 1).take(MAX_CELL_LINES);
+    let (at, line) = following.find(|(_, line)| line.replace("\"\"", "").contains('"'))?;
+
+    let line = line.replace("\"\"", "");
+    let (_, after) = line.split_once('"')?;
+    (after.trim().is_empty() || after.starts_with(delimiter)).then_some(at)
+}
+
+/// PowerShell's `Format-Table`: columns of a fixed width, with dashes below each heading.
+fn underlined(lines: &[&str]) -> Vec<TextRow> {
+    let is_underline = |line: &&str| line.contains("--") && line.chars().all(|c| matches!(c, '-' | ' '));
+    let Some(at) = lines.iter().position(is_underline).filter(|at| *at > 0) else { return Vec::new() };
+
+    let underline = lines[at].as_bytes();
+    let begins_column =
+        |&column: &usize| underline[column] == b'-' && (column == 0 || underline[column - 1] == b' ');
+    let starts: Vec<usize> = (0..underline.len()).filter(begins_column).collect();
+
+    let row = |(index, line): (usize, &&str)| {
+        let cells = cut_at(line, &starts);
+        TextRow::new(index + 1, cells.iter().map(String::as_str))
+    };
+    lines.iter().enumerate().skip(at - 1).filter_map(row).collect()
+}
+
+/// Gives each word to the last column that starts at or before its end. A number is aligned to the right, so it may begin
+/// before its heading.
+fn cut_at(line: &str, starts: &[usize]) -> Vec<String> {
+    let mut cells = vec![String::new(); starts.len()];
+    let mut end = 0;
+    for word in line.split(' ') {
+        end += word.chars().count();
+        let column = starts.partition_point(|start| *start < end).saturating_sub(1);
+        if let Some(cell) = cells.get_mut(column).filter(|_| !word.is_empty()) {
+            cell.push(' ');
+            cell.push_str(word);
+        }
+        end += 1;
+    }
+    cells
+}
+
+/// PowerShell's `Format-List`: a block of `Key : Value` lines for each row. The keys become the first row.
+fn property_blocks(lines: &[&str]) -> Vec<TextRow> {
+    /// More properties than any export has.
+    const MAX_KEYS: usize = 200;
+    let mut keys: Vec<String> = Vec::new();
+    let mut rows: Vec<TextRow> = Vec::new();
+
+    for (line, text) in (1..).zip(lines) {
+        let Some((key, value)) = text.split_once(" :") else { continue };
+        let key = key.trim();
+        let column = keys.iter().position(|known| known == key).unwrap_or(keys.len());
+        if column == MAX_KEYS {
+            return Vec::new();
+        }
+
+        if column == keys.len() {
+            keys.push(key.to_owned());
+        }
+        if column == 0 {
+            rows.push(TextRow { line, cells: Vec::new() });
+        }
+        if let Some(row) = rows.last_mut() {
+            row.cells.resize(keys.len(), String::new());
+            row.cells[column] = clean_cell(value);
+        }
+    }
+
+    let heading = rows.first().map(|first| TextRow { line: first.line, cells: keys });
+    heading.into_iter().chain(rows).collect()
+}

@@ -1,0 +1,98 @@
+//! Tests of tables of networks, in the layouts of the usual exports.
+
+use proptest::prelude::*;
+
+use super::*;
+
+fn parse(text: &str) -> NetworkList {
+    parse_network_list(text, |name| name == "lobby").unwrap()
+}
+
+/// Each network with its name and location.
+fn networks(text: &str) -> Vec<String> {
+    let describe = |network: ListedNetwork| {
+        let (TargetKind::Addresses(target) | TargetKind::HostName(target, _)) = network.kind;
+        format!("{target}|{}|{}", network.name, network.location).trim_end_matches('|').to_owned()
+    };
+    parse(text).networks.into_iter().map(describe).collect()
+}
+
+fn skipped(text: &str) -> Vec<String> {
+    parse(text).skipped.iter().map(|row| format!("{}: {}", row.line, row.why)).collect()
+}
+
+#[test]
+fn every_layout_gives_the_networks_with_their_names() {
+    for text in [
+        "Prefix,Status,VLAN,Description\n10.7.0.0/16,Container,,All\n10.7.1.0/24,Active,V (7),Sales\n10.7.2.0/24,Active,,Ward 2",
+        "header-networkcontainer,address*,netmask*\nheader-network,address*,netmask*,routers,comment\n\
+         networkcontainer,10.9.0.0,16\nnetwork,10.7.1.0,255.255.255.0,10.7.1.1,Sales\nnetwork,10.7.2.0,24,10.7.2.1,Ward 2",
+        "\nScopeId   SubnetMask     Name    StartRange  EndRange\n-------   ----------     ----    ----------  --------\n\
+         10.7.1.0  255.255.255.0  Sales   10.7.1.20   10.7.1.90\n10.7.2.0  255.255.255.0  Ward 2  10.7.2.20   10.7.2.90\n",
+        " Scope Address - Subnet Mask   - State  - Scope Name\n=====\n 10.7.1.0      - 255.255.255.0 -Active  -Sales\n \
+         10.7.2.0      - 255.255.255.0 -Active  -Ward 2",
+        "Description : Sales\nName        : 10.7.1.0/24\n\nDescription : Ward 2\nName        : 10.7.2.0/24\n",
+        "sep=;\nAll our subnets;;\n\nGateway;Bezeichnung;Netz;Bits\n10.7.1.1;Sales;10.7.1.0;24\n;;;\n10.7.2.1;\"Ward\n2\";10.7.2.0;/24",
+        "| Subnet | Name |\n|---|---|\n| 10.7.1.1/24 | Sales |\n| 10.7.2.1/24 | Ward 2 |",
+        "10.7.1.0/24\tSales\n10.7.2.0/24\tWard 2",
+        "Siec,Opis\n10.7.1.0/24,Sales\n10.7.2.0/24,Ward 2",
+    ] {
+        assert_eq!(networks(text), ["10.7.1.0/24|Sales", "10.7.2.0/24|Ward 2"], "{text}");
+    }
+}
+
+#[test]
+fn sites_ranges_and_one_column_are_read() {
+    let directory =
+        "#TYPE Subnet\n\"Name\",\"Site\",\"Location\"\n\"10.7.1.0/24\",\"CN=Oslo,CN=Sites,DC=test\",\"Hall\"";
+    assert_eq!(networks(directory), ["10.7.1.0/24||Oslo, Hall"]);
+    assert_eq!(networks("End,Start\n10.7.1.90,10.7.1.20"), ["10.7.1.20-10.7.1.90"]);
+    assert_eq!(networks("Prefix\n10.7.1.0/24"), ["10.7.1.0/24"]);
+    assert_eq!(networks("Printer subnets\n10.7.1.0/24"), ["10.7.1.0/24"]);
+}
+
+#[test]
+fn a_row_that_is_left_out_is_named_and_costs_no_other() {
+    let text = "Network,Mask,Name\n10.7.0.0,255.255.0.0,All\n10.7.1.0,255.255.255.0,\"Sales\n10.7.300.0,255.255.255.0,\n\n\
+                10.7.2.0,,\n10.7.1.0,24,Again\nfd00::,64,\n10.7.3.0,24,Last";
+    assert_eq!(networks(text), ["10.7.1.0/24|Sales", "10.7.3.0/24|Last"]);
+
+    let wanted = [
+        "2: 10.7.0.0/16 is the parent of 10.7.1.0/24",
+        "4: `10.7.300.0/255.255.255.0` is not a target",
+        "6: “10.7.2.0” has no netmask",
+        "7: 10.7.1.0/24 is in line 3 too",
+        "8: ",
+    ];
+    let found = skipped(text);
+    assert_eq!(found.len(), wanted.len(), "{found:?}");
+    assert!(found.iter().zip(wanted).all(|(found, wanted)| found.starts_with(wanted)), "{found:?}");
+}
+
+#[test]
+fn a_prefix_in_another_vrf_is_no_child() {
+    assert_eq!(networks("Prefix,VRF\n10.7.0.0/22,red\n10.7.1.0/24,blue"), ["10.7.0.0/22", "10.7.1.0/24"]);
+}
+
+#[test]
+fn a_plain_list_keeps_its_meaning_and_its_mistakes() {
+    assert_eq!(networks("10.7.0.0/16\n10.7.1.0/24"), ["10.7.0.0/16", "10.7.1.0/24"]);
+    assert_eq!(networks("host\nlobby\n10.7.1.5"), ["lobby", "10.7.1.5"]);
+    assert_eq!(parse_network_list("10.7.1.0/24\n10.7.300.0/24", |_| false).unwrap_err().line, 2);
+
+    let pairs = "10.7.1.20,10.7.1.90\n10.7.2.20,10.7.2.90";
+    assert_eq!(networks(pairs).len(), 4);
+    assert!(parse(pairs).warning.unwrap().contains("10.7.1.20-10.7.1.90"));
+    assert_eq!(parse("10.7.1.20,10.7.1.90\n10.7.2.20").warning, None);
+}
+
+proptest! {
+    #[test]
+    fn any_text_gives_only_canonical_targets(text in "(Prefix|Name|Mask|10\\.7\\.1\\.0|/24|--|é|[ ,;:|\"\t\n]){0,30}") {
+        for network in parse_network_list(&text, |_| false).unwrap_or_default().networks {
+            if let TargetKind::Addresses(target) = network.kind {
+                prop_assert_eq!(crate::input::canonical_target(&target), Ok(target));
+            }
+        }
+    }
+}
