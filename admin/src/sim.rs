@@ -8,7 +8,8 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello};
 
-use crate::billing::prices::plans::{NewPricePlan, PagePrices, PlanTerms, save_plan};
+use crate::billing::prices::plans::{NewPricePlan, save_plan};
+use crate::billing::prices::rating::{PagePrices, PlanTerms};
 use crate::intake::{admit, check_in, store_batch};
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
 use crate::model::LinkError;

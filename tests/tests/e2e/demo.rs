@@ -120,7 +120,7 @@ fn check_history(place: &Path) -> Result<()> {
     let bill = admin(&["usage", "--site", DEMO_SITE, "--month", month])?;
     ensure!(bill.stderr.contains("final") && !bill.stderr.contains("not final"), "{bill:?}");
     ensure!(bill.clone().json()?.iter().any(|line| line["equipment_id"].is_string()), "{bill:?}");
-    ensure!(!admin(&["prices", "list"])?.json()?.is_empty(), "no price plan");
+    ensure!(bill.stdout.contains("EUR"), "no price: {bill:?}");
     let customers = admin(&["customer", "list"])?.json()?;
     let is_marked = |customer: &Value| customer["customer"].to_string().contains("(simulated)");
     ensure!(customers.len() == 2 && customers.iter().all(is_marked), "{customers:?}");

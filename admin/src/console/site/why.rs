@@ -23,7 +23,7 @@ use crate::store::{AdminStore, ListScope};
 const MAX_SITES_READ: usize = 100;
 const MAX_ANSWERS: usize = 5;
 
-/// One site's answer. `templates/site/why.html` shows it.
+/// One site's answer. `templates/site/answers.html` shows it.
 pub(crate) struct SiteAnswer {
     pub(crate) site: String,
     /// Of the site's own page.

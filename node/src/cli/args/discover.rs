@@ -17,7 +17,7 @@ use crate::cli::secret::SecretText;
 #[derive(Debug, Args)]
 pub(crate) struct DiscoverArgs {
     /// Where to look: 10.1.0.0/24, 10.1.0.*, 10.1.0.5-90, 10.1.0.5 or a host name, each with an optional :PORT;
-    /// @FILE or - reads a list from a file or from standard input
+    /// @FILE or - reads a list or a table of networks from a file or from standard input
     #[arg(required_unless_present_any = ["hops", "local"], value_name = "TARGET")]
     pub(crate) targets: Vec<String>,
     #[command(flatten)]
