@@ -39,7 +39,7 @@ use crate::identity::addresses::{self, ReadingLocation};
 use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
-use crate::metering::{expiry, history, meters, supplies};
+use crate::metering::{expiry, history, meters, monthly, supplies};
 use crate::state::prefetch;
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
@@ -194,6 +194,7 @@ fn record_reading(
     if newest {
         update_address(tables, meta, clerk, (node, &place), &mut device, sighting)?;
         let used_before = exposure::apply::pages_used(&device);
+        let pages_before = monthly::pages_used(&device);
         turn |=
             update_meters_and_supplies(tables, (meta, clerk), (node, observation.at_ms), &mut device, told);
         expiry::mark_read(tables, meta, clerk, &mut device)?;
@@ -205,7 +206,10 @@ fn record_reading(
             device.web_problem.clone_from(&observation.web_problem);
         }
         if meta.cluster_version >= VERSION_11 {
-            exposure::apply::record_reading(&mut device, observation, used_before);
+            exposure::apply::record_reading(&mut device, observation, used_before, meta.cluster_version);
+        }
+        if meta.cluster_version >= VERSION_12 {
+            monthly::record(&mut device, observation.at_ms, pages_before);
         }
     } else if !is_doubtful {
         addresses::record_past_address(tables, meta, &mut device, &place)?;
