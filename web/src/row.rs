@@ -137,6 +137,11 @@ impl JsonRow {
         !self.text(path).is_empty()
     }
 
+    /// How a device's address was found, in words.
+    pub fn found_by(&self) -> Option<&'static str> {
+        quire_coordinator::hints::source_in_words(&self.text("found_by"))
+    }
+
     /// True for a number above 0.
     pub fn some(&self, path: &str) -> bool {
         self.value(path).and_then(Value::as_u64).is_some_and(|number| number > 0)

@@ -42,6 +42,9 @@ const SUCCESSION_TIMEOUT_MS: u64 = 10_000;
 /// The only voter leads this long before it returns the vote to a preferred node, which may have given it up in order to stop.
 const STAND_IN_MS: u64 = 8_000;
 
+const TRANSFER_REASON_TTL_MS: u64 = 5_000;
+const MAX_REASON_CHARS: usize = 200;
+
 /// Why a leader wants to hand over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverReason {
@@ -57,6 +60,20 @@ pub enum HandoverReason {
     Unreachable,
     /// It is the only voter, and another node has `--vote prefer`.
     NotPreferred,
+}
+
+impl HandoverReason {
+    /// The reason for people, said of the former leader.
+    pub fn in_words(self) -> &'static str {
+        match self {
+            HandoverReason::NoWebAdmin => "it could not reach the Web Admin",
+            HandoverReason::Unfit => "it was stopped, drained or no longer able to lead",
+            HandoverReason::NoCertificate => "it had no certificate for the Web Admin",
+            HandoverReason::WrongClock => "its clock was wrong",
+            HandoverReason::Unreachable => "it reached fewer nodes",
+            HandoverReason::NotPreferred => "another node has `--vote prefer`",
+        }
+    }
 }
 
 /// The result of a node's test of its way to the Web Admin.
@@ -123,6 +140,8 @@ pub(super) struct LeadershipWatch {
     successor: Option<(NodeId, Millis)>,
     /// When this node handed over for a network fault.
     handovers: Vec<Millis>,
+    /// The reason of the latest hand-over by or to this node, and its time.
+    told_reason: Option<(String, Millis)>,
 }
 
 impl LeadershipWatch {
@@ -269,6 +288,20 @@ impl NodeHealth {
             watch.handovers.retain(|at| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
             watch.handovers.push(now);
         }
+    }
+
+    /// Records why the leadership is being transferred, by or to this node.
+    pub fn handle_transfer(&mut self, reason: &str, now: Millis) {
+        let reason = if reason.is_empty() { "it was asked to" } else { reason };
+        self.leadership.told_reason = Some((reason.chars().take(MAX_REASON_CHARS).collect(), now));
+    }
+
+    /// The reason of a transfer that is recent enough to explain a change of the leader; else empty.
+    pub fn transfer_reason(&self, now: Millis) -> String {
+        let valid_ms = TRANSFER_REASON_TTL_MS + 4 * self.commit_delay_ms;
+        let recent =
+            self.leadership.told_reason.as_ref().filter(|(_, at)| now.0.saturating_sub(at.0) < valid_ms);
+        recent.map(|(reason, _)| reason.clone()).unwrap_or_default()
     }
 
     /// The successor of the hand-over in progress.

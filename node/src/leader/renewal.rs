@@ -6,6 +6,7 @@
 
 use quire_coordinator::raft::claim::repeats_last_claim;
 use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_12;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -22,7 +23,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         }
 
         let meta = self.host.read(rows::meta)?;
-        let claim = self.draft_claim(&meta)?;
+        let mut claim = self.draft_claim(&meta)?;
         // Peers learn from claims which entries each node has acknowledged, and so detect a rollback.
         let is_log_unchanged = self.host.status().last_log == self.renewal_index;
         if is_log_unchanged && self.host.health().is_steady() && repeats_last_claim(&claim, &meta) {
@@ -30,7 +31,12 @@ impl<H: LeaderHost> Leader<'_, H> {
         }
 
         let Some(proposal) = self.claim.poll(self.host.now()) else { return Ok(()) };
-        match self.commit(Kind::Claim(Claim { renews: proposal.renews, ..claim })).await {
+        claim.renews = proposal.renews;
+        if claim.renews == 0 && meta.cluster_version >= VERSION_12 {
+            self.explain_new_claim(&mut claim, &meta);
+        }
+
+        match self.commit(Kind::Claim(claim)).await {
             Ok(outcome) => {
                 if let Some(Answer::Epoch(epoch)) = outcome.result {
                     self.claim.handle_committed(proposal, Epoch(epoch));
@@ -47,6 +53,15 @@ impl<H: LeaderHost> Leader<'_, H> {
             }
         }
         Ok(())
+    }
+
+    /// Adds what the timeline says about the former leader.
+    fn explain_new_claim(&self, claim: &mut Claim, meta: &Meta) {
+        let silence = self.host.leader_silence().filter(|(leader, _)| leader.0 == meta.claim_node);
+        let health = self.host.health();
+
+        claim.handover = health.transfer_reason(self.host.now());
+        claim.leaderless_ms = silence.map_or(0, |(_, silent_ms)| silent_ms + health.announced_pause_ms());
     }
 
     fn draft_claim(&self, meta: &Meta) -> anyhow::Result<Claim> {

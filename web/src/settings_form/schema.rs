@@ -538,7 +538,7 @@ const EXPOSURE: SectionSpec = SectionSpec {
 };
 
 /// The cards, in the order of the page.
-pub(super) const SECTIONS: [&SectionSpec; 16] = [
+pub(super) const SECTIONS: [&SectionSpec; 17] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,

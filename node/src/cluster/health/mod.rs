@@ -205,6 +205,7 @@ impl HealthHost for NodeHost<'_> {
 
     async fn transfer_leader(&self, to: NodeId, reason: HandoverReason) {
         tracing::info!(%to, ?reason, "hand the leadership over");
+        self.health().handle_transfer(reason.in_words(), self.now());
         if let Err(error) = self.cluster.transfer_leader(to).await {
             tracing::info!(%error, "the leadership stays");
         }

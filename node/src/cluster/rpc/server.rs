@@ -452,6 +452,10 @@ impl Service for RaftService {
         let request = request.into_inner();
         let from = request.from.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
         let last = request.last.as_ref().map(wire::to_log_id);
+        if request.to == self.me {
+            self.net.health().handle_transfer(&request.reason, clock::monotonic_millis());
+        }
+
         let rpc = TransferLeaderRequest::<TypeConfig>::new(from, request.to, last);
         // It waits for the log here, by Raft's clock.
         let taken = self.timing.heartbeat.scope(self.raft.handle_transfer_leader(rpc)).await;

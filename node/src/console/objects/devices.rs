@@ -87,17 +87,15 @@ pub(crate) struct DeviceObject {
     events: Option<Vec<EventObject>>,
 }
 
-/// How a device's address was found: as listings name it, and in words.
-pub(crate) fn describe_found_by(row: &DeviceRow) -> (&'static str, &'static str) {
+/// How a device's address was found, as listings name it.
+fn found_by(row: &DeviceRow) -> &'static str {
     let is_local = || {
         convert::decode(&row.reading)
             .is_ok_and(|reading| reading.via.contains(&quire_proto::reading::Via::Usb))
     };
     match row.found_by() {
-        quire_proto::store::FoundBy::NotTold if is_local() => {
-            ("local", "the node's own USB or parallel port")
-        }
-        source => quire_coordinator::hints::describe_source(source),
+        quire_proto::store::FoundBy::NotTold if is_local() => "local",
+        source => quire_coordinator::hints::describe_source(source).0,
     }
 }
 
@@ -148,7 +146,7 @@ impl DeviceObject {
             last_seen: ApiTime(row.last_seen_ms),
             metered_at: ApiTime::known(row.metered_at_ms),
             web_problem: non_empty(&row.web_problem),
-            found_by: describe_found_by(row).0,
+            found_by: found_by(row),
             counter_epochs: non_empty_list(restarted.cloned().collect()).map(MetersByCounter),
             expired_at: ApiTime::known(row.expired_at_ms),
             meters: None,

@@ -73,10 +73,17 @@ struct NetworksPage<'u> {
     segments: Vec<JsonRow>,
     show_zones: bool,
     exploring: bool,
+    /// The labels of the sources of hints that are on.
+    hint_sources: Vec<&'static str>,
     /// The caller may accept and refuse found networks.
     decides: bool,
     next: String,
     later: bool,
+}
+
+fn hint_labels(sources: &[&str]) -> Vec<&'static str> {
+    let known = quire_web::settings_form::HINT_SOURCES.iter();
+    known.filter(|(source, _)| sources.contains(source)).map(|(_, label)| *label).collect()
 }
 
 async fn list(
@@ -108,6 +115,7 @@ async fn list(
         segments: segments.iter().map(JsonRow::of).collect(),
         show_zones,
         exploring: settings.discovery.hops.is_some(),
+        hint_sources: hint_labels(&settings.discovery.hints.words()),
         decides: caller.may_decide_segments(),
         next: cursor(next),
         later: !from.is_empty(),

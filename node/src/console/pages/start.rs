@@ -45,10 +45,23 @@ struct NetworkForm {
     typed: String,
     community: Zeroizing<String>,
     port: String,
+    /// The sources of hints to turn on.
+    hints: Vec<String>,
     /// The comparison of `typed` with the settings, while it is shown.
     preview: Option<NetworkImport>,
-    /// The community or the port was saved with the preview.
+    /// The options were saved with the preview.
     has_saved_options: bool,
+}
+
+impl NetworkForm {
+    /// Whether anything but networks was entered.
+    fn has_options(&self) -> bool {
+        !self.community.is_empty() || !self.port.is_empty() || !self.hints.is_empty()
+    }
+
+    fn has_hint(&self, source: &str) -> bool {
+        self.hints.iter().any(|selected| selected == source)
+    }
 }
 
 /// A network that this node is connected to.
@@ -66,6 +79,8 @@ struct StartPage {
     /// With the steps after the form.
     guided: bool,
     own: Vec<OwnNetwork>,
+    /// The sources of hints that are off, as values and labels.
+    hint_offers: Vec<(&'static str, &'static str)>,
     fields: NetworkForm,
     error: String,
     has_networks: bool,
@@ -93,7 +108,13 @@ fn page(site: &ConsoleState, head: PageHeader, uri: &Uri, fields: NetworkForm, e
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
     let (mut rejecting, _) = NetworkObject::list(&site.cluster, MAX_NETWORKS)?;
     rejecting.retain(|network| network.last_sweep.iter().any(|it| it.outcome == "rejected"));
+
+    let sources = settings.as_ref().map(|settings| settings.discovery.hints.words()).unwrap_or_default();
+    let mut hint_offers = settings_form::HINT_SOURCES.to_vec();
+    hint_offers.retain(|(source, _)| !sources.contains(source));
+
     let page = StartPage {
+        hint_offers,
         head,
         now: clock::now(),
         guided: uri.path() == "/start",
@@ -134,6 +155,7 @@ async fn add(
         typed: raw("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
         community: raw("community").trim().to_owned().into(),
         port: raw("port").trim().to_owned(),
+        hints: field_values(&posted, "hints").map(str::to_owned).collect(),
         ..NetworkForm::default()
     };
 
@@ -151,8 +173,7 @@ async fn add(
 
     let selected = fields.selected.iter().map(|prefix| quoted(prefix));
     let segments = Vec::from_iter(selected.chain(import.segment_items()));
-    let has_options = !fields.community.is_empty() || !fields.port.is_empty();
-    if segments.is_empty() && !(has_options && networks::has_networks(&site)) {
+    if segments.is_empty() && !(fields.has_options() && networks::has_networks(&site)) {
         return page(&site, head, &uri, fields, "Select or enter at least one network.".to_owned());
     }
 
@@ -162,9 +183,9 @@ async fn add(
     }
 }
 
-/// Saves the community and the port, if one is given. A preview cannot carry them on, because no page holds a secret.
+/// Saves the options, if one is given. A preview cannot carry them on, because no page holds a secret.
 async fn save_options(site: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<bool, String> {
-    if fields.community.is_empty() && fields.port.is_empty() {
+    if !fields.has_options() {
         return Ok(false);
     }
     apply(site, fields, &[], by).await.map(|_| true)
@@ -225,6 +246,10 @@ fn addition(
     if !fields.port.is_empty() {
         let port = fields.port.parse::<std::num::NonZeroU16>();
         text.push_str(&format!("port = {}\n", port.map_err(|_| "The SNMP port must be from 1 to 65535.")?));
+    }
+    if !fields.hints.is_empty() {
+        let sources: Vec<String> = fields.hints.iter().map(|source| quoted(source)).collect();
+        text.push_str(&format!("hints = [{}]\n", sources.join(", ")));
     }
     if fields.community.is_empty() {
         return Ok(text);

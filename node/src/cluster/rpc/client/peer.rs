@@ -308,11 +308,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        let reason = self.net.health().transfer_reason(clock::monotonic_millis());
         let request = proto::TransferRequest {
             envelope: self.envelope(),
             from: Some(wire::vote(rpc.from_leader())),
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().map(wire::log_id),
+            reason,
         };
         let mut client = self.client();
         let call = client.transfer_leader(request);
