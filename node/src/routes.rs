@@ -90,8 +90,9 @@ mod tests {
 
     #[test]
     fn bridges_of_containers_end_inside_this_host() {
-        let internal =
-            |name: &str, host_internal| is_host_internal(&HostInterface { name: name.into(), host_internal });
+        let internal = |name: &str, host_internal| {
+            is_host_internal(&HostInterface { index: 1, name: name.into(), host_internal })
+        };
         assert!(internal("docker0", false) && internal("br-x", true) && !internal("eth0", false));
     }
 

@@ -139,7 +139,7 @@ impl JsonRow {
 
     /// How a device's address was found, in words.
     pub fn found_by(&self) -> Option<&'static str> {
-        quire_coordinator::hints::source_in_words(&self.text("found_by"))
+        crate::sweep::source_in_words(&self.text("found_by"))
     }
 
     /// True for a number above 0.

@@ -53,6 +53,23 @@ pub fn addresses(outcome: &ReportedOutcome) -> String {
     }
 }
 
+/// The words that follow "found by", for the name of a source.
+pub fn source_in_words(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "sweep" => "a sweep",
+        "router" => "a router's neighbour table",
+        "trap" => "an SNMP trap",
+        "mdns" => "an mDNS announcement",
+        "wsd" => "a WS-Discovery announcement",
+        "credential" => "a probe after a missed read",
+        "dns" => "its DNS name, after a missed read",
+        "mac" => "its MAC address, after a missed read",
+        "range" => "a pass over its address range, after a missed read",
+        "local" => "the node's own USB or parallel port",
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -93,28 +93,19 @@ impl Hint {
     }
 }
 
-/// Each source as listings name it, and in words that follow "found by".
-const SOURCES: [(FoundBy, &str, &str); 9] = [
-    (FoundBy::Sweep, "sweep", "a sweep"),
-    (FoundBy::Router, "router", "a router's neighbour table"),
-    (FoundBy::Trap, "trap", "an SNMP trap"),
-    (FoundBy::Mdns, "mdns", "an mDNS announcement"),
-    (FoundBy::Wsd, "wsd", "a WS-Discovery announcement"),
-    (FoundBy::OtherCredential, "credential", "a probe after a missed read"),
-    (FoundBy::DnsName, "dns", "its DNS name, after a missed read"),
-    (FoundBy::MacAddress, "mac", "its MAC address, after a missed read"),
-    (FoundBy::RangeSearch, "range", "a pass over its address range, after a missed read"),
-];
-
-/// A source's name and its words. Earlier releases, which tell none, had only sweeps.
-pub fn describe_source(source: FoundBy) -> (&'static str, &'static str) {
-    let (_, name, words) = SOURCES.into_iter().find(|(known, ..)| *known == source).unwrap_or(SOURCES[0]);
-    (name, words)
-}
-
-/// The words for a source's name.
-pub fn source_in_words(name: &str) -> Option<&'static str> {
-    SOURCES.into_iter().find(|(_, known, _)| *known == name).map(|(.., words)| words)
+/// A source as listings name it. Earlier releases, which tell none, had only sweeps.
+pub fn source_name(source: FoundBy) -> &'static str {
+    match source {
+        FoundBy::NotTold | FoundBy::Sweep => "sweep",
+        FoundBy::Router => "router",
+        FoundBy::Trap => "trap",
+        FoundBy::Mdns => "mdns",
+        FoundBy::Wsd => "wsd",
+        FoundBy::OtherCredential => "credential",
+        FoundBy::DnsName => "dns",
+        FoundBy::MacAddress => "mac",
+        FoundBy::RangeSearch => "range",
+    }
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ fn the_contract_is_understood() {
         MeteringSettings {
             every_ms: 3_600_000,
             expire_after_ms: 42 * DAY_MS,
-            hours: WorkingHours::default()
+            hours: WorkingHours::default(),
+            status_every_ms: None,
         }
     );
     let [SnmpCredential::V2c(public), SnmpCredential::V3(meter)] = &settings.snmp[..] else { panic!() };

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quire_coordinator::hints::lost::SoughtMacs;
-use quire_coordinator::hints::{Hint, HintLane, HintOutbox, HintQueue, describe_source};
+use quire_coordinator::hints::{Hint, HintLane, HintOutbox, HintQueue, source_name};
 use quire_proto::cluster::{HintReply, HintRequest};
 use tokio::sync::Notify;
 
@@ -63,6 +63,6 @@ impl HintBoard {
 
 /// Counts what became of a hint, for the metrics.
 pub(crate) fn count_hint(hint: &Hint, outcome: &'static str) {
-    let (source, _) = describe_source(hint.source);
+    let source = source_name(hint.source);
     metrics::counter!("quire_hints_total", "source" => source, "outcome" => outcome).increment(1);
 }

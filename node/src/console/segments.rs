@@ -103,11 +103,9 @@ fn why(row: &SegmentRow, judged: &EvaluatedSegment) -> String {
         }
         (_, verdict @ SegmentVerdict::Heard, _) => {
             let heard = row.heard.clone().unwrap_or_default();
-            format!(
-                "{verdict} ({}, by {})",
-                heard.address,
-                quire_coordinator::hints::describe_source(heard.source()).1
-            )
+            let source = quire_coordinator::hints::source_name(heard.source());
+            let words = quire_web::sweep::source_in_words(source).unwrap_or(source);
+            format!("{verdict} ({}, by {words})", heard.address)
         }
         (_, verdict, _) => verdict.to_string(),
     }

@@ -381,7 +381,7 @@ fn users_are_tried_at_a_router_by_one_node_of_the_zone_in_a_round() {
     let mut world = World::new();
     let trial = |node, round_ms, settings_index| {
         let address = "10.0.0.1".to_owned();
-        Kind::RouterTrial(RouterTrial { node, address, round_ms, settings_index })
+        Kind::RouterTrial(RouterTrial { node, address, round_ms, settings_index, accepted: 0 })
     };
     assert_eq!(world.apply(trial(1, 50, 0)), Answer::Done(true));
     let again = world.apply(trial(2, 50, 0));
@@ -410,7 +410,7 @@ fn the_leaders_clock_dates_what_routers_say_and_none_waits_for_one_that_was_ahea
     let (mut world, now) = (World::new(), 1_000 * rows::DAY_MS);
     let mut tries = |led_at_ms, round_ms| {
         let address = "10.0.0.1".to_owned();
-        let trial = RouterTrial { node: 1, address, round_ms, settings_index: 0 };
+        let trial = RouterTrial { node: 1, address, round_ms, ..RouterTrial::default() };
         world.apply_at((led_at_ms, led_at_ms), Kind::RouterTrial(trial)) == Answer::Done(true)
     };
     let tomorrow = now + rows::DAY_MS;

@@ -161,6 +161,7 @@ mod tests {
         .concat();
         let mut found = BTreeMap::new();
         assert!(!parse_page(&page, &mut found));
+        let mac = Mac::new(&mac).unwrap();
         assert_eq!(found, [(IpAddr::from([10, 0, 0, 7]), mac), (v6.into(), mac)].into());
         assert!(parse_page(&message(NLMSG_DONE, 0, &[]), &mut found));
     }

@@ -95,7 +95,7 @@ fn found_by(row: &DeviceRow) -> &'static str {
     };
     match row.found_by() {
         quire_proto::store::FoundBy::NotTold if is_local() => "local",
-        source => quire_coordinator::hints::describe_source(source).0,
+        source => quire_coordinator::hints::source_name(source),
     }
 }
 
