@@ -141,6 +141,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
 mod tests {
     use super::*;
     use crate::condition::field::FieldValue;
+    use crate::version::VERSION_12;
 
     fn names(text: &str, cluster_version: u32) -> Vec<String> {
         let rules = rules_in_force(&Settings::parse(text).unwrap(), cluster_version);
@@ -150,8 +151,9 @@ mod tests {
     #[test]
     fn they_are_in_force_by_default_once_every_node_knows_them() {
         assert_eq!(names("", VERSION_11 - 1).last().unwrap(), NODE_DOWN);
-        let mut all = names("", VERSION_11);
-        assert_eq!(all.len(), 13, "every condition parses");
+        assert!(!names("", VERSION_12).contains(&CANNOT_PRINT.to_owned()));
+        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_12);
+        assert_eq!(all.len(), 14, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
         assert!(names("", VERSION_9 - 1).is_empty());

@@ -1,10 +1,9 @@
 //! What a node does by itself while the cluster has no working leader: it stands in for the nodes that it cannot reach.
 
-use std::collections::BTreeSet;
-
 use quire_proto::id::{Millis, NodeId};
 
 use super::NodeHealth;
+use crate::planner::Survivors;
 
 /// A node alerts the site after this time without a working leader.
 pub const NO_LEADER_ALERT_AFTER_MS: u64 = 300_000;
@@ -13,15 +12,6 @@ pub const NO_LEADER_ALERT_AFTER_MS: u64 = 300_000;
 const MIN_STAND_IN_AFTER_MS: u64 = 10_000;
 /// A peer with an older report counts as lost. That allows for one failed probe.
 const SURVIVOR_TTL_MS: u64 = 10_000;
-
-/// The nodes that one node reaches without a quorum, itself included.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survivors {
-    /// They read their own units.
-    pub alive: BTreeSet<NodeId>,
-    /// Of those, the ones that share the units of all other nodes.
-    pub standing_in: BTreeSet<NodeId>,
-}
 
 impl NodeHealth {
     /// The time since a leader last showed that it works, or since this process started.

@@ -56,6 +56,7 @@ pub use cross_sweep::{
     next_cross_sweep,
 };
 pub use explain::{CandidateVerdict, OwnerCandidate, PlanExplanation, UnitExplanation, explain};
+pub use stand_in::Survivors;
 use unit_probes::{UnitAccess, UnitAccessMap};
 pub use units::{UnitSpec, units, units_of, units_with_found};
 pub use view::{count_units, to_command};

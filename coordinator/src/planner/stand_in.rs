@@ -9,7 +9,15 @@ use std::collections::BTreeSet;
 use quire_proto::id::{NodeId, UnitId, rendezvous_weight};
 
 use super::{PlanView, rank};
-use crate::health::Survivors;
+
+/// The nodes that one node reaches without a quorum, itself included.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survivors {
+    /// They read their own units.
+    pub alive: BTreeSet<NodeId>,
+    /// Of those, the ones that share the units of all other nodes.
+    pub standing_in: BTreeSet<NodeId>,
+}
 
 impl PlanView {
     /// The units of lost owners that node `me` reads. The view's nodes are alive if they are survivors.

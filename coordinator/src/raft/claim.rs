@@ -381,7 +381,7 @@ mod tests {
         });
         assert_eq!(renewed_at, Some(Millis(MAX_SKIPPED_MS)));
 
-        lease.skip_renewal(Millis(9_000));
-        assert_eq!(lease.held(Millis(10_000)), None, "that renewal was not committed");
+        lease.skip_renewal(Millis(MAX_SKIPPED_MS + 1_000));
+        assert_eq!(lease.held(Millis(MAX_SKIPPED_MS + 2_000)), None, "that renewal was not committed");
     }
 }

@@ -465,7 +465,7 @@ mod tests {
         );
         assert_eq!(
             (clamp_beat_ms(0), clamp_beat_ms(1), clamp_beat_ms(u64::MAX)),
-            (DEFAULT_BEAT_MS, MIN_BEAT_MS, MAX_BEAT_MS)
+            (DEFAULT_BEAT_MS, MIN_BEAT_MS, 4_000)
         );
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quire_coordinator::health::Survivors;
+use quire_coordinator::planner::Survivors;
 use quire_coordinator::planner::{NodeView, PlanView};
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_12;
