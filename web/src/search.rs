@@ -2,6 +2,8 @@
 //!
 //! The words of a condition form one term. Otherwise "low toner" would find every printer with a "Yellow Toner".
 
+use std::cell::OnceCell;
+
 use quire_proto::address::Mac;
 use quire_proto::input::normalize_name;
 use quire_proto::reading::Condition;
@@ -117,6 +119,11 @@ pub fn spellings(term: &str) -> Vec<String> {
 
 /// Whether a text in lower case has a term in one of its [`spellings`].
 pub fn contains(text: &str, term: &str) -> bool {
+    contains_spelled(text, term, &OnceCell::new())
+}
+
+/// [`contains`], which keeps the term's spellings in `known` for the next text.
+fn contains_spelled(text: &str, term: &str, known: &OnceCell<Vec<String>>) -> bool {
     if text.contains(term) {
         return true;
     }
@@ -129,7 +136,8 @@ pub fn contains(text: &str, term: &str) -> bool {
             .chars()
             .all(|wanted| rest.next().is_some_and(|found| found == wanted || strip_accent(found) == wanted))
     };
-    spellings(term)
+    known
+        .get_or_init(|| spellings(term))
         .iter()
         .any(|spelling| text.char_indices().any(|(at, _)| begins_with(&text[at..], spelling)))
 }
@@ -141,12 +149,14 @@ pub fn matches(text: &str, terms: &[String]) -> bool {
 
 /// [`matches`] for many texts.
 pub fn matcher(terms: &[String]) -> impl Fn(&str) -> bool {
-    let macs: Vec<Option<String>> = terms.iter().map(|term| as_mac(term)).collect();
+    let prepared = Vec::from_iter(terms.iter().map(|term| (term, as_mac(term), OnceCell::new())));
 
     move |text| {
-        terms.iter().zip(&macs).all(|(term, mac)| {
+        prepared.iter().all(|(term, mac, spellings)| {
             let begins_text = term.strip_prefix(' ').is_some_and(|word| text.starts_with(word));
-            begins_text || contains(text, term) || mac.as_ref().is_some_and(|mac| text.contains(mac))
+            begins_text
+                || contains_spelled(text, term, spellings)
+                || mac.as_ref().is_some_and(|mac| text.contains(mac))
         })
     }
 }

@@ -62,7 +62,8 @@ impl NetworkImport {
     /// # Errors
     /// The first mistake in a plain list, or in a text that is no table. A table's mistakes are rows that are left out.
     pub fn of_text(text: &str, settings: &str, cluster_version: u32) -> Result<NetworkImport, String> {
-        let list = parse_network_list(text, |_| false).map_err(|error| error.to_string())?;
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let list = parse_network_list(&text, |_| false).map_err(|error| error.to_string())?;
         let import = NetworkImport::new(list, settings, cluster_version);
 
         match import.skipped.first().filter(|_| import.columns.is_none()) {

@@ -52,13 +52,13 @@ const DESCRIPTION: ApiDescription = ApiDescription {
 
 /// The API's routes. Listings need a token; the control socket mounts [`listing_routes`] without one.
 pub(super) fn routes(site: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
-    let guarded = listing_routes()
-        .route("/metrics/devices", get(device_metrics::scrape))
-        .layer(middleware::from_fn_with_state(Arc::clone(site), require_token));
+    let token_check = || middleware::from_fn_with_state(Arc::clone(site), require_token);
+    let guarded = listing_routes().layer(token_check());
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
+        .route("/metrics/devices", get(device_metrics::scrape).route_layer(token_check()))
         .route("/api/{*rest}", any(unknown_path))
         .merge(public_routes().split_for_parts().0)
         .merge(guarded)

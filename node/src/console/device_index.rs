@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quire_coordinator::exposure::ExposureInputs;
@@ -40,7 +40,7 @@ pub(super) struct DeviceSummary {
     pub(super) is_expired: bool,
     pub(super) months: Vec<MonthPages>,
     pub(super) exposure: ExposureInputs,
-    pub(super) search_text: String,
+    search_text: OnceLock<String>,
 }
 
 impl DeviceSummary {
@@ -48,7 +48,7 @@ impl DeviceSummary {
         let mut reading = convert::decode(&row.reading).unwrap_or_default();
         apply_overrides(&row, &mut reading);
 
-        let mut summary = DeviceSummary {
+        DeviceSummary {
             ip: address::socket(&row.address).map(|at| at.ip()),
             network,
             status: rows::status(&row, reading.status),
@@ -56,13 +56,16 @@ impl DeviceSummary {
             is_expired: row.expired_at_ms > 0,
             exposure: ExposureInputs::new(&row, &reading),
             reading: Reading { sources: Default::default(), others: Vec::new(), ..reading },
-            search_text: String::new(),
+            search_text: OnceLock::new(),
             id: row.id,
             zone: row.zone,
             months: row.months,
-        };
-        summary.search_text = summary.words();
-        summary
+        }
+    }
+
+    /// The text in which it is searched, made at the first search.
+    pub(super) fn search_text(&self) -> &str {
+        self.search_text.get_or_init(|| self.words())
     }
 
     fn words(&self) -> String {

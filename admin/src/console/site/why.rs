@@ -96,7 +96,7 @@ async fn site_answer(
         let devices = store.devices(&query).await?;
         answer(
             report,
-            devices.iter().min_by_key(|device| device.expired_at.is_some()).map(KnownDevice::of),
+            devices.iter().min_by_key(|device| device.expired_at.is_some()).map(DeviceAtAddress::of),
             ip,
         )
     };
@@ -112,20 +112,20 @@ async fn site_answer(
 }
 
 /// The device that the Web Admin has at an address, and the outcome that its state suggests.
-struct KnownDevice(String, &'static str);
+struct DeviceAtAddress(String, &'static str);
 
-impl KnownDevice {
+impl DeviceAtAddress {
     fn of(line: &DeviceLine) -> Self {
         let outcome = match line.expired_at {
             Some(_) => "expired",
             None if line.silent => "silent",
             None => "printer",
         };
-        KnownDevice(line.id.clone(), outcome)
+        DeviceAtAddress(line.id.clone(), outcome)
     }
 }
 
-fn answer(report: &SiteReport, device: Option<KnownDevice>, ip: IpAddr) -> AddressAnswer {
+fn answer(report: &SiteReport, device: Option<DeviceAtAddress>, ip: IpAddr) -> AddressAnswer {
     let labels = SiteNetworks::of(Some(report));
     let label = labels.at(ANY_ZONE, ip);
     let around = report.networks.iter().filter_map(|network| Some((span(&network.network)?, network)));
@@ -145,7 +145,7 @@ fn answer(report: &SiteReport, device: Option<KnownDevice>, ip: IpAddr) -> Addre
         (None, _) => "not-searched",
         (Some(network), _) if matches!(network.state.as_str(), "proposed" | "refused") => &network.state,
         _ if rejection.is_some() => "rejected",
-        (_, Some(KnownDevice(_, outcome))) => outcome,
+        (_, Some(DeviceAtAddress(_, outcome))) => outcome,
         (Some(network), None) => swept_outcome(network, listed),
     };
 
@@ -241,7 +241,8 @@ mod tests {
             assert_eq!(found.outcome, outcome, "{address}");
             assert_eq!(found.network_name.is_some(), address.starts_with("10.1."), "{address}");
         }
-        let known = answer(&report, Some(KnownDevice("d1".into(), "printer")), "10.1.0.9".parse().unwrap());
+        let known =
+            answer(&report, Some(DeviceAtAddress("d1".into(), "printer")), "10.1.0.9".parse().unwrap());
         assert_eq!((known.outcome.as_str(), known.device.as_deref()), ("printer", Some("d1")));
     }
 }

@@ -142,8 +142,11 @@ fn respond(
     let ip = searched_address(address.value("q"));
     let terms = search::device_terms(address.value("q"));
     let matches = search::matcher(&terms);
-    // 10.1.0.5 must not find 10.1.0.50.
-    devices.retain(|device| if ip.is_some() { device.ip == ip } else { matches(&device.search_text) });
+    match ip {
+        // 10.1.0.5 must not find 10.1.0.50.
+        Some(_) => devices.retain(|device| device.ip == ip),
+        None => devices.retain(|device| terms.is_empty() || matches(device.search_text())),
+    }
     let table = ListTable::sorted(devices, address, COLUMNS, |device, column| sort_key(device, column));
 
     let tables = cluster.view();

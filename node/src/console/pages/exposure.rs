@@ -138,7 +138,7 @@ fn respond(
             let words = || {
                 format!("{} {} {}", finding.kind.word(), finding.kind.title(), finding.detail).to_lowercase()
             };
-            search::contains(&device.search_text, &term) || search::contains(&words(), &term)
+            search::contains(device.search_text(), &term) || search::contains(&words(), &term)
         });
     }
 

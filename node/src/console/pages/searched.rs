@@ -17,7 +17,7 @@ use crate::console::objects::NetworkObject;
 const COLUMNS: &[TableColumn] = &[
     ("network", "Network", ""),
     ("name", "Name", "extra"),
-    ("devices", "Devices", "number extra"),
+    ("devices", "Printers", "number extra"),
     ("swept", "Last sweep", ""),
 ];
 

@@ -103,7 +103,7 @@ fn low_supplies(devices: &[Arc<DeviceSummary>], address: &ListAddress) -> Vec<Lo
         let is_in = |supply: &Supply, term: &str| search::contains(&supply.name.to_lowercase(), term);
         let matches = |supply: &Supply, term: &str| match supplies.iter().any(|other| is_in(other, term)) {
             true => is_in(supply, term),
-            false => search::contains(&device.search_text, term),
+            false => search::contains(device.search_text(), term),
         };
 
         for (position, supply) in supplies.iter().enumerate() {

@@ -24,7 +24,7 @@ const COLUMNS: &[TableColumn] = &[
     ("month", "Month", ""),
     ("network", "Network", ""),
     ("location", "Location", "extra"),
-    ("devices", "Devices", "number extra"),
+    ("devices", "Printers", "number extra"),
     ("mono", "Monochrome", "number extra"),
     ("color", "Colour", "number extra"),
     ("total", "Pages", "number"),
@@ -150,7 +150,7 @@ fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: List
     choices.retain(|choice| choice.name != "status");
     let terms = search::device_terms(address.value("q"));
     let matches = search::matcher(&terms);
-    devices.retain(|device| matches(&device.search_text));
+    devices.retain(|device| terms.is_empty() || matches(device.search_text()));
 
     let (months, mut rows) = sum_up(&devices);
     let names: Vec<String> = months.iter().map(MonthSum::name).collect();

@@ -40,6 +40,18 @@ fn clean_cell(cell: &str) -> String {
     }
 }
 
+/// The text with ordinary line ends and spaces, and without the colour codes that PowerShell writes.
+pub(super) fn plain_text(text: &str) -> String {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{a0}', '\u{202f}'], " ");
+    let mut parts = text.split("\u{1b}[");
+    let first = parts.next().unwrap_or_default().to_owned();
+
+    parts.fold(first, |plain, part| {
+        let after_numbers = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+        plain + after_numbers.strip_prefix('m').unwrap_or(part)
+    })
+}
+
 /// The rows of the text in each layout that it may have.
 pub(super) fn layouts(text: &str) -> impl Iterator<Item = Vec<TextRow>> {
     let lines: Vec<&str> = text.lines().map(without_comment).collect();

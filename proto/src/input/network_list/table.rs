@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::cells::{TextRow, layouts};
+use super::cells::{TextRow, layouts, plain_text};
 use super::columns::{AddressColumns, Content, Role, TableColumns, role_of, target_of};
 use super::{ListedNetwork, NetworkList, SkippedRow, clean_label};
 use crate::address::{BadTarget, ScanTarget, has_hosts};
@@ -16,7 +16,7 @@ use crate::input::text::fold_word;
 const MAX_TITLE_ROWS: usize = 50;
 
 /// A text that was read as a table.
-pub(super) struct NetworkTable {
+pub(super) struct ParsedTable {
     pub(super) list: NetworkList,
     /// The line of the first heading, if it has known words.
     pub(super) known_heading_line: Option<usize>,
@@ -39,7 +39,8 @@ struct NetworkRow {
 }
 
 /// Reads the text in the layout that fits it best. `None` if it is no table.
-pub(super) fn read(text: &str) -> Option<NetworkTable> {
+pub(super) fn read(text: &str) -> Option<ParsedTable> {
+    let text = &plain_text(text);
     let mut best: Option<(usize, Vec<TextRow>)> = None;
     for rows in layouts(text) {
         let score = layout_score(&rows);
@@ -100,7 +101,7 @@ fn find_heading(before: &[TextRow]) -> Option<usize> {
     (is_words && (last.cells.len() > 1 || is_about_networks(last.cell(0)))).then_some(before.len() - 1)
 }
 
-fn read_rows(rows: &[TextRow], has_comments: bool) -> Option<NetworkTable> {
+fn read_rows(rows: &[TextRow], has_comments: bool) -> Option<ParsedTable> {
     let first_data = rows.iter().position(has_addresses)?;
     let heading = find_heading(&rows[..first_data]);
     let sections = sections(rows, heading);
@@ -131,7 +132,7 @@ fn read_rows(rows: &[TextRow], has_comments: bool) -> Option<NetworkTable> {
     list.skipped.sort_by_key(|row| row.line);
 
     let known_heading = heading.map(|at| &rows[at]).filter(|row| known_headings(row) > 0);
-    Some(NetworkTable { list, known_heading_line: known_heading.map(|row| row.line) })
+    Some(ParsedTable { list, known_heading_line: known_heading.map(|row| row.line) })
 }
 
 /// Without a heading, only rows with names and without further addresses are a table. Anything else is a list with a mistake.

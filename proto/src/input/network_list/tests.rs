@@ -34,6 +34,8 @@ fn every_layout_gives_the_networks_with_their_names() {
         "Description : Sales\nName        : 10.7.1.0/24\n\nDescription : Ward 2\nName        : 10.7.2.0/24\n",
         "sep=;\nAll our subnets;;\n\nGateway;Bezeichnung;Netz;Bits\n10.7.1.1;Sales;10.7.1.0;24\n;;;\n10.7.2.1;\"Ward\n2\";10.7.2.0;/24",
         "| Subnet | Name |\n|---|---|\n| 10.7.1.1/24 | Sales |\n| 10.7.2.1/24 | Ward 2 |",
+        "\u{1b}[32;1mPrefix,Name\u{1b}[0m\r10.7.1.0/24,Sales\r10.7.2.0/24,Ward 2",
+        "Prefix       Name\n------       ----\n10.7.1.0/24\u{a0} Sales\n10.7.2.0/24\u{a0}\u{a0}Ward\u{a0}2",
         "10.7.1.0/24\tSales\n10.7.2.0/24\tWard 2",
         "Siec,Opis\n10.7.1.0/24,Sales\n10.7.2.0/24,Ward 2",
     ] {

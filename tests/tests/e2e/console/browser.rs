@@ -140,7 +140,8 @@ fn review_duplicates(browser: &TestBrowser) {
         browser.wait_for_text(&format!("{count} devices"));
     };
     expect_devices(4);
-    assert_in_order(&browser.text(), &["127.90.2.9", "127.90.2.10", "127.90.10."]);
+    let table = browser.eval("document.querySelector('table').innerText");
+    assert_in_order(table.as_str().unwrap_or_default(), &["127.90.2.9", "127.90.2.10", "127.90.10."]);
     browser.inspect("devices");
     browser.click("Duplicates: 1 to review");
     browser.inspect("duplicates");

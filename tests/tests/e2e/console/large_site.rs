@@ -18,6 +18,9 @@ const EXPORT: &str = "Prefix,Status,Site,Description\n\
     127.91.1.0/28,Active,Hamburg,=Depot\n\
     to be assigned,Reserved,Hamburg,Annex\n";
 
+const USER: &str = "ann@example.com";
+const PASSWORD: &str = "a long test password";
+
 /// The first printer of the third network.
 const MISSING: &str = "127.91.2.1";
 
@@ -187,14 +190,42 @@ fn ask_the_web_admin(browser: &TestBrowser, cluster: &mut TestCluster) -> Result
     expect("/sites/plant/devices?q=127.91.0.2", "Nothing answered.")?;
     expect("/sites/plant/devices?location=Hamburg", "3 devices")?;
     expect("/sites/plant", "n1 became the leader")?;
-    browser.goto(&format!("http://{admin}/sites/plant/devices?q=127.91.0.9"));
-    browser.inspect("why-admin");
+    work_at_the_web_admin(browser, cluster)?;
 
     change(cluster, "[privacy]\nmask = [\"address\", \"location\"]\n")?;
     expect("/sites/plant/devices?q=127.91.0.1", "This site keeps its addresses private.")?;
     wait("the names to be masked", TRANSITION_TIMEOUT, || {
         let report = cluster.quire_admin(&["report", "plant"])?.ok()?;
-        ensure!(["127.91.", "Hamburg", "Depot"].iter().all(|text| !report.contains(text)), "{report}");
+        ensure!(["127.91.", "Hamburg", "Stores"].iter().all(|text| !report.contains(text)), "{report}");
         Ok(())
     })
+}
+
+fn work_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+    let admin = cluster.admin().context("no Web Admin")?.console;
+    let password = cluster.scratch("password");
+    std::fs::write(&password, PASSWORD)?;
+    let password = format!("@{}", password.display());
+    cluster.quire_admin(&["user", "add", USER, "--role", "operator", "--password", &password])?.ok()?;
+    browser.goto(&format!("http://{admin}/login"));
+    browser.fill("Email", USER);
+    browser.fill("Password", PASSWORD);
+    browser.press("Enter");
+    browser.wait_for_text("Log out");
+
+    browser.goto(&format!("http://{admin}/sites/plant/devices?q=127.91.0.9"));
+    browser.click("Ask it now");
+    browser.wait_for_text("The sweep has started.");
+    browser.inspect("why-admin");
+
+    browser.goto(&format!("http://{admin}/sites/plant/networks"));
+    browser.click("Import a table");
+    browser.fill("Networks", "Subnet;Name\n127.91.1.0/28;Stores\n127.91.3.0/28;Annex\n");
+    browser.click("Preview");
+    browser.wait_for_text("1 new, 1 changed, 0 unchanged");
+    browser.inspect("import-admin");
+    browser.click("Import the networks");
+    browser.wait_for_text("Stores, Hamburg");
+    browser.wait_for_text("Annex");
+    Ok(())
 }
