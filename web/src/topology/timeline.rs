@@ -7,15 +7,15 @@ use crate::{counted, format_duration, grouped};
 /// Entries that a page shows before it is asked for more.
 pub const RECENT_ENTRIES: usize = 6;
 
-/// What happened: `n2 became the leader after n1`.
+/// What happened: `n2 took the lead from n1`.
 pub fn what(takeover: &ReportedTakeover) -> String {
     let ReportedTakeover { node, former, .. } = takeover;
     let ranges = counted(&takeover.range_count, "address range");
 
     match (takeover.kind.as_str(), former.as_str(), node.as_str()) {
-        ("leader", "", _) => format!("{node} became the leader"),
-        ("leader", ..) if node == former => format!("{node} became the leader again"),
-        ("leader", ..) => format!("{node} took over as the leader from {former}"),
+        ("leader", "", _) => format!("{node} took the lead"),
+        ("leader", ..) if node == former => format!("{node} took the lead again"),
+        ("leader", ..) => format!("{node} took the lead from {former}"),
         (_, "", _) => format!("{node} took {ranges}"),
         (_, _, "") => format!("{ranges} of {former} lost their owner"),
         _ => format!("{ranges} moved from {former} to {node}"),

@@ -4,7 +4,7 @@ use askama::Template;
 use axum::extract::{Path, Query, RawQuery};
 use axum::response::{IntoResponse as _, Redirect};
 use quire_coordinator::network::MIN_V4_PREFIX_LEN;
-use quire_proto::upstream::{ReportedNetwork, ReportedNode, ReportedSweep, SiteReport};
+use quire_proto::upstream::{ReportedNetwork, ReportedNode, ReportedSweep, ReportedTakeover, SiteReport};
 use quire_web::columns::Column;
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use serde::Serialize;
@@ -14,7 +14,7 @@ use crate::console::job_view::{self, FollowedJob, JobView};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::pages::DeviceOnPage;
 use crate::console::site::advice::SiteAdvice;
-use crate::console::site::wording::FindingOnPage;
+use crate::console::site::wording::{FindingOnPage, reword_takeover};
 use crate::console::site::{SiteHeader, SiteResult, render};
 use crate::console::{AdminCaller, PageFrame};
 use crate::jobs::{JobFilter, job_label, recent_jobs};
@@ -123,6 +123,10 @@ impl SiteHeader {
             uplink: Some(uplink),
             is_stale: uplink == UplinkCondition::Down,
         })
+    }
+
+    fn takeovers(&self) -> Vec<ReportedTakeover> {
+        self.report().iter().flat_map(|report| &report.timeline).map(reword_takeover).collect()
     }
 
     fn findings(&self) -> Vec<FindingOnPage> {

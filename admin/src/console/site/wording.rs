@@ -5,7 +5,7 @@
 
 use quire_proto::id::Millis;
 use quire_proto::message::{self, CodedMessage, DealerText, FindingRemedy};
-use quire_proto::upstream::ReportedFinding;
+use quire_proto::upstream::{ReportedFinding, ReportedTakeover};
 
 use crate::console::sentence;
 use crate::model::legacy_messages::code_of;
@@ -17,6 +17,18 @@ pub(crate) fn reword(text: &str, coded: Option<&CodedMessage>) -> String {
         DealerText::Finding(..) => None,
     });
     known.unwrap_or_else(|| without_commands(text))
+}
+
+/// A fail-over with its reason in the dealer's words.
+pub(in crate::console) fn reword_takeover(takeover: &ReportedTakeover) -> ReportedTakeover {
+    let phrases = [
+        ("the cluster was created", "the site was set up"),
+        ("another node has `--vote prefer`", "another collector is preferred"),
+        ("fewer nodes", "fewer collectors"),
+    ];
+    let why = phrases.iter().fold(takeover.why.clone(), |why, (site, dealer)| why.replace(site, dealer));
+
+    ReportedTakeover { why, ..takeover.clone() }
 }
 
 /// A finding of a site's health checks: what is wrong, what it means, and who must do what.

@@ -189,7 +189,7 @@ fn ask_the_web_admin(browser: &TestBrowser, cluster: &mut TestCluster) -> Result
     expect("/devices?q=127.91.7.9", "It is in no network that is searched.")?;
     expect("/sites/plant/devices?q=127.91.0.2", "Nothing answered.")?;
     expect("/sites/plant/devices?location=Hamburg", "3 devices")?;
-    expect("/sites/plant", "n1 became the leader")?;
+    expect("/sites/plant", "n1 took the lead")?;
     work_at_the_web_admin(browser, cluster)?;
 
     change(cluster, "[privacy]\nmask = [\"address\", \"location\"]\n")?;
