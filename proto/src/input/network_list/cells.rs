@@ -94,7 +94,7 @@ fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
             // The reader would skip an empty line without counting it.
             "" if !is_inside => text.push(delimiter),
             line if opens_quote && quoted_through.is_none() => text.push_str(&line.replace('"', "")),
-            line => text.push_str(&line.replace(&format!("{delimiter} \""), &format!("{delimiter}\""))),
+            line => text.push_str(&without_space_before_quotes(line, is_inside)),
         }
         text.push('\n');
     }
@@ -103,6 +103,14 @@ fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
     let reader = builder.delimiter(delimiter as u8).has_headers(false).flexible(true);
     let row = |record: csv::StringRecord| TextRow::new(record.position()?.line() as usize, record.iter());
     reader.from_reader(text.as_bytes()).into_records().flatten().filter_map(row).collect()
+}
+
+/// The reader takes a quote after a space for text. `is_inside` says that the line begins within a quoted cell.
+fn without_space_before_quotes(line: &str, is_inside: bool) -> String {
+    let parts = (usize::from(is_inside)..).zip(line.split('"'));
+    let parts = parts.map(|(quotes, part)| if quotes % 2 == 0 { part.trim_end_matches(' ') } else { part });
+
+    Vec::from_iter(parts).join("\"")
 }
 
 fn has_odd_quotes(line: &str) -> bool {

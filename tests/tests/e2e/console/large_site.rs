@@ -73,6 +73,7 @@ fn import_the_export(browser: &TestBrowser, port: u16) {
     browser.wait_for_text("0 new, 1 changed, 1 unchanged");
     browser.click("Import the networks");
     browser.within("127.91.0.0/28").wait_for_text("Potsdam");
+    browser.wait_for_text("Sales, \"first\" floor");
 }
 
 fn search(browser: &TestBrowser, text: &str) {
