@@ -40,6 +40,18 @@ fn clean_cell(cell: &str) -> String {
     }
 }
 
+/// The text with ordinary line ends and spaces, and without the colour codes that PowerShell writes.
+pub(super) fn plain_text(text: &str) -> String {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{a0}', '\u{202f}'], " ");
+    let mut parts = text.split("\u{1b}[");
+    let first = parts.next().unwrap_or_default().to_owned();
+
+    parts.fold(first, |plain, part| {
+        let after_numbers = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
+        plain + after_numbers.strip_prefix('m').unwrap_or(part)
+    })
+}
+
 /// The rows of the text in each layout that it may have.
 pub(super) fn layouts(text: &str) -> impl Iterator<Item = Vec<TextRow>> {
     let lines: Vec<&str> = text.lines().map(without_comment).collect();
@@ -82,7 +94,7 @@ fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
             // The reader would skip an empty line without counting it.
             "" if !is_inside => text.push(delimiter),
             line if opens_quote && quoted_through.is_none() => text.push_str(&line.replace('"', "")),
-            line => text.push_str(&line.replace(&format!("{delimiter} \""), &format!("{delimiter}\""))),
+            line => text.push_str(&without_space_before_quotes(line, is_inside)),
         }
         text.push('\n');
     }
@@ -91,6 +103,14 @@ fn delimited(lines: &[&str], delimiter: char) -> Vec<TextRow> {
     let reader = builder.delimiter(delimiter as u8).has_headers(false).flexible(true);
     let row = |record: csv::StringRecord| TextRow::new(record.position()?.line() as usize, record.iter());
     reader.from_reader(text.as_bytes()).into_records().flatten().filter_map(row).collect()
+}
+
+/// The reader takes a quote after a space for text. `is_inside` says that the line begins within a quoted cell.
+fn without_space_before_quotes(line: &str, is_inside: bool) -> String {
+    let parts = (usize::from(is_inside)..).zip(line.split('"'));
+    let parts = parts.map(|(quotes, part)| if quotes % 2 == 0 { part.trim_end_matches(' ') } else { part });
+
+    Vec::from_iter(parts).join("\"")
 }
 
 fn has_odd_quotes(line: &str) -> bool {
