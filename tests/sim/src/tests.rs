@@ -12,7 +12,7 @@ use crate::{SimReport, run, run_all, run_scenario, total_counts};
 
 /// Seeds and their minutes of faults. With the regression seeds they must cover [`REQUIRED_EVENTS`]; `make sim` prints the
 /// events of any other seed.
-const SEEDS: [(u64, u64); 4] = [(2, 5), (5, 5), (6, 5), (14, 3)];
+const SEEDS: [(u64, u64); 5] = [(2, 5), (5, 5), (6, 5), (14, 3), (23, 3)];
 
 /// Seeds that once failed, with their minutes of faults and what they found. A seed is kept even if a later
 /// change gives it another course.

@@ -145,7 +145,7 @@ impl ChangingSite {
              sysDescr Example Laser 4000\nsysObjectID .1.3.6.1.4.1.32473.1\nsysName printer-{serial}\n\
              override .1.3.6.1.2.1.43.5.1.1.17.1 octet_str {serial}\n\
              override .1.3.6.1.2.1.43.10.2.1.3.1.1 integer 7\noverride .1.3.6.1.2.1.43.10.2.1.4.1.1 counter 812\n\
-             pass {ERROR_STATE} /bin/sh {}\nview printer included {ERROR_STATE}\n\
+             pass -p 10 {ERROR_STATE} /bin/sh {}\nview printer included {ERROR_STATE}\n\
              view printer included .1.3.6.1.2.1.1\nview printer included .1.3.6.1.2.1.43\n",
             setup.listen,
             if setup.has_community { community } else { "" },
