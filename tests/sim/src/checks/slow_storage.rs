@@ -38,7 +38,8 @@ pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), Stri
 
     if nodes > 1 {
         world.stop(first.setup.machine, false);
-        eventually(20 * sync_ms, || leader(&world)).await.ok_or("no successor")?;
+        let successor = || world.nodes().into_iter().find(|node| node.held.borrow().is_some());
+        eventually(20 * sync_ms, successor).await.ok_or("no successor")?;
         await_readings(&world).await?;
     }
 
