@@ -230,7 +230,12 @@ fn row_target(row: &TextRow, columns: AddressColumns) -> Result<String, String> 
         }
     };
 
-    let target = target_of(&clean_label(&typed))?;
+    let typed = clean_label(&typed);
+    if !typed.contains(|c: char| c.is_ascii_digit() || c == ':') {
+        return Err(format!("“{typed}” is not a network: write it like 10.1.0.0/24"));
+    }
+
+    let target = target_of(&typed)?;
     match target.parse::<ScanTarget>().map_err(|error: BadTarget| error.to_string())? {
         ScanTarget::Prefix(prefix, None) => {
             has_hosts(prefix.trunc()).map_err(|why| why.to_string())?;

@@ -61,7 +61,7 @@ fn import_the_export(browser: &TestBrowser, port: u16) {
     browser.fill("SNMP port", &port.to_string());
     browser.click("Search for printers");
     browser.wait_for_text("2 new, 0 changed, 0 unchanged, 2 left out.");
-    browser.wait_for_text("Line 5:");
+    browser.wait_for_text("Line 5: “to be assigned” is not a network");
     browser.inspect("import-preview");
     browser.click("Import the networks");
     browser.wait_for_text("6 printers found");
