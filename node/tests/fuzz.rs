@@ -208,6 +208,6 @@ macro_rules! targets {
 }
 
 targets!(
-    message, engine, recording, answers, pages, attributes, headers, gate, path, documents, script, rows,
-    commands, settings, names, token, upstream, cluster, snapshot, spool,
+    message, engine, recording, answers, pages, attributes, headers, gate, path, documents, script, trap,
+    mdns, wsd, rows, commands, settings, names, token, upstream, cluster, snapshot, spool,
 );

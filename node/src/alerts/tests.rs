@@ -77,6 +77,7 @@ async fn five_minutes_without_a_leader_are_reported_once_and_so_is_their_end() {
     use no_leader::NoLeaderAlert;
     use quire_proto::id::Millis;
 
+    drop(rustls::crypto::ring::default_provider().install_default());
     let dir = tempfile::tempdir().unwrap();
     let cluster = init(&dir, "n1").await;
     let (address, keys) = hook(1).await;

@@ -349,6 +349,8 @@ impl UnitSweep {
                     }
                 }
             }
+            SweepEvent::NeedsCredentials { peer, engine_id, .. }
+                if self.is_left_to_reads(tools, peer, &engine_id) => {}
             SweepEvent::NeedsCredentials { peer, engine_id, .. } => {
                 self.mark.responders += 1;
                 self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");

@@ -206,7 +206,11 @@ mod tests {
         );
         let site = found_in(&["a", "b"], &[(1, 20, 0), (1, 10, 10)]);
         assert_eq!((site.len(), site[0].about.as_str()), (1, "b:10.0.1.0/24"), "{site:?}");
-        for good in [&[(1, 2, 2)][..], &[(1, 10, 8)], &[(1, 10, 0), (2, 2, 2)], &[]] {
+        for mostly_silent in [&[(1, 1, 1)], &[(1, 2, 2)], &[(1, 10, 8)]] {
+            let found = found(mostly_silent);
+            assert_eq!((found.len(), found[0].state), (1, FindingState::Note), "{found:?}");
+        }
+        for good in [&[(1, 10, 5)][..], &[(1, 10, 0), (2, 2, 2)], &[]] {
             let found = found(good);
             assert_eq!((found.len(), found[0].state), (1, FindingState::Ok), "{found:?}");
         }

@@ -87,6 +87,14 @@ impl UnitSweep {
         }
     }
 
+    /// Whether a hinted probe has met a printer that is read with an SNMPv3 user. Its reads try the users, so one more attempt
+    /// would only bring a lockout nearer.
+    pub(super) fn is_left_to_reads(&self, tools: &TaskContext, peer: SocketAddr, engine_id: &[u8]) -> bool {
+        let Some(resident) = self.known.get(&peer).filter(|_| self.hinted.is_some()) else { return false };
+        let has_user = tools.credential(resident.credential).is_some_and(|it| it.user().is_some());
+        has_user && resident.facts.engine_id.as_deref().is_none_or(|known| known == engine_id)
+    }
+
     /// The hinted addresses inside the unit.
     pub(super) fn hinted_addresses(&self) -> Vec<IpAddr> {
         let Some((HintedProbe::Addresses(sources), prefix)) = self.hinted.as_ref().zip(self.unit.prefix())
