@@ -400,7 +400,7 @@ def main():
     this_month = {"from": time.strftime("%Y-%m-01", time.gmtime())}
     assert admin.call("GET /usage", query=this_month) and admin.call("GET /usage/sums", query=this_month)
 
-    node.names = {"id": device, "device": device}
+    node.names = {"id": device, "device": device, "address": node.call("GET /devices")[0]["address"]}
     node.read_everything()
     lines = node.send("GET /devices", headers=node.headers | {"Accept": "application/x-ndjson"}).text.splitlines()
     assert [json.loads(line)["id"] for line in lines] == [device["id"] for device in node.call("GET /devices")]
