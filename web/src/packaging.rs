@@ -14,6 +14,8 @@ pub const HELP_FOOTER: &str = "An environment variable QUIRE_<OPTION>, such as Q
 pub type CommandGroup = (&'static str, &'static str);
 
 /// Makes `--help` list the commands by task. Those that no group names come last, under `Other`.
+///
+/// The groups are indented under `Commands:`, because scripts read that section.
 pub fn with_command_groups(program: Command, groups: &[CommandGroup]) -> Command {
     let visible: Vec<&Command> = program.get_subcommands().filter(|command| !command.is_hide_set()).collect();
     let width = visible.iter().map(|command| command.get_name().len()).max().unwrap_or(0);
@@ -24,7 +26,7 @@ pub fn with_command_groups(program: Command, groups: &[CommandGroup]) -> Command
             Command::new(format!("{:width$}", command.get_name())).about(about)
         };
         let listing = Command::new("").disable_help_subcommand(true).subcommands(commands.iter().map(entry));
-        format!("{heading}:\n{}", listing.help_template("{subcommands}").render_help())
+        format!(" {heading}:\n{}", listing.help_template("{subcommands}").render_help())
     };
 
     let mut others = visible.clone();
@@ -42,7 +44,7 @@ pub fn with_command_groups(program: Command, groups: &[CommandGroup]) -> Command
 
     let commands = sections.join("\n");
     program.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}\nOptions:\n{{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\nCommands:\n{commands}\nOptions:\n{{options}}{{after-help}}"
     ))
 }
 
@@ -81,5 +83,19 @@ impl ManualCommand {
                 )
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grouped_commands_stay_in_one_section() {
+        let program = Command::new("p").subcommands([Command::new("a"), Command::new("b")]);
+        let help = with_command_groups(program, &[("First", "a")]).render_help().to_string();
+
+        let headings: Vec<&str> = help.lines().filter(|line| line.ends_with(':')).collect();
+        assert_eq!(headings, ["Commands:", " First:", " Other:", "Options:"]);
     }
 }
