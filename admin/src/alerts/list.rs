@@ -224,7 +224,9 @@ impl AlertFilter {
     fn page_sql(&self, scope: &ListScope, page: ListPage, now_ms: i64) -> (String, SqlConditions) {
         let ((mut conditions, now), order) = (self.conditions(scope, now_ms), self.order());
         let (state, condition) = (self.state.unwrap_or(AlertView::All).sql(&now), conditions.sql());
-        let (page, ordered, notes) = (limit_sql(page, &mut conditions), ordered_sql!(), notes_sql(scope));
+        let page = limit_sql(page, &mut conditions);
+        let ordered = ordered_sql!();
+        let notes = notes_sql(scope);
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,

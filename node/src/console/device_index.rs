@@ -1,4 +1,4 @@
-//! What lists and metrics need of every device, kept in memory while somebody asks for it.
+//! A cache of the device values that lists and metrics read. It is kept while requests use it.
 //!
 //! A sorted list needs all devices, and decoding 30,000 rows takes too long for a page. The first request reads them all,
 //! and later ones only those that the change feed names.

@@ -291,7 +291,7 @@ impl<H: LeaderHost> Leader<'_, H> {
             return;
         }
 
-        // Raft goes on with a change that nobody waits for; waiting longer would cost the claim.
+        // Raft completes the change after this timeout. A longer wait would let the claim expire.
         tracing::info!(?change, "membership");
         match host_timeout(self.host, MEMBERSHIP_TIMEOUT_MS, self.host.change_membership(change, members))
             .await

@@ -89,7 +89,7 @@ impl ChangingSite {
         Ok(serials)
     }
 
-    /// The known printer has a paper jam, and tells nobody.
+    /// The known printer has a paper jam, and sends no trap.
     pub fn jam(&self) -> Result<Duration> {
         let began = Instant::now();
         std::fs::write(self.lab.path(&format!("{KNOWN}.errors")), "04\n")?;

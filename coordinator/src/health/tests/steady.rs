@@ -51,7 +51,8 @@ fn any_suspicion_ends_the_steady_state_and_probes_every_path() {
 #[test]
 fn a_heartbeat_is_skipped_only_within_a_pause_that_the_peer_knows() {
     let mut leader = steady_leader();
-    let (peer, now) = (NodeId(4), leader.now);
+    let peer = NodeId(4);
+    let now = leader.now;
     let content = HeartbeatContent { pause_ms: leader.health.heartbeat_pause_ms(peer), ..HEARTBEAT };
     assert!(!leader.health.may_skip_heartbeat(peer, content, now));
 

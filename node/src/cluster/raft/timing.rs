@@ -30,7 +30,7 @@ use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 /// Interval between adjustments. Each at most doubles the heartbeat interval.
 const ADJUST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a peer's reply says of its disk and its clock. 0: not told.
+/// The disk latency and the clock time in a peer's reply; 0 if the reply lacks them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerMeasurements {
     /// The 99th percentile of its synced writes.

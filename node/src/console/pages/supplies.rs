@@ -1,4 +1,4 @@
-//! The list of supplies that are low, for whoever orders them.
+//! The page that lists low supplies.
 
 use std::sync::Arc;
 

@@ -66,7 +66,7 @@ impl PeerClient {
     fn to_rpc_error(status: &Status) -> RPCError<TypeConfig> {
         let reason = format!("{}: {}", status.code(), status.message());
         match status.code() {
-            // Nobody there, or somebody who does not want us: wait before asking again.
+            // The peer is unreachable or refuses this node, so the next attempt waits.
             Code::Unavailable | Code::PermissionDenied | Code::FailedPrecondition | Code::Unauthenticated => {
                 RPCError::Unreachable(Unreachable::from_string(reason))
             }
@@ -110,7 +110,9 @@ impl PeerClient {
         call: impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static,
         said: fn(&T) -> PeerMeasurements,
     ) -> RpcResult<T> {
-        let (timing, target, asked) = (self.net.0.timing.clone(), self.target, clock::monotonic());
+        let timing = self.net.0.timing.clone();
+        let target = self.target;
+        let asked = clock::monotonic();
         // One at a time: a pause of the peer is one slow answer, not one for each question that waited.
         let measuring = self.measuring.clone();
         let counts = !measuring.swap(true, Ordering::Relaxed);
@@ -138,7 +140,8 @@ impl PeerClient {
 
     /// How many rows of snapshot `id` the peer already has. Fails if it lacks the disk space for the rest.
     async fn query_staged_rows(&self, id: &str) -> RpcResult<u64> {
-        let (mut client, store) = (self.client(), self.net.0.store.clone());
+        let mut client = self.client();
+        let store = self.net.0.store.clone();
         // Where it is not known, the peer still looks before each batch.
         let (bytes, _) = run_blocking(move || Ok(store.table_sizes()?)).await.unwrap_or_default();
         let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned(), octets: bytes };
@@ -242,7 +245,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ensure_not_resigned()?;
-        let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
+        let mut client = self.client();
+        let ballot = self.vote_request(&rpc);
         let call = async move { client.vote(ballot).await };
         vote_response(
             &self
@@ -257,7 +261,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ensure_not_resigned()?;
-        let (mut client, ballot) = (self.client(), self.vote_request(&rpc));
+        let mut client = self.client();
+        let ballot = self.vote_request(&rpc);
         let call = async move { client.pre_vote(ballot).await };
         vote_response(
             &self
