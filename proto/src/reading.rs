@@ -382,6 +382,18 @@ words! {
     }
 }
 
+/// A serial number without the two numbers that Lexmark's firmware appends: `74636C66047RT-130-0` is labelled `74636C66047RT`.
+/// `None` if it has another form.
+pub fn serial_without_suffix(serial: &str) -> Option<&str> {
+    const MIN_SERIAL_LEN: usize = 7;
+
+    let (base, suffix) = serial.split_once('-')?;
+    let (first, second) = suffix.split_once('-')?;
+    let is_number = |part: &str| (1..=3).contains(&part.len()) && part.bytes().all(|it| it.is_ascii_digit());
+
+    (base.len() >= MIN_SERIAL_LEN && is_number(first) && is_number(second)).then_some(base)
+}
+
 /// Percentage of `level` in `max`, rounded to nearest and clamped to 100.
 ///
 /// `None` where `max` is 0: a device with a refilled cartridge reports that.

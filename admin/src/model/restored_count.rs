@@ -46,7 +46,16 @@ pub(super) fn skip_restored(all: &mut [Meter], last: &Tally, reading: &Reading, 
             .filter(|_| has_printed)
             .map_or(value, |old| old.value.saturating_add(own).min(value));
         let (used_before, epoch) = (meters::usage(meter), known.epoch.saturating_add(1));
-        *meter = Meter { used_before, epoch, start, value: start, wraps: 0, since_ms: known.at_ms, ..known };
+        *meter = Meter {
+            used_before,
+            epoch,
+            start,
+            value: start,
+            wraps: 0,
+            wrap_shortfall: 0,
+            since_ms: known.at_ms,
+            ..known
+        };
     }
 }
 

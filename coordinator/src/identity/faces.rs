@@ -12,9 +12,10 @@
 pub(crate) mod agents;
 pub(crate) mod fast_path;
 mod linked;
+pub(crate) mod relink;
 mod shared_evidence;
 mod sightings;
-mod uuids;
+pub(crate) mod uuids;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -28,15 +29,15 @@ use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Meta, ReviewRow};
 use crate::identity::addresses::{ReadingLocation, adjust_unit_device_count, device_at, vacate, vacated_at};
 use crate::identity::evidence::{DeviceEvidence, models_agree, normalize_model, parts_without_engine};
 use crate::identity::observation::{ObservedIdentity, ParsedObservation};
-use crate::identity::{self, IdentityDecision, ReviewCase, controller, epson, merged_meters};
+use crate::identity::{self, IdentityDecision, ReviewCase, controller, merged_meters};
 use crate::metering::{expiry, history, meters};
 use crate::store::events::IdAllocator;
 use crate::store::outcome::storable_code;
 use crate::store::projection::{DecisionView, FaceDeviceView};
-use crate::store::rows::{self, address_key};
+use crate::store::rows::address_key;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::device_updates;
-use crate::version::{VERSION_9, VERSION_10, VERSION_11};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12};
 use agents::AgentMeters;
 use linked::LinkedFaces;
 use sightings::record_sighting;
@@ -75,14 +76,9 @@ pub(crate) fn match_device(
     let (face, settles) = match face {
         Some(key) => record_strong_face(tables, meta, clerk, (node, place), (evidence, key), reading)?,
         None => {
-            let mut known =
-                uuids::unless_other(tables, face_at_address(tables, &evidence.address, reading)?, uuid)?;
-            if let (None, Some(uuid)) = (&known, uuid) {
-                known = uuids::face_of(tables, uuid, &evidence.model)?;
-            }
-            if known.is_none() {
-                known = uuids::unless_other(tables, last_anonymous_face(tables, evidence)?, uuid)?;
-            }
+            let moved_from = sighting.observation.moved_from.as_str();
+            let moved_from = (meta.cluster_version >= VERSION_12).then_some(moved_from);
+            let known = known_weak_face(tables, place, evidence, reading, uuid, moved_from)?;
             let face = match known {
                 Some(face) => face,
                 None => create_anonymous_face(tables, meta, clerk, (node, place), (evidence, reading))?,
@@ -97,6 +93,30 @@ pub(crate) fn match_device(
     let row: FaceDeviceView = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
     let device = tables.row(Table::Devices, row.device.as_bytes())?.unwrap_or_default();
     Ok(Some(DeviceMatch { device, face, enables_fast_path: settles }))
+}
+
+/// The face of a reading without strong evidence, if it has one. `moved_from` is `None` before cluster version 12.
+fn known_weak_face(
+    tables: &mut Overlay<'_>,
+    place: &ReadingLocation<'_>,
+    evidence: &DeviceEvidence,
+    reading: &Reading,
+    uuid: Option<&str>,
+    moved_from: Option<&str>,
+) -> Result<Option<String>, TableError> {
+    let here = uuids::unless_other(tables, face_at_address(tables, &evidence.address, reading)?, uuid)?;
+    if here.is_some() {
+        return Ok(here);
+    }
+
+    if let Some(uuid) = uuid
+        && let Some(face) = uuids::face_of(tables, uuid, &evidence.model)?
+    {
+        let Some(moved_from) = moved_from else { return Ok(Some(face)) };
+        return uuids::unless_shared(tables, face, uuid, place, reading, moved_from);
+    }
+
+    uuids::unless_other(tables, last_anonymous_face(tables, evidence)?, uuid)
 }
 
 /// Records a sighting of a face with strong evidence and resolves what depends on it. Returns the face, and
@@ -305,25 +325,6 @@ pub(crate) fn resolve_around(
         resolution.devices.iter().map(|members| members.iter().map(|n| rows[*n].clone()).collect()).collect();
     let moved = apply_resolution(tables, meta, clerk, groups)?;
     update_review_list(tables, clerk, &closure.keys, &resolution.doubts, &rows, &moved)
-}
-
-/// Joins the Epson devices that are stored under a right and a wrong form of one serial number. Call when the
-/// cluster reaches version 9: upgraded nodes have reported the right form since before that.
-pub(crate) fn link_epson_serials(tables: &mut Overlay<'_>, index: u64, at_ms: u64) -> Result<(), TableError> {
-    let mut serials = Vec::new();
-    tables.each(Table::Faces, format!("{}|", epson::VENDOR).as_bytes(), |_, face: FaceRow| {
-        serials.extend(face.serial.map(|serial| (face.key, serial)));
-        true
-    })?;
-    let known: BTreeSet<&String> = serials.iter().map(|(_, serial)| serial).collect();
-    let (mut meta, mut clerk) = (rows::meta(tables)?, IdAllocator::new(index, at_ms));
-    for (face, serial) in &serials {
-        if epson::related_keys(Some(epson::VENDOR), serial).iter().any(|key| known.contains(key)) {
-            resolve_around(tables, &mut meta, &mut clerk, std::slice::from_ref(face))?;
-        }
-    }
-    rows::put_meta(tables, &meta);
-    Ok(())
 }
 
 fn decision(row: &DecisionView) -> IdentityDecision {

@@ -5,8 +5,8 @@
 //! which device is at which address. `review` and `overrides` apply operators' decisions and values,
 //! `merged_meters` carries usage through merges and splits, `displaced` finds devices that lost their
 //! address, and `lookup` resolves names that users type. `controller` recognises print controllers,
-//! `billed_agent` chooses between the counters of a press and of its controller, and `epson` links serial
-//! numbers that were stored in a wrong form.
+//! `billed_agent` chooses between the counters of a press and of its controller, and `epson` and
+//! `serial_suffix` link serial numbers that were stored in a wrong form.
 //!
 //! Invariant: devices are a pure function ([`resolve`]) of the set of faces and the operators' decisions in
 //! force. The order of observations therefore does not matter, and an undone decision leaves no trace.
@@ -41,6 +41,7 @@ pub(crate) mod merged_meters;
 pub(crate) mod observation;
 pub mod overrides;
 pub(crate) mod review;
+pub(crate) mod serial_suffix;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +50,7 @@ use quire_proto::message::{self, SiteMessage};
 use crate::identity::evidence::models_agree;
 
 pub use crate::identity::evidence::standalone_id;
+pub use crate::identity::faces::uuids::{device_of_uuid, show_one_counter};
 
 /// Two cards seen within this time count as present at the same time. A board cannot be swapped and read
 /// again so quickly, and a sweep reaches both faces of a device within it.

@@ -15,6 +15,10 @@ const BASE_ALLOWANCE: u64 = 10_000;
 const DAILY_ALLOWANCE: u64 = 5_000;
 /// The multiple of its own average rate that a device may sustain for weeks.
 const MAX_RATE_FACTOR: u64 = 20;
+/// Pages of a large job, which any device may print between two readings.
+const USUAL_JOB: u64 = 1_000;
+/// The multiple of its own average rate that a device reaches on a busy day.
+const BUSY_RATE_FACTOR: u64 = 3;
 const DAY_MINUTES: u64 = 24 * 60;
 /// The time in which a device shows its rate, weekend included.
 pub(crate) const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
@@ -27,6 +31,18 @@ pub(crate) fn max_pages(elapsed_ms: u64) -> u64 {
 /// The same for a sheet-fed press. Most used boards add more than this within the hours of a repair.
 pub(crate) fn max_sheet_press_pages(elapsed_ms: u64) -> u64 {
     BASE_ALLOWANCE.saturating_add((elapsed_ms / 60_000).saturating_mul(SHEET_PRESS_PAGES_PER_MINUTE))
+}
+
+/// What a meter counts in `elapsed_ms` without anything unusual: a large job, and a busy day's rate once that is known.
+pub(crate) fn usual_increase(meter: &Meter, elapsed_ms: u64) -> u64 {
+    let known_minutes = meter.at_ms.saturating_sub(meter.since_ms) / 60_000;
+    if known_minutes < DAY_MINUTES {
+        return USUAL_JOB;
+    }
+
+    let counted = unwrapped_value(meter).saturating_sub(meter.start);
+    let busy = counted.saturating_mul(BUSY_RATE_FACTOR).saturating_mul(elapsed_ms / 60_000) / known_minutes;
+    USUAL_JOB.saturating_add(busy)
 }
 
 /// How much a meter can have counted in `elapsed_ms`, in its own unit, assuming 12-inch pages. After a day of

@@ -2,7 +2,7 @@
 //!
 //! A counter that decreases starts a new epoch and causes an event. Usage is counted only within epochs, so
 //! it is never negative. A Counter32 wrap at 2^32 is told from a reset by how much the device could have
-//! printed in the meantime.
+//! printed in the meantime. `wraps` has the stricter rule for smaller counters.
 //!
 //! A replacement main board brings other counts, lower or higher. So if the total decreases, or rises by more
 //! than the device could have printed, every counter starts a new epoch with it. That rests on one reading,
@@ -16,6 +16,7 @@
 mod counters;
 mod thinning;
 mod usual_source;
+mod wraps;
 
 use quire_proto::CLUSTER_VERSION;
 use quire_proto::reading::{Counters, Reading};
@@ -28,9 +29,10 @@ pub(crate) use thinning::advance_and_detect_turn;
 pub use thinning::is_redundant;
 pub(crate) use usual_source::finish_replaced_sources;
 pub use usual_source::{defer_lower_counters, omit_substitute_counters};
+pub(crate) use wraps::apply_wraps;
 
 use crate::metering::jump_limit::{self, WEEK_MS, max_increase};
-use crate::version::VERSION_10;
+use crate::version::{VERSION_10, VERSION_12};
 
 /// Where a Counter32 starts over (RFC 2578 section 7.1.6).
 const WRAP: u64 = 1 << 32;
@@ -54,7 +56,8 @@ pub fn confirmed_state(meter: &Meter) -> &Meter {
 
 /// The counter's value as if it had never wrapped.
 pub(crate) fn unwrapped_value(meter: &Meter) -> u64 {
-    u64::from(meter.wraps).saturating_mul(WRAP).saturating_add(meter.value)
+    let wrapped = u64::from(meter.wraps).saturating_mul(WRAP).saturating_sub(meter.wrap_shortfall);
+    wrapped.saturating_add(meter.value)
 }
 
 const TOTAL: &str = "total";
@@ -138,7 +141,13 @@ pub(crate) fn advance_at_version(
         let outranked = reading.others.iter().map(|other| (&*other.field, &*other.source, other.value));
         finish_replaced_sources(meters, &samples, outranked, at_ms);
     }
-    advance_samples(meters, &samples, at_ms)
+
+    let mut events = Vec::new();
+    if cluster_version >= VERSION_12 {
+        events = apply_wraps(meters, &samples, at_ms);
+    }
+    events.extend(advance_samples(meters, &samples, at_ms));
+    events
 }
 
 /// Like [`advance`], for a reading's samples.
@@ -559,6 +568,7 @@ fn event(kind: &str, before: u64, seen: &Meter, what: String) -> EventRow {
 fn rebase(meter: &mut Meter, seen: &Meter) {
     meter.used_before = usage(meter);
     (meter.start, meter.wraps, meter.since_ms) = (seen.value, 0, seen.at_ms);
+    meter.wrap_shortfall = 0;
     meter.source.clone_from(&seen.source);
     set_value(meter, seen);
 }

@@ -59,7 +59,7 @@ use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
 use crate::store::{address_index, retention};
 use crate::upstream::{alert_updates, device_updates, outbox, resume};
-use crate::{alert, profile, version};
+use crate::{alert, profile};
 
 /// How far a claim is raised above the one that the Web Admin prefers. A clone's next claims, one higher at
 /// each of its starts, stay below it. If two clones had the same claim, neither would be refused.
@@ -191,9 +191,7 @@ fn upgrade(
     }
     let before = rows::meta(tables)?.cluster_version;
     let answer = upgrade::apply(tables, index, at_ms, to)?;
-    if before < version::VERSION_9 && version::VERSION_9 <= rows::meta(tables)?.cluster_version {
-        crate::identity::faces::link_epson_serials(tables, index, at_ms)?;
-    }
+    crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), before)?;
     Ok(answer)
 }
 

@@ -456,7 +456,15 @@ fn update_meters_and_supplies(
         let outranked = told.others.iter().map(|other| (&*other.field, &*other.from, other.value));
         meters::finish_replaced_sources(&mut device.meters, &counted, outranked, at_ms);
     }
-    let (mut events, turn) = meters::advance_and_detect_turn(&mut device.meters, &counted, at_ms);
+
+    let mut wraps = Vec::new();
+    if meta.cluster_version >= VERSION_12 {
+        wraps = meters::apply_wraps(&mut device.meters, &counted, at_ms);
+    }
+    let (mut events, mut turn) = meters::advance_and_detect_turn(&mut device.meters, &counted, at_ms);
+    turn |= !wraps.is_empty();
+    events.extend(wraps);
+
     events.extend(if is_version_10 {
         crate::metering::replacements::advance(&mut device.parts, &told.supplies, at_ms, meta.cluster_version)
     } else {

@@ -73,6 +73,7 @@ pub(crate) enum OtherContext {
     IgnoresEncrypted,
     IgnoresAll,
     Denies,
+    HasNoObjects,
     Reports,
 }
 
@@ -187,6 +188,10 @@ impl SimUsmEngine {
             Some(OtherContext::IgnoresEncrypted) if !sealed.encrypted => {}
             Some(OtherContext::IgnoresEncrypted | OtherContext::IgnoresAll) => return None,
             Some(OtherContext::Denies) => error_status = 16,
+            Some(OtherContext::HasNoObjects) => {
+                let answer = pdu(false, id, 0, &varbind("1.3.6.1.2.1.1.1.0", 0x80, &[]));
+                return Some(self.reply(sealed, now, sealed.authenticated, sealed.encrypted, &answer));
+            }
             Some(OtherContext::Reports) => {
                 let report = pdu(true, id, 0, &varbind("1.3.6.1.6.3.12.1.5.0", 0x41, &[1]));
                 return Some(self.reply(sealed, now, sealed.authenticated, sealed.encrypted, &report));

@@ -33,7 +33,6 @@ use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::address::ScanTarget;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
-use quire_proto::reading::Reading;
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, Refusal, SweepMark, UnitRow};
 use tokio::sync::mpsc;
@@ -106,7 +105,7 @@ pub(super) enum SweepStep {
     /// A printer was read; the number counts its reads.
     Read(SocketAddr, Arc<Credential>, Box<(ReadOutcome, CertPin)>, u32),
     /// An address was asked by IPP and HTTP.
-    ReadWithoutSnmp(SocketAddr, Option<Box<(Reading, CertPin)>>),
+    ReadWithoutSnmp(SocketAddr, Option<Box<without_snmp::WebReading>>),
     /// The read of a printer panicked.
     Panicked(SocketAddr),
     /// Users may be tried now, or not at all any more.
@@ -454,30 +453,29 @@ impl UnitSweep {
         let tools = tools.clone();
         let read = async move {
             let reading = without_snmp::read(&tools, peer.ip(), (&former, &meters, read_ms), &mut pin).await;
-            SweepStep::ReadWithoutSnmp(peer, reading.map(|reading| Box::new((reading, pin))))
+            let Some(reading) = reading else { return SweepStep::ReadWithoutSnmp(peer, None) };
+
+            let moved_from = without_snmp::moved_from(&tools, peer, &reading).await;
+            let read = without_snmp::WebReading { reading, pin, moved_from };
+            SweepStep::ReadWithoutSnmp(peer, Some(Box::new(read)))
         };
         self.busy.insert(peer);
         self.work.spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
     }
 
-    fn report_without_snmp(
-        &mut self,
-        tools: &TaskContext,
-        peer: SocketAddr,
-        reading: &Reading,
-        pin: CertPin,
-    ) {
-        if self.known.get(&peer).is_some_and(|resident| !resident.yields_to(reading, recent_since_ms(tools)))
+    fn report_without_snmp(&mut self, tools: &TaskContext, peer: SocketAddr, read: without_snmp::WebReading) {
+        let without_snmp::WebReading { reading, pin, moved_from } = read;
+        if self.known.get(&peer).is_some_and(|resident| !resident.yields_to(&reading, recent_since_ms(tools)))
         {
             return;
         }
         self.mark.responders += 1;
         self.mark.devices += 1;
         self.note_printer_without_snmp(peer);
-        let observation = self.observation(tools, peer, What::Reading(convert::encode(reading)));
+        let observation = self.observation(tools, peer, What::Reading(convert::encode(&reading)));
         let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
         let web_ports = tools.web_ports(peer.ip());
-        tools.reporter.report(Observation { certificate, web_problem, web_ports, ..observation });
+        tools.reporter.report(Observation { certificate, web_problem, web_ports, moved_from, ..observation });
     }
 
     /// A rejected login stays the outcome, because SNMP would give more.
@@ -524,7 +522,7 @@ impl UnitSweep {
             }
             SweepStep::ReadWithoutSnmp(peer, read) => {
                 if let Some(read) = read {
-                    self.report_without_snmp(tools, peer, &read.0, read.1);
+                    self.report_without_snmp(tools, peer, *read);
                 }
                 self.mark_covered(peer);
             }

@@ -7,16 +7,25 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use quire_proto::convert;
+use quire_coordinator::identity::evidence::DeviceEvidence;
+use quire_coordinator::identity::{device_of_uuid, show_one_counter};
 use quire_proto::id::Epoch;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Meter, Observation, Silence};
+use quire_proto::{address, convert};
 
 use super::read::last_facts;
 use super::web::{CertPin, needs_web};
-use super::{TaskContext, TaskOutcome, drop_substitute_counters};
+use super::{TaskContext, TaskOutcome, drop_substitute_counters, may_contact};
 use crate::web_probe;
+
+/// A printer that a sweep has read by IPP or HTTP.
+pub(super) struct WebReading {
+    pub(super) reading: Reading,
+    pub(super) pin: CertPin,
+    pub(super) moved_from: String,
+}
 
 /// Whether the device's last reading came from IPP and web pages alone.
 pub(super) fn was_read_without_snmp(device: &DeviceRow) -> bool {
@@ -51,6 +60,36 @@ pub(super) async fn read(
     Some(reading)
 }
 
+/// The value of `Observation.moved_from` for a reading at `peer`. If only its UUID identifies the printer, and that is known
+/// at another address, this asks whether a second printer still shows it there.
+pub(super) async fn moved_from(tools: &TaskContext, peer: SocketAddr, reading: &Reading) -> String {
+    let Some(known) = known_elsewhere(tools, peer, reading) else { return String::new() };
+    let may_ask = may_contact(&known.address, &tools.settings.discovery.exclude);
+    let Some(former) = address::socket(&known.address).filter(|_| may_ask) else { return known.address };
+
+    let mut options = tools.web.read_options(&tools.settings, former.ip(), &CertPin::default());
+    // Any host may have that address by now.
+    options.login = None;
+    let (there, _) = tools.web_probe.read(former.ip(), &options).await;
+
+    let is_second_printer = there
+        .is_some_and(|there| there.facts.uuid == reading.facts.uuid && !show_one_counter(&there, reading));
+    if is_second_printer { String::new() } else { known.address }
+}
+
+/// The device at another address whose UUID is the reading's only evidence.
+fn known_elsewhere(tools: &TaskContext, peer: SocketAddr, reading: &Reading) -> Option<DeviceRow> {
+    let uuid = reading.facts.uuid.as_deref()?;
+    if DeviceEvidence::new(&reading.facts, "", "").face().is_some() {
+        return None;
+    }
+
+    let known = device_of_uuid(&tools.cluster.view(), uuid)
+        .inspect_err(|error| tracing::error!(%error, "the device of a UUID cannot be looked up"))
+        .ok()??;
+    (known.address != peer.to_string()).then_some(known)
+}
+
 /// Reads a known device and reports the result. Silence is not reported if it may be `elsewhere`.
 pub(super) async fn read_known(
     tools: &TaskContext,
@@ -67,7 +106,14 @@ pub(super) async fn read_known(
             let observation = observe(What::Reading(convert::encode(&reading)));
             let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
             let web_ports = tools.web_ports(peer.ip());
-            tools.reporter.report(Observation { certificate, web_problem, web_ports, ..observation });
+            let moved_from = moved_from(tools, peer, &reading).await;
+            tools.reporter.report(Observation {
+                certificate,
+                web_problem,
+                web_ports,
+                moved_from,
+                ..observation
+            });
             TaskOutcome::Done
         }
         None => {

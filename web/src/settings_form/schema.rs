@@ -108,7 +108,7 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
         field("context", "Context name", Text, "Only if the printer's SNMPv3 page shows one.")
             .doc(
                 "The SNMPv3 context. List the user once for each; a wrong password is then sent that often. \
-             `Jetdirect` and `MFP` are tried automatically.",
+             `Jetdirect`, `MFP` and `mfpdirect` are tried automatically.",
             )
             .when(Usm)
             .advanced(),

@@ -6,11 +6,11 @@ use quire_proto::convert;
 use quire_proto::store::{Counted, DeviceRow, FaceRow, KeyRow};
 
 use super::{attached_faces_key, fast_path};
-use crate::identity::{CounterRange, Face, controller, epson};
+use crate::identity::{CounterRange, Face, controller, epson, serial_suffix};
 use crate::store::projection::DecisionView;
 use crate::store::rows::address_key;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_9;
+use crate::version::{VERSION_9, VERSION_12};
 
 /// Faces that are resolved together; a chain of shared keys is not followed further. At 16 faces per key,
 /// only a fleet that shares serials, MACs and engine IDs crosswise reaches this.
@@ -22,7 +22,7 @@ pub(super) struct LinkedFaces {
     pub(super) faces: BTreeMap<String, FaceRow>,
     common: BTreeSet<String>,
     pub(super) keys: BTreeSet<String>,
-    has_version_9: bool,
+    cluster_version: u32,
 }
 
 impl LinkedFaces {
@@ -32,8 +32,7 @@ impl LinkedFaces {
         around: &[String],
         decisions: &[DecisionView],
     ) -> Result<Self, TableError> {
-        let mut closure =
-            LinkedFaces { has_version_9: cluster_version >= VERSION_9, ..LinkedFaces::default() };
+        let mut closure = LinkedFaces { cluster_version, ..LinkedFaces::default() };
         let mut queue: Vec<String> = around.to_vec();
         while let Some(key) = queue.pop() {
             if closure.faces.contains_key(&key) || closure.faces.len() >= MAX_LINKED_FACES {
@@ -41,9 +40,7 @@ impl LinkedFaces {
             }
             let Some(mut face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? else { continue };
             let own = [&face.serial, &face.mac, &face.engine].into_iter().flatten().cloned();
-            let serial = face.serial.iter().filter(|_| closure.has_version_9);
-            let related: Vec<String> =
-                serial.flat_map(|key| epson::related_keys(face.vendor.as_deref(), key)).collect();
+            let related = related_serials(tables, &face, cluster_version)?;
             for evidence in own.chain([attached_faces_key(&key)]).chain(related) {
                 if !closure.keys.insert(evidence.clone()) {
                     continue;
@@ -64,7 +61,7 @@ impl LinkedFaces {
                 let device: DeviceRow =
                     tables.row(Table::Devices, face.device.as_bytes())?.unwrap_or_default();
                 fast_path::catch_up(&mut face, &device);
-                if closure.has_version_9 && mark_controller(&mut face, &device) {
+                if cluster_version >= VERSION_9 && mark_controller(&mut face, &device) {
                     tables.put(Table::Faces, key.as_bytes(), &face);
                 }
                 queue.extend(device.faces);
@@ -77,8 +74,11 @@ impl LinkedFaces {
     /// The faces as `identity::resolve` takes them, in the order of their keys.
     pub(super) fn to_resolve(&self) -> Vec<Face> {
         let mut faces: Vec<Face> = self.faces.values().map(|row| self.face(row)).collect();
-        if self.has_version_9 {
+        if self.cluster_version >= VERSION_9 {
             epson::correct_serials(&mut faces);
+        }
+        if self.cluster_version >= VERSION_12 {
+            serial_suffix::correct_serials(&mut faces);
         }
         faces
     }
@@ -108,6 +108,23 @@ impl LinkedFaces {
             corrected_serial: None,
         }
     }
+}
+
+/// The keys of the other forms in which a face's serial number may be stored.
+fn related_serials(
+    tables: &Overlay<'_>,
+    face: &FaceRow,
+    cluster_version: u32,
+) -> Result<Vec<String>, TableError> {
+    let Some(serial) = face.serial.as_ref().filter(|_| cluster_version >= VERSION_9) else {
+        return Ok(Vec::new());
+    };
+
+    let mut related = epson::related_keys(face.vendor.as_deref(), serial);
+    if cluster_version >= VERSION_12 {
+        related.extend(serial_suffix::related_keys(tables, serial)?);
+    }
+    Ok(related)
 }
 
 /// Marks the face of a print controller that was last read before cluster version 9, by that reading. Returns

@@ -1,14 +1,25 @@
 //! IPP's printer-uuid, which finds the face of a reading without strong evidence at a new address.
 //!
 //! A UUID is no part of a face: the same printer shows none to SNMP, or in a read in which IPP fails.
+//!
+//! Some firmware gives all its printers one UUID. So a face moves only if a node has asked its known address, and found no
+//! second printer there. A UUID that two printers have shown moves no face again.
 
 use quire_proto::convert;
+use quire_proto::reading::{Reading, Via};
 use quire_proto::store::{DeviceRow, FaceRow, KeyRow};
 
+use crate::identity::addresses::ReadingLocation;
 use crate::identity::evidence::{models_agree, uuid_key};
-use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 
-fn face_with_device(tables: &Overlay<'_>, face: &str) -> Result<Option<(FaceRow, DeviceRow)>, TableError> {
+/// Pages that a printer may print between the reads of its two addresses.
+const MAX_PAGES_BETWEEN_READS: u64 = 5;
+
+fn face_with_device(
+    tables: &(impl TableRead + ?Sized),
+    face: &str,
+) -> Result<Option<(FaceRow, DeviceRow)>, TableError> {
     let Some(face) = tables.row::<FaceRow>(Table::Faces, face.as_bytes())? else { return Ok(None) };
     let device: Option<DeviceRow> = tables.row(Table::Devices, face.device.as_bytes())?;
     Ok(device.map(|device| (face, device)))
@@ -34,11 +45,59 @@ pub(super) fn face_of(tables: &Overlay<'_>, uuid: &str, model: &str) -> Result<O
     Ok(face.filter(|face| models_agree(&face.model, model)).map(|face| face.key))
 }
 
+/// The face, unless the reading comes from another printer with the same UUID.
+pub(super) fn unless_shared(
+    tables: &mut Overlay<'_>,
+    face: String,
+    uuid: &str,
+    place: &ReadingLocation<'_>,
+    reading: &Reading,
+    moved_from: &str,
+) -> Result<Option<String>, TableError> {
+    let key = uuid_key(uuid);
+    let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
+    let Some((_, device)) = face_with_device(tables, &face)? else { return Ok(None) };
+
+    let is_late = place.at_ms < device.metered_at_ms && device.addresses.iter().any(|it| it == place.address);
+    let is_vacated = device.address.is_empty() || device.address == moved_from;
+    // Nodes ask the known address only for printers without SNMP.
+    let has_snmp = reading.via.iter().any(|via| !matches!(via, Via::Http | Via::Https | Via::Ipp));
+    let has_same_count = convert::decode(&device.reading).is_ok_and(|last| show_one_counter(&last, reading));
+    if is_late || !row.common && (is_vacated || has_snmp || has_same_count) {
+        return Ok(Some(face));
+    }
+
+    tables.put(Table::Keys, key.as_bytes(), &KeyRow { common: true, ..row });
+    Ok(None)
+}
+
+/// Whether two readings have the same total, as the wired and the wireless address of one printer do.
+pub fn show_one_counter(one: &Reading, other: &Reading) -> bool {
+    let totals = one.counters.total.zip(other.counters.total);
+    totals.is_some_and(|(one, other)| one > 0 && one.abs_diff(other) <= MAX_PAGES_BETWEEN_READS)
+}
+
+/// The device that a reading with this UUID would move, if there is one.
+///
+/// # Errors
+/// When the store fails or a row is damaged.
+pub fn device_of_uuid(
+    tables: &(impl TableRead + ?Sized),
+    uuid: &str,
+) -> Result<Option<DeviceRow>, TableError> {
+    let row: KeyRow = tables.row(Table::Keys, uuid_key(uuid).as_bytes())?.unwrap_or_default();
+    let Some(face) = row.faces.first().filter(|_| !row.common) else { return Ok(None) };
+
+    Ok(face_with_device(tables, face)?.map(|(_, device)| device))
+}
+
 /// Records that a face shows this UUID.
 pub(super) fn record(tables: &mut Overlay<'_>, uuid: &str, face: &str) -> Result<(), TableError> {
-    let (key, row) = (uuid_key(uuid), KeyRow { faces: vec![face.to_owned()], ..KeyRow::default() });
-    if tables.row::<KeyRow>(Table::Keys, key.as_bytes())?.as_ref() != Some(&row) {
-        tables.put(Table::Keys, key.as_bytes(), &row);
+    let key = uuid_key(uuid);
+    let row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
+
+    if row.faces != [face] {
+        tables.put(Table::Keys, key.as_bytes(), &KeyRow { faces: vec![face.to_owned()], ..row });
     }
     Ok(())
 }

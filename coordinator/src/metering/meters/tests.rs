@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 mod upgrade;
 mod usual_source;
+mod wraps;
 
 const HOUR: u64 = 3_600_000;
 

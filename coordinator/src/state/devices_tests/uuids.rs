@@ -1,5 +1,7 @@
 //! Tests of printers that show only IPP's printer-uuid.
 
+use quire_proto::reading::Via;
+
 use super::*;
 
 /// The hosts of the devices after these readings of one model: host, the UUID's last digit, and a serial number.
@@ -10,8 +12,12 @@ fn hosts_after(readings: &[(u8, Option<u8>, Option<u8>)]) -> Vec<String> {
         let sight = TestSighting { serial, mac: None, engine: None, host, total: None, at_ms };
         let mut seen = reading(&sight);
         seen.facts.uuid = uuid.map(|n| format!("cfe92100-67c4-11d4-a45f-02000000263{n}"));
+        seen.via = vec![Via::Ipp];
+
         let what = Some(What::Reading(convert::encode(&seen)));
-        hand_in(&mut world, &[Observation { what, ..observation(seq, &sight) }]);
+        let former = readings[..seq as usize - 1].iter().rfind(|(_, shown, _)| *shown == uuid);
+        let moved_from = former.map(|(host, ..)| format!("10.0.0.{host}:161")).unwrap_or_default();
+        hand_in(&mut world, &[Observation { what, moved_from, ..observation(seq, &sight) }]);
     }
     let mut hosts: Vec<String> = world.devices().into_iter().map(|row| row.address).collect();
     hosts.sort();
@@ -32,4 +38,29 @@ fn another_uuid_at_an_address_is_another_printer() {
     assert_eq!(hosts_after(&[(1, Some(1), None), (1, Some(2), None)]).len(), 2);
     let swapped = [(1, Some(1), None), (2, Some(2), None), (2, Some(1), None), (1, Some(2), None)];
     assert_eq!(hosts_after(&swapped), ["10.0.0.1:161", "10.0.0.2:161"]);
+}
+
+/// The usage of each device after readings of host and total, all with one UUID, while both hosts answer.
+fn usage_while_both_answer(readings: &[(u8, u64)]) -> Vec<u64> {
+    let mut world = StateFixture::new();
+    for (seq, (host, total)) in (1..).zip(readings.iter().copied()) {
+        let at_ms = 1_000_000 + seq * 20_000;
+        let sight = TestSighting { serial: None, mac: None, engine: None, host, total: Some(total), at_ms };
+        let mut seen = Reading { via: vec![Via::Ipp], ..reading(&sight) };
+        seen.facts.uuid = Some("cfe92100-67c4-11d4-a45f-020000002630".to_owned());
+
+        let what = Some(What::Reading(convert::encode(&seen)));
+        hand_in(&mut world, &[Observation { what, ..observation(seq, &sight) }]);
+    }
+    world.devices().iter().map(|row| controllers::used(&row.meters)).collect()
+}
+
+#[test]
+fn two_printers_with_one_uuid_each_count_their_own_pages() {
+    assert_eq!(usage_while_both_answer(&[(1, 1_000), (2, 1_400), (1, 1_010), (2, 1_410)]), [10, 10]);
+}
+
+#[test]
+fn two_addresses_with_one_uuid_and_one_total_are_one_printer() {
+    assert_eq!(usage_while_both_answer(&[(1, 1_000), (2, 1_000), (2, 1_010)]), [10]);
 }

@@ -9,7 +9,7 @@
 //! `AlertRow::lasts` tells the two apart.
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Condition, Reading, Supply, SupplyKind};
+use quire_proto::reading::{Condition, Reading, Supply, SupplyKind, SupplyState};
 use quire_snmp::VarBind;
 
 use super::oids;
@@ -36,6 +36,28 @@ pub(crate) struct PrtAlerts {
     codes: Vec<(Oid, i64)>,
     /// What they mean, oldest first.
     conditions: Vec<AlertCondition>,
+    supplies: Vec<SupplyAlert>,
+}
+
+/// A row that names one supply as low or empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct SupplyAlert {
+    index: u32,
+    state: SupplyState,
+    /// The row may outlast its cause, so a refill ends it.
+    may_be_over: bool,
+}
+
+impl SupplyAlert {
+    fn apply_to(&self, supply: &mut Supply) {
+        let is_refilled = self.may_be_over && supply.percent > Some(REFILLED_PERCENT);
+        if is_refilled || supply.state == SupplyState::Empty {
+            return;
+        }
+
+        // A level above 0 contradicts "empty", but not that the supply needs attention.
+        supply.state = if supply.percent.is_some() { SupplyState::Low } else { self.state };
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,12 +108,15 @@ impl PrtAlerts {
         let has_severities = answers.first(oids::ALERT_SEVERITY).is_some();
         rows.retain(|row| row.severity.is_some() || !has_severities);
         let mut conditions = Vec::new();
+        let mut supply_alerts = Vec::new();
         for (at, row) in rows.iter().enumerate() {
             if rows[at + 1..].iter().any(|later| later.cancels(row)) {
                 continue;
             }
             let may_be_over = row.severity == Some(WARNING) && row.group == Some(MARKER_SUPPLIES);
             let ends_with_refill_of = row.part.filter(|_| may_be_over);
+            supply_alerts
+                .extend(row.supply_alert(supplies).filter(|_| row.lasts(Condition::LowToner, &rows)));
             let lasting =
                 row.conditions(supplies).into_iter().filter(|condition| row.lasts(*condition, &rows));
             conditions.extend(lasting.map(|condition| AlertCondition {
@@ -103,12 +128,13 @@ impl PrtAlerts {
         // One more than can be watched shows that the table is too large for that.
         let codes = codes(answers, own).take(MAX_WATCHED_ROWS + 1);
         let codes = codes.map(|(row, code)| (oids::oid(oids::ALERT_CODE).child(row.arcs()), code)).collect();
-        PrtAlerts { codes, conditions }
+        PrtAlerts { codes, conditions, supplies: supply_alerts }
     }
 
     /// A table without rows.
     pub(crate) fn empty() -> &'static PrtAlerts {
-        static NONE: PrtAlerts = PrtAlerts { codes: Vec::new(), conditions: Vec::new() };
+        static NONE: PrtAlerts =
+            PrtAlerts { codes: Vec::new(), conditions: Vec::new(), supplies: Vec::new() };
         &NONE
     }
 
@@ -141,8 +167,14 @@ impl PrtAlerts {
             })
     }
 
-    /// Adds the conditions that the bits of hrPrinterDetectedErrorState did not already give.
+    /// Adds the conditions that the bits of hrPrinterDetectedErrorState did not already give, and the states of supplies.
     pub(crate) fn add_to(&self, reading: &mut Reading) {
+        for alert in &self.supplies {
+            if let Some(supply) = reading.supplies.iter_mut().find(|supply| supply.index == alert.index) {
+                alert.apply_to(supply);
+            }
+        }
+
         let mut sources: Vec<String> = reading.sources.get("conditions").cloned().into_iter().collect();
         for AlertCondition { condition, source, ends_with_refill_of } in &self.conditions {
             let is_refilled = |supply: &Supply| {
@@ -274,6 +306,26 @@ impl AlertRow {
             (_, _) => return Vec::new(),
         };
         vec![one]
+    }
+
+    /// What the row says about the supply that it names. A code for another kind of supply shows that the index is wrong.
+    fn supply_alert(&self, supplies: &[Supply]) -> Option<SupplyAlert> {
+        let index = u32::try_from(self.part?).ok().filter(|_| self.group == Some(MARKER_SUPPLIES))?;
+        let supply = supplies.iter().find(|supply| supply.index == index)?;
+
+        let state = match (supply.kind, self.code) {
+            (SupplyKind::Toner | SupplyKind::Ink, 1104..=1106)
+            | (SupplyKind::WasteToner, 14 | 1107 | 1108)
+            | (SupplyKind::Drum, 1111)
+            | (_, 10 | 12) => SupplyState::Low,
+            (SupplyKind::Toner | SupplyKind::Ink, 1101..=1103)
+            | (SupplyKind::WasteToner, 15 | 1109 | 1110)
+            | (SupplyKind::Drum, 1112)
+            | (_, 11) => SupplyState::Empty,
+            (kind, 13) if kind != SupplyKind::WasteToner => SupplyState::Empty,
+            (_, _) => return None,
+        };
+        Some(SupplyAlert { index, state, may_be_over: self.severity == Some(WARNING) })
     }
 
     /// The meaning of a code depends on the kind of supply. A supply that the device does not list gives no
@@ -465,5 +517,33 @@ mod tests {
             };
             assert!(row.conditions(&[]).is_empty() || super::has_meaning(code), "{code}");
         }
+    }
+
+    /// The states of toner, waste box and drum with these levels and no capacities, in a first and a repeated read.
+    fn states(levels: [i64; 3], rows: &[(u32, i64, i64, i64, i64)]) -> Vec<&'static str> {
+        let mut text = with(rows);
+        for (row, level) in (1..).zip(levels) {
+            text += &format!("1.3.6.1.2.1.43.11.1.1.9.1.{row}|2|{level}\n");
+        }
+
+        let mut responder = MemoryResponder::parse(&text);
+        let (first, _) = responder.read(Via::SnmpV2c, None);
+        let (again, _) = responder.read(Via::SnmpV2c, Some(first.plan));
+        assert_eq!(again.reading, first.reading);
+
+        first.reading.unwrap().supplies.iter().map(|supply| supply.state.word()).collect()
+    }
+
+    #[test]
+    fn a_supply_that_an_alert_names_is_low() {
+        assert_eq!(states([-3, -3, -3], &[(7, 4, 11, 1, 12)]), ["low", "some", "some"]);
+        assert_eq!(states([-3, -3, -3], &[(7, 5, 11, 2, 1107), (8, 5, 11, 3, 10)]), ["some", "low", "low"]);
+        assert_eq!(states([-3, -3, -3], &[(7, 4, 11, 3, 1104)]), ["some"; 3], "a drum has no toner");
+    }
+
+    #[test]
+    fn a_waste_box_at_0_without_a_capacity_is_full_only_with_an_alert() {
+        assert_eq!(states([0, 0, -3], &[]), ["empty", "unknown", "some"]);
+        assert_eq!(states([0, 0, -3], &[(7, 3, 11, 2, 1109)]), ["empty", "empty", "some"]);
     }
 }

@@ -78,7 +78,7 @@ pub(crate) struct FamilyObjects {
     /// The family's total is the one on the panel, so it takes precedence over prtMarkerLifeCount.
     pub(crate) total_is_billed: bool,
     /// A total in which a large page counts once, whatever the device is set to.
-    pub(crate) single_count: Vec<VendorOid>,
+    single_count: Vec<CounterSource>,
     /// The SN of an IEEE 1284 id is the hexadecimal of the serial number.
     pub(crate) hex_serial: bool,
     /// sysObjectID below this ends in the ASCII of the model...
@@ -144,7 +144,6 @@ impl FamilyObjects {
             "name-from" => &mut self.name,
             "asset" => &mut self.asset,
             "display" => &mut self.display,
-            "single-count" => &mut self.single_count,
             _ => return self.parse_counter_line(key, value),
         };
         list.extend(objects()?);
@@ -175,7 +174,14 @@ impl FamilyObjects {
                 let table = self.last_table()?;
                 let conditions = alternatives(value, |text| self.tables[table].parse_conditions(text))?;
                 let ways = conditions.into_iter().map(|all| CounterSource::Matching(table, all));
-                self.counters.entry(counter(of)?).or_default().extend(ways);
+                match of {
+                    "single-count" => self.single_count.extend(ways),
+                    _ => self.counters.entry(counter(of)?).or_default().extend(ways),
+                }
+            }
+            ("single-count", "") => {
+                let ways = alternatives(value, |text| sum(text, oid).map(CounterSource::Objects))?;
+                self.single_count.extend(ways);
             }
             ("column", name) => {
                 let table = self.last_table()?;
@@ -224,11 +230,10 @@ impl FamilyObjects {
             &self.name,
             &self.asset,
             &self.display,
-            &self.single_count,
         ];
         let texts = texts.into_iter().flatten().map(|entry| &entry.0);
         let ways = counter_names().filter_map(|name| self.counters.get(name)).flatten();
-        let sums = ways.filter_map(|way| match way {
+        let sums = ways.chain(&self.single_count).filter_map(|way| match way {
             CounterSource::Objects(sum) => Some(sum),
             CounterSource::Named(..) | CounterSource::Typed(..) | CounterSource::Matching(..) => None,
         });
@@ -239,6 +244,16 @@ impl FamilyObjects {
     /// The columns that must be walked because their rows differ by model, once `instances` were requested.
     pub(crate) fn wanted_columns(&self, answers: &SnmpAnswers) -> Vec<Oid> {
         distinct(self.tables.iter().filter(|table| table.is_wanted(answers)).flat_map(CounterTable::columns))
+    }
+
+    /// The totals in which a large page counts once, best first.
+    pub(crate) fn single_counts(&self, answers: &SnmpAnswers) -> Vec<Sourced<u64>> {
+        if self.single_count.is_empty() {
+            return Vec::new();
+        }
+
+        let tables: Vec<_> = self.tables.iter().map(|table| AnsweredTable::new(table, answers)).collect();
+        self.single_count.iter().filter_map(|way| find(std::slice::from_ref(way), &tables, answers)).collect()
     }
 
     pub(crate) fn has_total(&self) -> bool {
@@ -337,16 +352,31 @@ fn find(ways: &[CounterSource], tables: &[AnsweredTable<'_>], answers: &SnmpAnsw
                 let table = present(at)?;
                 sum_of_parts(answers, sum.iter().map(|(kind, may)| (table.typed(*kind), *may)))
             }
-            CounterSource::Matching(at, conditions) => {
-                let cells = present(at)?.matching(conditions);
-                sum_of_parts(answers, cells.into_iter().map(|cell| (Some(cell), false)))
-            }
+            CounterSource::Matching(at, conditions) => sum_of_rows(present(at)?, conditions, answers),
             CounterSource::Objects(_) if has_table => None,
             CounterSource::Objects(sum) => {
                 sum_of_parts(answers, sum.iter().map(|(oid, may)| (Some(oid.clone()), *may)))
             }
         }
     })
+}
+
+/// The sum of the matching rows, less the same rows of the table's `minus` column.
+fn sum_of_rows(
+    table: &AnsweredTable<'_>,
+    conditions: &[RowCondition],
+    answers: &SnmpAnswers,
+) -> Option<Sourced<u64>> {
+    let add_up = |cells: Vec<Oid>| sum_of_parts(answers, cells.into_iter().map(|cell| (Some(cell), false)));
+    let cells = table.matching(conditions);
+    let subtracted = table.subtracted(&cells);
+    if subtracted.is_empty() {
+        return add_up(cells);
+    }
+
+    let (whole, whole_source) = add_up(cells)?;
+    let (part, part_source) = add_up(subtracted)?;
+    Some((whole.checked_sub(part)?, format!("{whole_source}-{}", part_source.replace('+', "-"))))
 }
 
 /// Adds up `large` from its two parts where it has no source of its own. Removes the parts if both are 0 beside

@@ -147,7 +147,15 @@ fn read_serial(answers: &SnmpAnswers, families: &[Arc<FamilyObjects>]) -> Option
             clean((plain.unwrap_or_else(|| serial.to_owned()), source))
         })
     };
-    standard.or_else(private).or_else(by_id)
+    let (serial, source) = standard.or_else(private).or_else(by_id)?;
+    Some((confirmed_base(answers, &serial).unwrap_or(&serial).to_owned(), source))
+}
+
+/// The serial number without the firmware's suffix, if hrDeviceDescr names it so.
+fn confirmed_base<'s>(answers: &SnmpAnswers, serial: &'s str) -> Option<&'s str> {
+    let base = quire_proto::reading::serial_without_suffix(serial)?;
+    let (descr, _) = brand::device_descr(answers)?;
+    descr.split_whitespace().any(|word| word == base).then_some(base)
 }
 
 /// The interface whose MAC address is reported, with its row and whether it is up. It is the one with the
@@ -274,21 +282,22 @@ fn vendor_total(reading: &Reading) -> Option<MarkerTotal> {
 }
 
 /// The source that says whether the total counts a large page once or twice. The total then exceeds the family's single count
-/// by nothing, or by the large pages; the nearer of the two holds.
+/// by nothing, or by the large pages; the nearer of the two holds. An object that is far from both counts something else.
 fn large_page_weight(
     answers: &SnmpAnswers,
     families: &[Arc<FamilyObjects>],
     counters: &Counters,
 ) -> Option<(String, String)> {
-    let mut objects = families.iter().flat_map(|family| &family.single_count);
-    let (once, oid) = objects
-        .find_map(|object| Some((total(answers.get(&object.0)?).filter(|once| *once > 0)?, &object.0)))?;
-    let is_twice = counters.total?.saturating_sub(once) > counters.large.filter(|large| *large > 0)? / 2;
-    Some((
-        if is_twice { quire_proto::reading::LARGE_TWICE } else { quire_proto::reading::LARGE_ONCE }
-            .to_owned(),
-        oid.to_string(),
-    ))
+    let total = counters.total?;
+    let large = counters.large.filter(|large| *large > 0)?;
+
+    let mut single_counts = families.iter().flat_map(|family| family.single_counts(answers));
+    let (once, source) = single_counts
+        .find(|(once, _)| *once > 0 && total.saturating_sub(*once) <= large.saturating_mul(2))?;
+
+    let is_twice = total.saturating_sub(once) > large / 2;
+    let key = if is_twice { quire_proto::reading::LARGE_TWICE } else { quire_proto::reading::LARGE_ONCE };
+    Some((key.to_owned(), source))
 }
 
 /// Whether the vendor's counts by colour or by function add up to its total. That proves nothing if one is computed from the other.

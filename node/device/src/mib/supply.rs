@@ -89,7 +89,7 @@ fn colorant_of(row: &Oid, index: i64) -> Option<Oid> {
 /// Sets a supply's new raw level. Returns the source of the level if that has changed.
 pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_from: &Oid) -> Option<String> {
     let of_hundred = supply.unit.as_deref() == unit_word(PERCENT);
-    let level = plausible_level(raw, supply.max, of_hundred);
+    let level = plausible_level(raw, supply.kind, supply.max, of_hundred);
     let (before, known) = (supply.level, level.and_then(|n| u64::try_from(n).ok()));
     supply.percent = percent_of(known, supply.max, of_hundred);
     supply.level = known;
@@ -108,8 +108,12 @@ pub(crate) fn is_plausible(level: u64, max: u64) -> bool {
     level <= max.saturating_add(max / 2)
 }
 
-/// A raw level or sentinel, unless it is far above the capacity.
-fn plausible_level(raw: i64, max: Option<u64>, of_hundred: bool) -> Option<i64> {
+/// A raw level or sentinel, unless it is far above the capacity, or the 0 of a waste box that has no sensor for its level.
+fn plausible_level(raw: i64, kind: SupplyKind, max: Option<u64>, of_hundred: bool) -> Option<i64> {
+    if raw == 0 && max.is_none() && kind == SupplyKind::WasteToner {
+        return None;
+    }
+
     let both = u64::try_from(raw).ok().zip(max.or(of_hundred.then_some(100)));
     both.is_none_or(|(level, max)| is_plausible(level, max)).then_some(raw)
 }
@@ -127,13 +131,14 @@ fn read_row(answers: &SnmpAnswers, charset: Option<i64>, (row, cells): &Row<'_>)
     let [level, max, code, unit, class, colorant] = numbers.map(|cell| cell.and_then(number));
     let name = name.and_then(octets).and_then(|bytes| text::clean(bytes, charset)).unwrap_or_default();
     let max = max.and_then(|n| u64::try_from(n).ok()).filter(|max| *max > 0);
-    let level = level.and_then(|raw| plausible_level(raw, max, unit == Some(PERCENT)));
+    let kind = kind(code, class, unit, &name);
+    let level = level.and_then(|raw| plausible_level(raw, kind, max, unit == Some(PERCENT)));
     let known = level.and_then(|n| u64::try_from(n).ok());
     let percent = percent_of(known, max, unit == Some(PERCENT));
     let named = || colorant_name(answers, &colorant_of(row, colorant?)?);
     let supply = Supply {
         index: row.arcs().last().copied().unwrap_or(0),
-        kind: kind(code, class, unit, &name),
+        kind,
         color: color_word(&name).map(SharedStr::from).or_else(|| named().map(SharedStr::from)),
         level: known,
         max,
@@ -247,6 +252,20 @@ fn kind(code: Option<i64>, class: Option<i64>, unit: Option<i64>, name: &str) ->
     }
 }
 
+/// The beginnings of "maintenance kit" in the languages of printers' panels.
+const MAINTENANCE_KITS: [&str; 10] = [
+    "maintenance kit",
+    "wartungskit",
+    "onderhoudskit",
+    "kit manuten",
+    "kit de manuten",
+    "kit di manuten",
+    "kit manten",
+    "kit de manten",
+    "kit de maintenance",
+    "kit d'entretien",
+];
+
 pub(crate) fn kind_of_name(class: Option<i64>, unit: Option<i64>, name: &str) -> SupplyKind {
     // prtMarkerSuppliesSupplyUnit: impressions and grams are toner's, millilitres are ink's.
     const IMPRESSIONS: Option<i64> = Some(7);
@@ -258,7 +277,7 @@ pub(crate) fn kind_of_name(class: Option<i64>, unit: Option<i64>, name: &str) ->
     let is_coloured = || color_word(name).is_some();
     if class == Some(RECEPTACLE) || has(&["waste", "maintenance box", "maintenance tank", "resttoner"]) {
         SupplyKind::WasteToner
-    } else if has(&["maintenance kit", "wartungskit"]) {
+    } else if has(&MAINTENANCE_KITS) {
         SupplyKind::MaintenanceKit
     } else if has(&["staple", "heftklammer"]) {
         SupplyKind::Staples

@@ -169,11 +169,12 @@ impl PlannedOid {
 /// Supplies without the values that every read fetches, so that devices of one kind have equal lists. Whether
 /// a supply had a level is kept, because that determines its source.
 fn without_levels(mut supplies: Vec<Supply>, levels: &BTreeSet<u16>) -> Vec<Supply> {
-    for at in levels {
-        if let Some(supply) = supplies.get_mut(usize::from(*at)) {
-            (supply.level, supply.percent) = (supply.level.map(|_| 0), None);
-            supply.state = SupplyState::Unknown;
+    for (at, supply) in (0..).zip(&mut supplies) {
+        if levels.contains(&at) {
+            supply.level = supply.level.map(|_| 0);
+            supply.percent = None;
         }
+        supply.state = SupplyState::Unknown;
     }
     supplies
 }

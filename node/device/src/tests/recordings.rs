@@ -73,8 +73,12 @@ fn compare(row: &Json, reading: &Reading) -> Score {
     let vendor = text(row, "vendor").unwrap_or_default();
     tally.compare("vendor", Some(vendor.clone()), facts.vendor.clone());
     compare_model(row, &vendor, facts.model.as_deref(), &mut tally);
+    // Some rows have the raw serial number, with the firmware's suffix.
+    let raw = text(row, "serial").filter(|raw| {
+        quire_proto::reading::serial_without_suffix(raw).is_some_and(|it| facts.serial.as_deref() == Some(it))
+    });
     for (key, found) in [
-        ("serial", facts.serial.clone()),
+        ("serial", raw.or_else(|| facts.serial.clone())),
         ("mac", facts.mac.map(|mac| mac.to_string())),
         ("sysname", facts.name.clone()),
         ("location", facts.location.clone()),

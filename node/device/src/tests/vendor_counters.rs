@@ -342,3 +342,51 @@ fn colour_tiers_and_contract_counters_are_extra_counters() {
     let (later, _) = canon(960).read(Via::SnmpV2c, Some(second.plan));
     assert_eq!(extras(*later.reading.unwrap()), ["double_total 960 true"], "a repeated read follows it");
 }
+
+/// An Epson with one ink, whose 900 pages by prtMarkerLifeCount are these by size: all, colour and one-sided.
+fn epson(a3: [i64; 3], a4: [i64; 3], more: &str) -> Reading {
+    let sizes = "1248.1.2.2.6.1.1";
+    let mut objects = named(
+        &format!("{sizes}.2"),
+        &format!("{sizes}.4"),
+        &[("1.1", "A3/Ledger", a3[0]), ("1.2", "A4/Letter", a4[0])],
+    );
+    objects += &numbers(sizes, &[("5.1.1", a3[1]), ("5.1.2", a4[1]), ("7.1.1", a3[2]), ("7.1.2", a4[2])]);
+    objects += "1.3.6.1.2.1.43.11.1.1.5.1.1|2|5\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Cyan Ink\n";
+    read("1248.1.1.2.1.3.1.65", &(objects + more))
+}
+
+#[test]
+fn an_epson_gives_mono_duplex_and_scans_from_its_tables() {
+    let scans = numbers("1248.1.4.2.6.1.1.4.3", &[("1", 40), ("2", 2)]);
+    let counters = epson([100, 60, 100], [800, 140, 500], &scans).counters;
+
+    assert_eq!(
+        [counters.mono, counters.color, counters.duplex, counters.scans],
+        [700, 200, 300, 42].map(Some)
+    );
+}
+
+#[test]
+fn an_epson_shows_how_its_total_counts_a3() {
+    let two_sided = numbers("1248.1.2.2.27.1.1.30", &[("1.1", 300)]);
+
+    assert!(epson([100, 0, 0], [700, 0, 0], "").sources.contains_key("large_twice"));
+    assert!(epson([100, 0, 0], [800, 0, 0], "").sources.contains_key("large_once"));
+    assert!(epson([100, 0, 0], [800, 0, 0], &two_sided).sources.contains_key("large_once"));
+}
+
+#[test]
+fn a_serial_loses_its_suffix_only_if_the_description_confirms_that() {
+    let serial = |descr: &str| {
+        let objects = format!(
+            "1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{descr}\n\
+             1.3.6.1.2.1.43.5.1.1.17.1|4|7463AB1204XYZ-130-0\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"
+        );
+        let (outcome, _) = MemoryResponder::parse(&objects).read(Via::SnmpV2c, None);
+        outcome.reading.unwrap().facts.serial.clone().unwrap()
+    };
+
+    assert_eq!(serial("Lexmark MX711 7463AB1204XYZ LW62"), "7463AB1204XYZ");
+    assert_eq!(serial("Lexmark MX711"), "7463AB1204XYZ-130-0");
+}

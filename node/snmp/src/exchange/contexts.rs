@@ -1,7 +1,7 @@
 //! Search for the SNMPv3 context in which a device answers a user that has no context of its own.
 //!
-//! A device that keeps its objects in another context ignores a request, denies it, or sends a Report. The request
-//! then goes to each other known context once. The engine remembers the context that answered, so callers keep one
+//! A device that keeps its objects in another context ignores a request, denies it, answers without a value, or sends a
+//! Report. The request then goes to each other known context once. The engine remembers the context that answered, so callers keep one
 //! credential for all devices.
 //!
 //! Invariant: a USM Report that rejects the user or a password ends the request, and silence starts a search only
@@ -21,8 +21,8 @@ use crate::in_flight::SlotWork;
 use crate::peers::MAX_ENGINES;
 use crate::{JETDIRECT, RetryPolicy, SnmpAnswer, SnmpError, SnmpResponse, SnmpValue, VarBind};
 
-/// The default context, HP's and Toshiba's.
-const CONTEXTS: [&str; 3] = ["", JETDIRECT, "MFP"];
+/// The default context, HP's, Toshiba's and Sharp's.
+const CONTEXTS: [&str; 4] = ["", JETDIRECT, "MFP", "mfpdirect"];
 
 /// The engine ID of each peer, and the position in [`CONTEXTS`] at which it answered last. Unlike the engine's clock
 /// and keys, that outlasts a failed request. A peer that is dropped at the limit costs another search.
@@ -33,8 +33,10 @@ pub(crate) type ContextCache = BoundedMap<SocketAddr, (Bytes, usize), MAX_ENGINE
 pub(super) enum ContextMiss {
     /// No answer, with the error that this gives.
     Silence(SnmpError),
-    /// authorizationError, or an answer without any value.
+    /// authorizationError.
     Denied,
+    /// A response without any value.
+    Empty(SnmpResponse),
     /// snmpUnknownContexts or snmpUnavailableContexts.
     Unknown,
 }
@@ -72,21 +74,28 @@ pub(super) fn may_ignore_contexts(engine_id: &[u8]) -> bool {
     matches!(enterprise, Some(11 | 1129))
 }
 
-fn has_no_value(pdu: &ResponsePdu<'_>) -> bool {
+/// The response, if it has no value at all.
+fn without_values(pdu: &ResponsePdu<'_>) -> Option<SnmpResponse> {
     let is_absent = |varbind: &VarBind| {
         matches!(varbind.value, SnmpValue::NoSuchObject | SnmpValue::NoSuchInstance | SnmpValue::EndOfMibView)
     };
-    pdu.decode()
-        .is_ok_and(|(response, _)| response.error_status == 0 && response.varbinds.iter().all(is_absent))
+
+    let (response, _) = pdu.decode().ok()?;
+    (response.error_status == 0 && response.varbinds.iter().all(is_absent)).then_some(response)
 }
 
 impl Exchange {
     /// Whether the first miss of this request may be due to its context.
     fn suspects_context(&self, miss: &ContextMiss, has_answered_before: bool) -> bool {
         let Some(user) = self.user().filter(|user| user.context().is_empty()) else { return false };
-        let ContextMiss::Silence(failure) = miss else {
-            return !has_answered_before || self.verified < VerifiedPasswords::All;
+        let failure = match miss {
+            ContextMiss::Silence(failure) => failure,
+            ContextMiss::Empty(_) => return !has_answered_before,
+            ContextMiss::Denied | ContextMiss::Unknown => {
+                return !has_answered_before || self.verified < VerifiedPasswords::All;
+            }
         };
+
         let is_valid = match user.auth() {
             Some(_) => self.verified == VerifiedPasswords::Authentication,
             None => self.discovered,
@@ -134,20 +143,28 @@ impl EngineCore {
             self.restart_slot(index);
             return true;
         }
+
         let ticket = exchange.ticket;
         match *first {
             ContextMiss::Silence(failure) => self.fail(index, failure, now),
             ContextMiss::Unknown => self.fail(index, SnmpError::UnknownContext, now),
+            ContextMiss::Empty(response) => self.end_search(index, ticket, response, now),
             ContextMiss::Denied => {
                 let response = SnmpResponse { error_status: AUTHORIZATION_ERROR, ..SnmpResponse::default() };
-                let engine_id = self.engine_id(peer);
-                let answer =
-                    SnmpAnswer { response, expected: None, rtt: Duration::ZERO, from: peer, engine_id };
-                self.finish_slot(index, now);
-                self.push_result(ticket, Ok(answer));
+                self.end_search(index, ticket, response, now);
             }
         }
         true
+    }
+
+    /// Ends a request with the response of its first context.
+    fn end_search(&mut self, index: u32, ticket: u64, response: SnmpResponse, now: u64) {
+        let peer = self.table.slot(index).peer;
+        let engine_id = self.engine_id(peer);
+        let answer = SnmpAnswer { response, expected: None, rtt: Duration::ZERO, from: peer, engine_id };
+
+        self.finish_slot(index, now);
+        self.push_result(ticket, Ok(answer));
     }
 
     /// Whether a response is the result of its request, whose context is then remembered. Otherwise the search has
@@ -160,9 +177,16 @@ impl EngineCore {
             return true;
         }
         let failed = exchange.search.failed;
-        if pdu.error_status == AUTHORIZATION_ERROR || (failed > 0 && has_no_value(pdu)) {
+        if pdu.error_status == AUTHORIZATION_ERROR {
             return !self.search_contexts(index, ContextMiss::Denied, now);
         }
+
+        // In a context that has answered before, an empty response only means that the device lacks these objects.
+        let is_searching = failed > 0 || self.remembered_context(peer).is_none();
+        if is_searching && let Some(response) = without_values(pdu) {
+            return !self.search_contexts(index, ContextMiss::Empty(response), now);
+        }
+
         if let Some(engine_id) = self.engine_id(peer) {
             let search = ContextSearch { failed, first_miss: None };
             let position = search.position(remembered(&mut self.contexts, peer, &engine_id));

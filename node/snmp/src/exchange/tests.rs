@@ -282,7 +282,7 @@ fn error_status(world: &mut SnmpSim, user: &Arc<Credential>, policy: RetryPolicy
 fn a_valid_user_finds_the_context_of_a_device_and_keeps_it() {
     use OtherContext::{Denies, IgnoresAll, IgnoresEncrypted, Reports};
     let known = user(RIGHT, Some("private password"));
-    for context in ["Jetdirect", "MFP"] {
+    for context in ["Jetdirect", "MFP", "mfpdirect"] {
         for other in [IgnoresEncrypted, IgnoresAll, Denies, Reports] {
             for policy in [RetryPolicy::Normal, RetryPolicy::WakeSleeping] {
                 let mut world = world_with_context(&known, context, other);
@@ -295,10 +295,22 @@ fn a_valid_user_finds_the_context_of_a_device_and_keeps_it() {
 }
 
 #[test]
+fn a_default_context_without_objects_starts_the_search() {
+    let known = user(RIGHT, Some("private password"));
+    let mut world = world_with_context(&known, "mfpdirect", OtherContext::HasNoObjects);
+
+    begin(&mut world, &known, RetryPolicy::Normal);
+    let response = world.result().1.unwrap().response;
+
+    assert_ne!(response.varbinds[0].value, crate::SnmpValue::NoSuchObject);
+}
+
+#[test]
 fn without_a_known_context_the_first_result_counts() {
     let known = user(RIGHT, Some("private password"));
     for (other, result) in [
         (OtherContext::Denies, Ok(16)),
+        (OtherContext::HasNoObjects, Ok(0)),
         (OtherContext::Reports, Err(SnmpError::UnknownContext)),
         (OtherContext::IgnoresEncrypted, Err(SnmpError::Decryption)),
     ] {

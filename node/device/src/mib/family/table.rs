@@ -16,6 +16,8 @@ pub(super) struct CounterTable {
     values: Oid,
     /// A second column of values, which `sum` lines add where a row has it.
     plus: Option<Oid>,
+    /// A column of values that `sum` lines subtract.
+    minus: Option<Oid>,
     names: Option<Oid>,
     types: Option<Oid>,
     /// Where rows count in several units, those count that have this number in this column.
@@ -74,7 +76,7 @@ impl CounterTable {
     /// The value of a `table` line.
     pub(super) fn parse(text: &str) -> Result<CounterTable, String> {
         const FORM: &str = "expected `values OID` with `names OID` or `types OID`, \
-                            and optionally `plus OID`, `units OID N`, `if OID`, `unless OID` and `or-descr WORD`";
+                            and optionally `plus OID`, `minus OID`, `units OID N`, `if OID`, `unless OID` and `or-descr WORD`";
         let mut table = CounterTable::default();
         let mut words = text.split_whitespace();
         while let Some(key) = words.next() {
@@ -87,6 +89,7 @@ impl CounterTable {
             match key {
                 "values" => table.values = column,
                 "plus" => table.plus = Some(column),
+                "minus" => table.minus = Some(column),
                 "names" => table.names = Some(column),
                 "types" => table.types = Some(column),
                 "units" => table.units = Some((column, parse_number(words.next().ok_or(FORM)?)?)),
@@ -162,7 +165,14 @@ impl CounterTable {
 
     pub(super) fn columns(&self) -> impl Iterator<Item = &Oid> {
         let units = self.units.as_ref().map(|(column, _)| column);
-        let fixed = [self.names.as_ref(), Some(&self.values), self.plus.as_ref(), self.types.as_ref(), units];
+        let fixed = [
+            self.names.as_ref(),
+            Some(&self.values),
+            self.plus.as_ref(),
+            self.minus.as_ref(),
+            self.types.as_ref(),
+            units,
+        ];
         fixed.into_iter().flatten().chain(self.keys.iter().map(|(_, column)| column))
     }
 }
@@ -213,6 +223,13 @@ impl<'a> AnsweredTable<'a> {
             self.answers.get(&cell).and_then(total).map(|_| cell)
         };
         rows.flat_map(|(row, _)| [Some(self.value_cell(&row)), second(&row)]).flatten().collect()
+    }
+
+    /// The cells that are subtracted from these value cells.
+    pub(super) fn subtracted(&self, cells: &[Oid]) -> Vec<Oid> {
+        let Some(minus) = &self.table.minus else { return Vec::new() };
+        let rows = cells.iter().filter_map(|cell| cell.arcs().strip_prefix(self.table.values.arcs()));
+        rows.map(|row| minus.child(row)).collect()
     }
 
     fn meets(&self, row: &Oid, condition: &RowCondition) -> bool {

@@ -1,0 +1,56 @@
+//! Joins devices that are stored under two forms of one serial number, when the cluster version begins to link these.
+//!
+//! Upgraded nodes report the right form at once, so such a device is listed twice until the last node is upgraded.
+
+use std::collections::BTreeSet;
+
+use quire_proto::store::FaceRow;
+
+use super::resolve_around;
+use crate::identity::{epson, serial_suffix};
+use crate::store::events::IdAllocator;
+use crate::store::rows;
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::version::{VERSION_9, VERSION_12};
+
+/// Call it after the cluster version has risen from `before`.
+pub(crate) fn after_upgrade(
+    tables: &mut Overlay<'_>,
+    ids: &mut IdAllocator,
+    before: u32,
+) -> Result<(), TableError> {
+    let reached = before + 1..=rows::meta(tables)?.cluster_version;
+
+    if reached.contains(&VERSION_9) {
+        let prefix = format!("{}|", epson::VENDOR);
+        relink(tables, ids, &prefix, |serial| epson::related_keys(Some(epson::VENDOR), serial))?;
+    }
+    if reached.contains(&VERSION_12) {
+        relink(tables, ids, "", |serial| serial_suffix::base_key(serial).into_iter().collect())?;
+    }
+    Ok(())
+}
+
+/// Resolves each face below `prefix` again, if another one shows one of the `other_forms` of its serial key.
+fn relink(
+    tables: &mut Overlay<'_>,
+    ids: &mut IdAllocator,
+    prefix: &str,
+    other_forms: impl Fn(&str) -> Vec<String>,
+) -> Result<(), TableError> {
+    let mut serials = Vec::new();
+    tables.each(Table::Faces, prefix.as_bytes(), |_, face: FaceRow| {
+        serials.extend(face.serial.map(|serial| (face.key, serial)));
+        true
+    })?;
+    let known: BTreeSet<&String> = serials.iter().map(|(_, serial)| serial).collect();
+
+    let mut meta = rows::meta(tables)?;
+    for (face, serial) in &serials {
+        if other_forms(serial).iter().any(|key| known.contains(key)) {
+            resolve_around(tables, &mut meta, ids, std::slice::from_ref(face))?;
+        }
+    }
+    rows::put_meta(tables, &meta);
+    Ok(())
+}
