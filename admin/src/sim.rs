@@ -9,7 +9,7 @@ use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello};
 
 use crate::billing::prices::plans::{NewPricePlan, save_plan};
-use crate::billing::prices::rating::{PagePrices, PlanTerms};
+use crate::billing::prices::terms::{PagePrices, PlanTerms};
 use crate::intake::{admit, check_in, store_batch};
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
 use crate::model::LinkError;
@@ -53,7 +53,7 @@ pub async fn add_price_plan(
     };
     let first_day = since.rfc3339().get(..10).map(str::to_owned);
     let plan =
-        NewPricePlan { customer: customer.to_owned(), machine: None, first_day, last_day: None, terms };
+        NewPricePlan { customer: customer.to_owned(), machine: None, first_day, last_day: None, terms, preview: false };
 
     Ok(save_plan(store, &plan, since).await.map(drop)?)
 }
@@ -210,7 +210,7 @@ pub async fn import_file(
 /// # Errors
 /// When the store fails.
 pub async fn store_sums(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
-    Ok(crate::billing::ledger::sums::store_recent(store, now).await?)
+    Ok(crate::billing::bills::store_recent_sums(store, now).await?)
 }
 
 /// Queues the meter feeds that are due, as a server does.

@@ -41,6 +41,35 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["cli", "sim", "lib", "main"],
 ];
 
+/// Layers of `admin/src/billing`, lowest first, by file. A file imports only from lower layers.
+const BILLING_LAYERS: &[&[&str]] = &[
+    // Values and rules.
+    &["money", "adjustments/rows", "machine/links", "machine/own_meters"],
+    &["pages"],
+    &["calendar", "typed_input"],
+    &["machine/placement", "prices/terms"],
+    // The ledger.
+    &["ledger/typed_chain", "prices/lookup", "typed_time"],
+    &["ledger/history"],
+    &["ledger/entries", "ledger/load"],
+    &["ledger/days", "ledger/rows"],
+    &["ledger/marks", "prices/rating"],
+    &["machine/family", "typed_meters/opening", "usage"],
+    &["ledger/accounts", "ledger/sums", "prices/bill", "typed_meters"],
+    // Machines.
+    &["machine/notes", "machine/sources", "manual_devices", "unread"],
+    &["merges"],
+    &["machine/refresh"],
+    // Reports.
+    &["machine/list", "report"],
+    &["feed", "prices/book"],
+    &["checks", "effect", "statement"],
+    // Changes, and final bills.
+    &["adjustments", "changes", "contracts", "month_end", "prices/plans"],
+    &["bills", "prices/cost_centres"],
+    &["schedule"],
+];
+
 /// Layers of `coordinator/src`, in the same form.
 const COORDINATOR_LAYERS: &[&[&str]] = &[
     &["calendar", "network", "version"],
@@ -207,6 +236,47 @@ fn modules_import_only_from_lower_layers() {
     }
 }
 
+/// The layer of the file of `billing` that a path such as `ledger::rows::all_rows` names.
+fn billing_layer(path: &str) -> Option<usize> {
+    let steps: Vec<&str> = path.split("::").map(str::trim).collect();
+    let layer_of = |file: String| BILLING_LAYERS.iter().position(|layer| layer.contains(&file.as_str()));
+
+    (1..=steps.len().min(2)).rev().find_map(|length| layer_of(steps[..length].join("/")))
+}
+
+/// The paths that a line names behind `crate::billing::`, one for each part of a group.
+fn billing_imports(line: &str) -> Vec<String> {
+    let Some((_, path)) = line.trim_end_matches([';', '}']).split_once("crate::billing::") else { return Vec::new() };
+    let path = path.split(" as ").next().unwrap();
+
+    match path.split_once('{') {
+        Some((prefix, group)) => group.split(',').map(|part| format!("{prefix}{part}")).collect(),
+        None => vec![path.to_owned()],
+    }
+}
+
+#[test]
+fn files_of_billing_import_only_from_lower_layers() {
+    let src = workspace().join("admin/src/billing");
+    let mut broken = Vec::new();
+
+    for file in sources(&src).iter().filter(|file| !is_test_file(file)) {
+        let inside = file.strip_prefix(&src).unwrap().with_extension("");
+        let own = billing_layer(&inside.to_string_lossy().replace('/', "::"));
+        for (n, line) in product_lines(file) {
+            for import in billing_imports(&line) {
+                if own.zip(billing_layer(&import)).is_none_or(|(own, other)| other >= own) {
+                    broken.push(format!("{}:{n}: {import}", inside.display()));
+                }
+            }
+        }
+    }
+
+    assert!(broken.is_empty(), "these need a lower layer:\n{}", broken.join("\n"));
+    assert_eq!(billing_imports("use crate::billing::prices::{plans, book};"), ["prices::plans", "prices:: book"]);
+    assert!(billing_layer("prices:: book") > billing_layer("machine::sources::join_sources"));
+}
+
 #[test]
 fn the_layer_rule_fails_on_an_upward_import() {
     let src = tempfile::tempdir().unwrap();
@@ -260,17 +330,18 @@ const TABLE_WRITERS: &[(&str, &str)] = &[
     ("accepted_checks", "billing/checks"),
     ("adjustments", "billing/adjustments"),
     ("bill_periods", "billing/bills"),
-    ("bill_prices", "billing/prices/book"),
+    ("bill_prices", "billing/prices/bill"),
     ("billed", "billing/ledger/marks"),
     ("bills", "billing/bills"),
     ("contract_gaps", "billing/contracts"),
     ("contract_terms", "equipment/terms"),
-    ("cost_centres", "billing/prices/plans"),
+    ("cost_centres", "billing/prices/cost_centres"),
     ("done_bills", "billing/month_end"),
     ("equipment", "equipment"),
     ("former_enrolments", "sites/enrolment"),
     ("former_equipment_ids", "equipment"),
     ("ledger_sums", "billing/ledger/sums"),
+    ("machine_links", "billing/machine/links"),
     ("machine_meters", "billing/machine/own_meters"),
     ("machine_sources", "store/machine_sources"),
     ("manual_devices", "billing/manual_devices"),

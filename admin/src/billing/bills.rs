@@ -16,14 +16,16 @@ use crate::billing::contracts::archive_ended;
 use crate::billing::ledger::rows::{LedgerRow, all_rows};
 use crate::billing::ledger::{accounts, marks, sums};
 use crate::billing::machine::refresh::{begin_due_terms, refresh_and_record};
-use crate::billing::prices::book::{LineToPrice, store_final};
+use crate::billing::prices::bill::{LineToPrice, store_final};
+use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::billing::statement::store_statements;
 use crate::billing::usage::UsageLine;
 use crate::billing::{checks, typed_meters};
 use crate::clock;
 use crate::database::{AdminStoreError, insert_all, int, uint};
 use crate::equipment::terms::ContractState;
-use crate::model::period::DAY_MS;
+use crate::model::ActionError;
+use crate::model::period::{DAY_MS, Month};
 use crate::store::delivery_queue::{QueuedBill, queue_bill};
 use crate::store::sites::lock_site;
 use crate::store::{AdminStore, recovery};
@@ -54,7 +56,7 @@ pub(crate) async fn run_finalizing(
                     false => update_machines(&store, clock::now()).await.map(|()| false)?,
                 };
                 if !more && !is_first {
-                    Box::pin(sums::store_recent(&store, clock::now())).await?;
+                    Box::pin(store_recent_sums(&store, clock::now())).await?;
                     store_missing_statements(&store, OLD_STATEMENTS).await?;
                 }
                 Ok::<bool, AdminStoreError>(more)
@@ -72,6 +74,26 @@ pub(crate) async fn run_finalizing(
     };
     stop.run_until_cancelled(finalizing).await;
     ("billing", Ok(()))
+}
+
+/// Stores the sums that have changed, of the periods that end from last month to the next. It deletes older ones.
+pub(crate) async fn store_recent_sums(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
+    let zone = store.zone();
+    let last = Month::last_complete(&zone, now);
+
+    for month in (0..3).map(|later| last.add_months(later)) {
+        let query = UsageQuery::new(UsagePeriod::Month(month));
+        // The snapshot ends here, because a long one holds up the database's own cleaning.
+        let periods = match usage_report(store, &query, now).await.map(|report| report.sites) {
+            Ok(periods) => periods,
+            Err(ActionError::Store(error)) => return Err(error),
+            // It has not begun.
+            Err(_) => continue,
+        };
+        sums::store_outdated(store, &periods).await?;
+    }
+
+    sums::delete_before(store, last.period(&zone).from).await
 }
 
 async fn update_machines(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a site's periods have no gaps and no overlaps, whatever changes of schedule, customer or time zone happen.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -85,6 +85,7 @@ pub(crate) struct SitePayer {
     is_dated: bool,
     /// The times in which the customer had no contract.
     gaps: Vec<Period>,
+    pub(super) has_plans: bool,
 }
 
 /// A stored time zone; `None` is the Web Admin's.
@@ -106,6 +107,7 @@ impl PayerRow {
             entered_at: Millis(uint(self.end_entered_ms.unwrap_or(0))),
             is_dated: true,
             gaps: Vec::new(),
+            has_plans: false,
         }
     }
 }
@@ -149,7 +151,11 @@ pub(crate) struct SitePeriod {
     pub(crate) customer: Option<String>,
     pub(crate) customer_key: i64,
     pub(crate) period: Period,
+    /// The day after the last one of the period before, which may have had another time zone.
+    pub(crate) first_day: Date,
     pub(crate) zone: TimeZone,
+    /// Its customer has price plans.
+    pub(crate) has_plans: bool,
     pub(crate) meters: BillingMeters,
     pub(crate) gaps: Vec<Period>,
     /// Its customer has sold the site. It has only the pages from before the sale that arrived after the closing bill.
@@ -163,6 +169,11 @@ impl SitePeriod {
     /// The value of `bills.late_customer` for its lines.
     pub(crate) fn late_customer(&self) -> Option<i64> {
         self.is_late.then_some(self.customer_key)
+    }
+
+    /// Whether its lines get their prices from the present plans.
+    pub(crate) fn is_priced(&self) -> bool {
+        self.has_plans && !self.is_final && self.final_at.is_some()
     }
 
     /// Whether its customer has sold the site since.
@@ -243,7 +254,9 @@ impl SiteBilling {
             customer,
             customer_key: payer.key,
             period,
+            first_day: period::local(period.from, &zone).date(),
             zone,
+            has_plans: payer.has_plans,
             meters: payer.meters,
             gaps: payer.gaps.clone(),
             is_late: false,
@@ -271,6 +284,7 @@ impl SiteBilling {
             if period.to < regular.to { period::day_of(payer.entered_at, &payer.zone).to } else { Millis(0) };
         Some(SitePeriod {
             final_at: Some(period.final_at(&payer.zone).max(earliest)),
+            first_day: period::local(from, zone).date(),
             ..self.period(payer, period)
         })
     }
@@ -434,7 +448,10 @@ async fn with_payers(
 ) -> Result<Vec<SiteBilling>, sqlx::Error> {
     let gaps = sqlx::query_as("SELECT customer, from_ms, until_ms FROM contract_gaps ORDER BY from_ms");
     let gaps: Vec<(i64, i64, i64)> = gaps.fetch_all(&mut *db).await?;
+    let priced = sqlx::query_scalar("SELECT DISTINCT customer FROM price_plans");
+    let priced: BTreeSet<i64> = priced.fetch_all(&mut *db).await?.into_iter().collect();
     let payer = |row: PayerRow| SitePayer {
+        has_plans: priced.contains(&row.key),
         gaps: gaps
             .iter()
             .filter(|gap| gap.0 == row.key)

@@ -10,12 +10,11 @@ use crate::billing::calendar::SiteBilling;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::ledger::load::shown_meters;
 use crate::billing::machine::list::machine_sources;
-use crate::billing::machine::own_meters;
+use crate::billing::machine::{links, own_meters};
 use crate::billing::machine::placement::{RecordedMove, SourceRole};
 use crate::billing::machine::refresh::refresh_in;
 use crate::billing::manual_devices::{NewManualDevice, put_manual_device};
 use crate::billing::pages::BillingMeters;
-use crate::billing::prices::plans::copy_to_successor;
 use crate::billing::typed_input::{TypedCounts, parse_count};
 use crate::billing::typed_meters::{
     MeteredDevice, NewTypedMeter, billed_site, find_metered_device, mark_arrival, metered_device, put_meter,
@@ -142,7 +141,10 @@ pub async fn change_machine(
     }
     let mut writer = Writer { store, tx: &mut bills.tx, change, day, now };
     let what = match change.kind {
-        MachineChangeKind::Managed => writer.set_state(&device, ContractState::Managed, "Managed").await?,
+        MachineChangeKind::Managed => {
+            links::link_return(writer.tx, device.site.customer_key, (device.site.key, &device.id), day).await?;
+            writer.set_state(&device, ContractState::Managed, "Managed").await?
+        }
         MachineChangeKind::Unmanaged => {
             writer.set_state(&device, ContractState::Unmanaged, "Not managed").await?
         }
@@ -314,10 +316,15 @@ impl Writer<'_> {
         put_site_term(self.tx, site.key, &new.id, NewTerm { from_ms, state: ContractState::Managed, note })
             .await?;
         refresh_in(self.tx, self.now).await?;
-        own_meters::copy(self.tx, site.customer_key, (device.site.key, &device.id), (site.key, &new.id))
-            .await?;
-        copy_to_successor(self.tx, site.customer_key, (device.site.key, &device.id), (site.key, &new.id))
-            .await?;
+
+        let machine = sqlx::query_scalar("SELECT machine FROM machine_sources WHERE site = $1 AND device = $2");
+        let machine: Option<String> = machine.bind(site.key).bind(&new.id).fetch_optional(&mut **self.tx).await?;
+        own_meters::remove_copy(self.tx, site.customer_key, &machine.unwrap_or_default()).await?;
+
+        let replaced = (device.site.key, device.id.as_str());
+        own_meters::copy(self.tx, site.customer_key, replaced, (site.key, &new.id)).await?;
+        links::link_replacement(self.tx, site.customer_key, replaced, (site.key, &new.id), self.day).await?;
+
         self.set_state(device, ContractState::Removed, &format!("Replaced by {}", name(&new))).await
     }
 

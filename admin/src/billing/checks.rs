@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 use crate::billing::calendar::{SiteBilling, SitePeriod, site_billing};
 use crate::billing::ledger::rows::REPLACEMENT_MS;
 use crate::billing::machine::placement::GapPayer;
+use crate::billing::prices::book::PriceBook;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::typed_input::is_unusual;
 use crate::billing::typed_meters::{lock_billed_site, metered_device};
@@ -50,14 +51,16 @@ pub enum CheckKind {
     Removed,
     /// Large pages are billed twice, and the machine may count them twice itself.
     Large,
+    /// The customer has prices, but none for some of its pages.
+    Unpriced,
 }
 
 impl CheckKind {
-    pub(crate) const ALL: [CheckKind; 7] =
-        [Self::Missing, Self::Reset, Self::Jump, Self::Duplicate, Self::Unread, Self::Removed, Self::Large];
+    pub(crate) const ALL: [CheckKind; 8] =
+        [Self::Missing, Self::Reset, Self::Jump, Self::Duplicate, Self::Unread, Self::Removed, Self::Large, Self::Unpriced];
 
     pub(crate) fn word(self) -> &'static str {
-        ["missing", "reset", "jump", "duplicate", "unread", "removed", "large"][self as usize]
+        ["missing", "reset", "jump", "duplicate", "unread", "removed", "large", "unpriced"][self as usize]
     }
 
     pub(crate) fn label(self) -> &'static str {
@@ -69,6 +72,7 @@ impl CheckKind {
             "Unread pages",
             "Used after removal",
             "A3 count unknown",
+            "Pages without a price",
         ][self as usize]
     }
 }
@@ -182,6 +186,7 @@ const MISSING_SQL: &str = "unread AS (
              AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms
                  OR l.expired_at_ms > p.from_ms - $5
                      AND EXISTS (SELECT 1 FROM devices d WHERE d.site = l.site AND d.id = l.id AND d.replaced_at_ms = l.expired_at_ms)
+                 OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = p.from_ms AND b.site = l.site AND b.device = l.id)
                  OR EXISTS (SELECT 1 FROM typed_meters y WHERE y.site = l.site AND y.device = l.id AND y.at_ms > p.from_ms - $6))
          UNION ALL SELECT m.site, m.id, 0, p.cutoff FROM p JOIN manual_devices m ON m.site = p.site
          LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
@@ -404,6 +409,7 @@ async fn usage_findings(
         let devices = reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
         cases.insert(of.site.key, devices.collect());
     }
+    let prices = PriceBook::load(report).await?;
     let mut found = Vec::<BillingFinding>::new();
     let each = |line: UsageLine| {
         if !line.managed && !line.is_removed {
@@ -430,7 +436,8 @@ async fn usage_findings(
                 .take_while(|it| it.device == line.id)
                 .any(|it| it.kind == kind && it.site == line.key)
         };
-        let own: Vec<_> = machine_findings(&line).filter(|(kind, _)| !is_known(*kind)).collect();
+        let own = machine_findings(&line).chain(price_finding(&line, &prices));
+        let own: Vec<_> = own.filter(|(kind, _)| !is_known(*kind)).collect();
         found.extend(counter_finding(&line).into_iter().chain(duplicate).chain(own).map(|(kind, what)| {
             BillingFinding {
                 site: line.key,
@@ -516,6 +523,20 @@ fn machine_findings(line: &UsageLine) -> impl Iterator<Item = (CheckKind, String
         (CheckKind::Large, what)
     });
     withheld.into_iter().chain(large)
+}
+
+/// The pages of a line that its amount lacks, although its customer has plans.
+fn price_finding(line: &UsageLine, prices: &PriceBook) -> Option<(CheckKind, String)> {
+    line.basis.days.filter(|_| line.managed)?;
+    let pages = prices.find(line).map_or(line.used.total.unwrap_or(0), |price| price.unpriced_pages());
+
+    let remedy = if line.used.unclassified >= Some(pages) {
+        "They are unclassified: bill those as monochrome, or type in the meters."
+    } else {
+        "Add a plan for their days, or a price for further pages."
+    };
+    let what = format!("{} pages have no price, so the amount lacks them. {remedy}", quire_web::grouped_signed(&pages));
+    (pages > 0).then_some((CheckKind::Unpriced, what))
 }
 
 /// Forgets what was accepted for a site's period that becomes final.

@@ -8,9 +8,12 @@ use serde::Serialize;
 use sqlx::{Any, AnyConnection, Transaction};
 use utoipa::ToSchema;
 
-use crate::billing::calendar::{SiteBilling, lock_billing, site_billing};
+use crate::billing::calendar::{SiteBilling, SitePeriod, every_site, lock_billing, site_billing};
 use crate::billing::ledger::rows::site_rows;
 use crate::billing::machine::refresh::{refresh_in, refresh_machines};
+use crate::billing::money::Money;
+use crate::billing::prices::book::PriceBook;
+use crate::billing::prices::lookup::CustomerPlans;
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::database::AdminStoreError;
 use crate::equipment::terms::apply_due_terms;
@@ -46,10 +49,39 @@ pub struct BillEffect {
     /// Absent if the change replaces this period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<BilledPages>,
+    /// Absent without prices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub amount_before: Option<BilledAmount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub amount_after: Option<BilledAmount>,
 }
 
-/// The days and the pages, by customer, site and the period's beginning.
-type OpenBills = BTreeMap<(String, String, Millis), (String, BilledPages)>;
+/// What the managed lines of one site and period cost.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[allow(missing_docs, reason = "the names say it")]
+pub struct BilledAmount {
+    pub amount: Money,
+    pub currency: String,
+    pub unpriced_pages: i64,
+}
+
+impl BilledAmount {
+    pub(crate) fn shown(&self) -> String {
+        format!("{} {}", self.amount.shown(&self.currency), self.currency)
+    }
+}
+
+#[derive(Default, PartialEq)]
+struct OpenBill {
+    days: String,
+    pages: BilledPages,
+    amount: Option<BilledAmount>,
+    /// Its site does not change, but has a part of a shared plan.
+    is_sharing: bool,
+}
+
+/// By customer, site and the period's beginning.
+type OpenBills = BTreeMap<(String, String, Millis), OpenBill>;
 
 /// A transaction that changes the bills of some sites, which it has locked.
 pub(crate) struct BillChange {
@@ -76,7 +108,7 @@ impl BillChange {
         for site in &sites {
             lock_site(&mut tx, site.key).await?;
         }
-        let before = Box::pin(open_bills(&mut tx, &sites, now)).await?;
+        let before = Box::pin(open_bills(store, &mut tx, &sites, now)).await?;
         Ok(BillChange { tx, sites, store: store.clone(), now, before })
     }
 
@@ -88,7 +120,7 @@ impl BillChange {
         for site in &sites {
             apply_due_terms(&mut self.tx, site.key, self.now).await?;
         }
-        let after = Box::pin(open_bills(&mut self.tx, &sites, self.now)).await?;
+        let after = Box::pin(open_bills(&self.store, &mut self.tx, &sites, self.now)).await?;
         if is_preview {
             self.tx.rollback().await?;
         } else {
@@ -97,15 +129,22 @@ impl BillChange {
         }
         let keys: BTreeSet<_> = self.before.keys().chain(after.keys()).cloned().collect();
         let effects = keys.into_iter().filter_map(|key| {
-            let (before, after) = (self.before.get(&key), after.get(&key));
-            let days = after.or(before).filter(|_| before != after)?.0.clone();
+            let before = self.before.get(&key);
+            let after = after.get(&key);
+            let bill = after.or(before).filter(|_| before != after)?;
+            if bill.is_sharing && before.and(after).is_none() {
+                return None;
+            }
+
             Some(BillEffect {
                 customer: key.0,
                 site: key.1,
-                days_before: before.map(|bill| bill.0.clone()).filter(|old| *old != days),
-                days,
-                before: before.map(|bill| bill.1),
-                after: after.map(|bill| bill.1),
+                days: bill.days.clone(),
+                days_before: before.map(|old| old.days.clone()).filter(|old| *old != bill.days),
+                before: before.map(|bill| bill.pages),
+                after: after.map(|bill| bill.pages),
+                amount_before: before.and_then(|bill| bill.amount.clone()),
+                amount_after: after.and_then(|bill| bill.amount.clone()),
             })
         });
         Ok(effects.collect())
@@ -124,29 +163,73 @@ impl BilledPages {
     }
 }
 
+/// The open periods of some sites that have begun, of the customers in scope.
+fn begun_periods<'a>(sites: impl Iterator<Item = &'a SiteBilling>, now: Millis) -> Vec<SitePeriod> {
+    let upcoming = sites.flat_map(|site| site.upcoming().take(MAX_PERIODS));
+
+    upcoming.filter(|of| of.customer.is_some() && of.period.has_begun(now)).collect()
+}
+
+/// The prices of these periods. It adds those of other sites that share a plan with them.
+async fn price_periods(
+    store: &AdminStore,
+    db: &mut AnyConnection,
+    periods: &mut Vec<SitePeriod>,
+    now: Millis,
+) -> Result<PriceBook, AdminStoreError> {
+    let mut book = PriceBook::default();
+    let changed: BTreeSet<i64> = periods.iter().map(|of| of.site.key).collect();
+    let customers: BTreeSet<i64> = periods.iter().filter(|of| of.is_priced()).map(|of| of.customer_key).collect();
+    if customers.is_empty() {
+        return Ok(book);
+    }
+
+    let all_sites = every_site(store, db).await?;
+    for customer in customers {
+        let plans = CustomerPlans::load(db, customer).await?;
+        let mut sites: Vec<SiteBilling> = all_sites.iter().filter(|site| site.is_paid_by(customer)).cloned().collect();
+        sites.retain(|site| plans.has_shared() || changed.contains(&site.key));
+
+        let sharing = begun_periods(sites.iter().filter(|site| !changed.contains(&site.key)), now);
+        periods.extend(sharing.into_iter().filter(|of| of.customer_key == customer));
+        let wanted: Vec<&SitePeriod> = periods.iter().filter(|of| of.customer_key == customer).collect();
+        book.add_open(db, &plans, &sites, &wanted).await?;
+    }
+    Ok(book)
+}
+
 async fn open_bills(
+    store: &AdminStore,
     db: &mut AnyConnection,
     sites: &[SiteBilling],
     now: Millis,
 ) -> Result<OpenBills, AdminStoreError> {
+    let mut periods = begun_periods(sites.iter(), now);
+    let changed = periods.len();
+    let prices = Box::pin(price_periods(store, db, &mut periods, now)).await?;
+
     let mut bills = OpenBills::new();
-    let periods: Vec<_> = sites.iter().flat_map(|site| site.upcoming().take(MAX_PERIODS)).collect();
-    for of in periods {
-        let Some(customer) = of.customer.clone().filter(|_| of.period.has_begun(now)) else { continue };
+    for (n, of) in periods.iter().enumerate() {
+        let key = (of.customer.clone().unwrap_or_default(), of.site.name.clone(), of.period.from);
+        let empty = OpenBill { days: of.period.days(&of.zone), is_sharing: n >= changed, ..OpenBill::default() };
+        let bill = bills.entry(key).or_insert(empty);
+
         let mut sum = SiteUsage::default();
         let mut each = |row| {
-            let line = UsageLine::of(row, &of);
+            let line = UsageLine::of(row, of);
             if line.managed {
                 sum.add(&line);
             }
+            if let Some(price) = prices.find(&line) {
+                let billed = bill.amount.get_or_insert_default();
+                billed.amount = billed.amount.plus(price.amount);
+                billed.currency.clone_from(&price.currency);
+                billed.unpriced_pages = billed.unpriced_pages.saturating_add(price.unpriced_pages());
+            }
             Ok::<(), AdminStoreError>(())
         };
-        site_rows(db, &of, ("", i64::MAX), &mut each).await?;
-        bills
-            .entry((customer, of.site.name.clone(), of.period.from))
-            .or_insert_with(|| (of.period.days(&of.zone), BilledPages::default()))
-            .1
-            .add(&sum);
+        site_rows(db, of, ("", i64::MAX), &mut each).await?;
+        bill.pages.add(&sum);
     }
     Ok(bills)
 }

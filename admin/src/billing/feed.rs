@@ -287,6 +287,7 @@ pub(crate) async fn feed_rows<E: From<ActionError> + From<AdminStoreError>>(
     let sent_ms = query.sent.as_ref().map_or(u64::MAX, |(at, _)| at.0.saturating_sub(CLOSING_MS));
     let since = Millis(now.0.saturating_sub(CHANGES_MS.max(max_age_ms)).min(sent_ms));
     let report = usage_report(store, &UsageQuery::new(UsagePeriod::Since(since)), Millis(now.0 + 1)).await?;
+    let store = &report.store;
     let oldest = Millis(now.0.saturating_sub(max_age_ms)).rfc3339();
     let mut writer = FeedWriter { query, since, oldest, outcome: FeedOutcome::default() };
     let (mut shared, mut next) = (BTreeMap::<String, MachineLines>::new(), 0);
@@ -328,7 +329,9 @@ pub(crate) async fn feed_rows<E: From<ActionError> + From<AdminStoreError>>(
         let accounts = sqlx::query_as(
             "SELECT a.* FROM machine_sources m JOIN meter_accounts a ON a.source = m.key WHERE m.machine = $1",
         );
-        machine.accounts = accounts.bind(id).fetch_all(&store.read).await.map_err(AdminStoreError::from)?;
+        let mut db = store.reader().await.map_err(AdminStoreError::from)?;
+        machine.accounts = accounts.bind(id).fetch_all(&mut *db).await.map_err(AdminStoreError::from)?;
+        drop(db);
         machine.accounts.retain(|account| store.sees_customer(account.customer));
         let mut rows = writer.rows(MachineLines { has_changes: true, ..machine });
         if has_extra_counters {
@@ -352,7 +355,7 @@ async fn add_extra_counters(store: &AdminStore, rows: &mut [FeedRow]) -> Result<
         .bind(row.line.key)
         .bind(row.line.id.clone())
         .bind(at.as_millisecond())
-        .fetch_optional(&store.read)
+        .fetch_optional(&mut *store.reader().await?)
         .await?;
         if let Some(stored) = stored {
             row.extra_counters = split_extra_counters(decode_reading(&unpack(stored)).others).1;
@@ -366,13 +369,14 @@ async fn site_sources(
     store: &AdminStore,
     site: i64,
 ) -> Result<(BTreeMap<String, FeedSourceRow>, BTreeMap<i64, Vec<MeterAccount>>), sqlx::Error> {
+    let mut db = store.reader().await?;
     let sources = sqlx::query_as::<_, FeedSourceRow>(
         "SELECT m.device, m.key, m.machine, m.placed_ms, (SELECT count(*) FROM contract_terms t WHERE t.site = m.site AND t.device = m.device) AS terms
          FROM machine_sources m WHERE m.site = $1",
     );
     let sources = sources
         .bind(site)
-        .fetch_all(&store.read)
+        .fetch_all(&mut *db)
         .await?
         .into_iter()
         .map(|row| (row.device.clone(), row))
@@ -383,7 +387,7 @@ async fn site_sources(
     let mut accounts = BTreeMap::<i64, Vec<MeterAccount>>::new();
     for account in rows
         .bind(site)
-        .fetch_all(&store.read)
+        .fetch_all(&mut *db)
         .await?
         .into_iter()
         .filter(|it| store.sees_customer(it.customer))

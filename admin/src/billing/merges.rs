@@ -3,10 +3,11 @@
 
 use sqlx::{Any, Transaction};
 
+use crate::billing::adjustments::rows as adjustment_rows;
 use crate::billing::ledger::marks;
 use crate::billing::machine::notes;
-use crate::billing::machine::sources::join_sources;
-use crate::billing::{adjustments, manual_devices, typed_meters};
+use crate::billing::machine::sources::{join_sources, separate_sources};
+use crate::billing::{manual_devices, typed_meters};
 use crate::database::AdminStoreError;
 use crate::equipment;
 use crate::store::AdminStore;
@@ -54,7 +55,7 @@ async fn adopt(
     Ok(true)
 }
 
-/// Gives what users entered for a device that no longer exists to the one that took its place.
+/// Gives what users entered for a device that no longer exists to the one that took its place. If it still exists, it was split.
 pub(crate) async fn hand_over(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -62,10 +63,10 @@ pub(crate) async fn hand_over(
 ) -> Result<(), sqlx::Error> {
     let remains = sqlx::query("SELECT 1 FROM devices WHERE site = $1 AND id = $2").bind(site).bind(from);
     if remains.fetch_optional(&mut **tx).await?.is_some() {
-        return Ok(());
+        return separate_sources(tx, site, (from, to)).await;
     }
     typed_meters::hand_over(tx, site, (from, to)).await?;
     notes::hand_over(tx, site, (from, to)).await?;
-    adjustments::hand_over(tx, site, (from, to)).await?;
+    adjustment_rows::hand_over(tx, site, (from, to)).await?;
     join_sources(tx, site, (from, to)).await
 }

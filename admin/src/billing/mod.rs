@@ -5,7 +5,7 @@
 //! - `calendar`: each site's periods and who pays them. `schedule` and `contracts` change them.
 //! - `usage`, `pages`, `report`: an entry as a line of a bill, and the selection of a report.
 //! - `bills`, `statement`, `feed`: the lines of final periods, the meters behind a line, and the meters for an accounting system.
-//! - `prices/`: price plans, and what the lines of a bill cost.
+//! - `prices/`: price plans, and what the lines of a bill cost, in the exact amounts of `money`.
 //! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports. `merges` lets them follow a merge.
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
 //! - `checks`, `unread`, `month_end`: what users look at before and after a period becomes final.
@@ -30,11 +30,13 @@ pub(crate) mod ledger;
 pub mod machine;
 pub mod manual_devices;
 pub(crate) mod merges;
+pub mod money;
 pub mod month_end;
 pub mod pages;
 pub mod prices;
+#[cfg(test)]
+mod record_tests;
 pub mod report;
-
 pub mod schedule;
 pub mod statement;
 

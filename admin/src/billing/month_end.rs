@@ -10,7 +10,7 @@ use crate::billing::calendar::SitePeriod;
 use crate::billing::checks::billing_checks;
 use crate::billing::effect::BilledPages;
 use crate::billing::prices::book::{AmountGroup, PriceBook};
-use crate::billing::prices::money::Money;
+use crate::billing::money::Money;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::database::{AdminStoreError, fold_case};
@@ -134,6 +134,7 @@ pub async fn month_end(
         ..UsageQuery::of(UsagePeriod::Month(month.add_months(-back)), filter)
     };
     let report = usage_report(store, &query(0), now).await?;
+    let store = &report.store;
     let (sums, mut lines) = (sum_by_customer(&report).await?, BTreeMap::<String, MonthEndLine>::new());
     for of in report.billed_sites() {
         let Some(customer) = &of.customer else { continue };
@@ -164,7 +165,7 @@ pub async fn month_end(
         "SELECT DISTINCT c.name, d.state, d.last_error {BILL_DELIVERIES_SQL} AND p.month = $1"
     ));
     let deliveries: Vec<(String, String, Option<String>)> =
-        sqlx::query_as(deliveries).bind(month.short()).fetch_all(&store.read).await?;
+        sqlx::query_as(deliveries).bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
     for (customer, state, error) in deliveries {
         let state = match (state.as_str(), error) {
             ("sent", _) => BillState::Sent,
@@ -209,7 +210,7 @@ async fn done_customers(
     month: Month,
 ) -> Result<Vec<String>, sqlx::Error> {
     let marks = sqlx::query_as("SELECT customer, site, until_ms FROM done_bills WHERE month = $1");
-    let marks: Vec<(i64, i64, i64)> = marks.bind(month.short()).fetch_all(&store.read).await?;
+    let marks: Vec<(i64, i64, i64)> = marks.bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
     let (marks, mut periods) = (BTreeSet::from_iter(marks), periods_by_customer(report));
     periods.retain(|_, all| {
         all.iter().all(|of| marks.contains(&(of.customer_key, of.site.key, of.period.to.0.cast_signed())))

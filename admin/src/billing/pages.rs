@@ -6,6 +6,7 @@ use quire_proto::reading::Counters;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::billing::money::Money;
 use crate::model::units;
 
 /// The pages of a period. Total, mono and colour are negative where a credit exceeds them.
@@ -110,6 +111,9 @@ pub struct AdjustedPages {
     pub total: i64,
     pub mono: i64,
     pub color: i64,
+    /// In the currency of the line's price.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub amount: Option<Money>,
     /// Several reasons are separated by semicolons.
     pub reason: String,
 }

@@ -1,7 +1,8 @@
 //! The usage report: which period of each site a selection means, and its lines.
 //!
-//! Lines are read one site at a time, by key, so memory does not grow with the fleet. Each site's lines come from
-//! one snapshot: devices are merged only within a site, so none is listed twice.
+//! Lines are read one site at a time, by key, so memory does not grow with the fleet.
+//!
+//! Invariant: a report's periods, lines, prices and statements come from one snapshot, even if a bill becomes final meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -119,6 +120,7 @@ struct FinalPeriodRow {
 /// A selection whose periods are resolved.
 #[derive(Debug)]
 pub struct UsageReport {
+    /// It has the snapshot.
     pub(super) store: AdminStore,
     query: UsageQuery,
     terms: Vec<String>,
@@ -140,7 +142,12 @@ pub async fn usage_report(
         Some(name) => Some(store.customer(name).await?.name),
         None => None,
     };
-    let mut sites = every_site(store, &mut *store.read.acquire().await?).await?;
+    if !store.has_snapshot() && !matches!(query.period, UsagePeriod::Billed(_)) {
+        try_refresh_machines(store).await;
+    }
+
+    let store = &store.with_snapshot().await?;
+    let mut sites = every_site(store, &mut *store.reader().await?).await?;
     let mut billed = final_periods(store, query.period).await?;
     // A customer that has sold a site keeps its bills, but has nothing to check there.
     sites.retain(|site| match query.period {
@@ -162,11 +169,8 @@ pub async fn usage_report(
         resolve(store, billed.remove(&site.key).unwrap_or_default(), &site, (query.period, now))
     };
     let mut sites: Vec<SitePeriod> = sites.into_iter().flat_map(resolve).collect();
-    if sites.iter().any(|of| !of.is_final) {
-        try_refresh_machines(store).await;
-        if query.period != UsagePeriod::Open {
-            Box::pin(add_late_periods(store, &mut sites)).await?;
-        }
+    if sites.iter().any(|of| !of.is_final) && query.period != UsagePeriod::Open {
+        Box::pin(add_late_periods(store, &mut sites)).await?;
     }
     sites.retain(|of| {
         of.period.has_begun(now) && of.customer.is_some() && (customer.is_none() || of.customer == customer)
@@ -214,7 +218,7 @@ async fn final_periods(
          LEFT JOIN customers c ON c.key = p.customer WHERE {} ORDER BY p.until_ms, p.is_late, p.customer",
         conditions.sql()
     ));
-    let rows: Vec<FinalPeriodRow> = conditions.query(sql).fetch_all(&store.read).await?;
+    let rows: Vec<FinalPeriodRow> = conditions.query(sql).fetch_all(&mut *store.reader().await?).await?;
     let mut periods = BTreeMap::<i64, Vec<_>>::new();
     rows.into_iter().for_each(|row| periods.entry(row.site).or_default().push(row));
     Ok(periods)
@@ -263,7 +267,7 @@ async fn add_late_periods(store: &AdminStore, periods: &mut Vec<SitePeriod>) -> 
     if periods.iter().all(|of| of.site.closed_sales().is_empty()) {
         return Ok(());
     }
-    let mut db = store.read.acquire().await?;
+    let mut db = store.reader().await?;
     for (site, seller) in late_candidates(&mut db).await? {
         let is_next = |of: &SitePeriod| {
             of.site.key == site
@@ -459,7 +463,7 @@ impl UsageReport {
             let line = UsageLine { position: first + (row.part << PART_SHIFT), ..UsageLine::of(row, of) };
             if self.selects(&line) { each(line) } else { Ok(()) }
         };
-        let mut db = self.store.read.acquire().await.map_err(AdminStoreError::from)?;
+        let mut db = self.store.reader().await.map_err(AdminStoreError::from)?;
         site_rows(&mut db, of, range, &mut emit).await
     }
 

@@ -289,6 +289,7 @@ impl StatementBasis {
             usage
                 .adjusted
                 .iter()
+                .filter(|it| it.mono != 0 || it.color != 0 || it.amount.is_none())
                 .map(|it| entry(StatementEntryKind::Adjustment, [it.total, it.mono, it.color])),
         );
         StatementLine { usage, meters: self.meters, entries }
@@ -300,12 +301,11 @@ impl StatementBasis {
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn statement(
-    store: &AdminStore,
     report: &UsageReport,
     after: Option<UsageCursor>,
     limit: u32,
 ) -> Result<Vec<StatementLine>, AdminStoreError> {
-    with_meters(store, priced_page(report, after, limit).await?).await
+    with_meters(report, priced_page(report, after, limit).await?).await
 }
 
 /// The day on which the last period of a report became final; `None` while one is open. Earlier releases did not record it, so
@@ -317,7 +317,7 @@ pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, Admi
     let rows = sqlx::query_as(
         "SELECT site, until_ms, final_ms FROM bill_periods WHERE until_ms >= $1 AND final_ms IS NOT NULL",
     );
-    let rows: Vec<(i64, i64, i64)> = rows.bind(int(first.0)?).fetch_all(&report.store.read).await?;
+    let rows: Vec<(i64, i64, i64)> = rows.bind(int(first.0)?).fetch_all(&mut *report.store.reader().await?).await?;
     let stored: BTreeMap<_, _> =
         rows.into_iter().map(|(site, until, at)| ((site, uint(until)), Millis(uint(at)))).collect();
     let days = report.billed_sites().map(|of| {
@@ -329,10 +329,11 @@ pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, Admi
 
 /// Adds the meters to lines of a report.
 pub(crate) async fn with_meters(
-    store: &AdminStore,
+    report: &UsageReport,
     page: Vec<UsageLine>,
 ) -> Result<Vec<StatementLine>, AdminStoreError> {
-    let (mut db, mut lines) = (store.read.acquire().await?, Vec::new());
+    let mut db = report.store.reader().await?;
+    let mut lines = Vec::new();
     for usage in page {
         lines.push(StatementBasis::of(&mut db, &usage).await?.line(usage));
     }
@@ -355,7 +356,7 @@ pub(super) async fn store_statements(
     while let Some(last) = lines.last() {
         let mut contents = Vec::new();
         for line in &lines {
-            let basis = StatementBasis::of(&mut *store.read.acquire().await?, line).await?;
+            let basis = StatementBasis::of(&mut *report.store.reader().await?, line).await?;
             contents.push(basis.encode().map_err(sqlx::Error::Io)?);
         }
         let mut tx = store.begin().await?;

@@ -9,12 +9,15 @@
 
 use std::collections::BTreeMap;
 
+use jiff::civil::Date;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
 use quire_proto::store::Tally;
 use serde::{Deserialize, Serialize};
 
 use crate::billing::calendar::SitePeriod;
+use crate::billing::ledger::days::{LineDays, entry_days, unbilled_days};
+use crate::billing::ledger::entries::LedgerEntry;
 use crate::billing::ledger::rows::LedgerRow;
 use crate::billing::ledger::typed_chain::WithheldPages;
 use crate::billing::pages::{AdjustedPages, BillingMeters, UsedCounters, unclassified};
@@ -176,6 +179,54 @@ pub(crate) struct LineBasis {
     /// Large pages count twice by the customer's setting, and the machine does not say whether it does that itself.
     pub(crate) may_count_large_twice: bool,
     pub(crate) withheld: Option<WithheldPages>,
+    /// `None` unless the present plans price it.
+    pub(crate) days: Option<LineDays>,
+    pub(crate) late: Vec<LatePages>,
+}
+
+/// The pages of a line that were read in a final period, and arrived after its bill.
+#[derive(Clone, Debug)]
+pub(crate) struct LatePages {
+    pub(crate) period: Period,
+    pub(crate) last_day: Date,
+    /// The days that the bill lacked, too.
+    pub(crate) days: LineDays,
+    /// Mono and colour.
+    pub(crate) pages: [i64; 2],
+}
+
+/// What the billing meters add to an entry's counted pages.
+fn extra_pages(entry: &LedgerEntry, used: &UsedCounters) -> [[i64; 3]; 2] {
+    let is_doubled = tally::counts_large_twice(&entry.end.0) == Some(true);
+
+    entry.meters.with(is_doubled.then_some(false), None).extra_pages(used, entry.unclassified_before)
+}
+
+/// An entry's billed mono and colour pages up to a tally.
+fn pages_until(entry: &LedgerEntry, until: &Tally) -> [i64; 2] {
+    let used = UsedCounters::from(tally::used(&entry.start.0, until));
+    let [large, as_mono] = extra_pages(entry, &used);
+
+    [1, 2].map(|n| used.pages()[n].saturating_add(large[n]).saturating_add(as_mono[n]))
+}
+
+fn late_pages(entry: &LedgerEntry, of: &SitePeriod) -> Vec<LatePages> {
+    let mut found = Vec::new();
+    let mut before = [0; 2];
+
+    for (closed, counted) in &entry.timing.late {
+        let all = pages_until(entry, &entry.end.0);
+        let until = pages_until(entry, counted);
+        let pages = [0, 1].map(|n| until[n].min(all[n]).saturating_sub(before[n]).max(0));
+        before = [0, 1].map(|n| before[n].saturating_add(pages[n]));
+
+        let period = closed.period;
+        let days = unbilled_days(entry, period, of);
+        if closed.customer == of.customer_key && (pages != [0; 2] || days.count > 0) {
+            found.push(LatePages { period, last_day: period.last_day(&of.zone), days, pages });
+        }
+    }
+    found
 }
 
 /// The lifetime totals that a device displayed, and when. `start` and `end` of a usage line are the last readings before
@@ -194,18 +245,22 @@ pub struct CounterSnapshot {
 
 impl UsageLine {
     pub(super) fn of(LedgerRow { labels: row, part, entry, open }: LedgerRow, of: &SitePeriod) -> UsageLine {
-        let ((start, start_typed), (end, end_typed)) = (entry.start, entry.end);
+        let counted = tally::used(&entry.start.0, &entry.end.0);
+        let used = UsedCounters::from(counted.clone());
+        let extra = extra_pages(&entry, &used);
+        let days = of.is_priced().then(|| entry_days(&entry, of));
+        let late = late_pages(&entry, of);
+
+        let meters = entry.meters;
+        let (start, start_typed) = entry.start;
+        let (end, end_typed) = entry.end;
+        let is_twice = tally::counts_large_twice(&end);
         let shown = |tally: &Tally, counters, typed| CounterSnapshot {
             at: Millis(tally.at_ms).rfc3339(),
             counters,
             typed,
         };
-        let (counted, meters, is_twice) =
-            (tally::used(&start, &end), entry.meters, tally::counts_large_twice(&end));
-        let used = UsedCounters::from(counted.clone());
-        let extra = meters
-            .with(is_twice.filter(|is| *is).map(|_| false), None)
-            .extra_pages(&used, entry.unclassified_before);
+
         let mut line = UsageLine {
             site: of.site.name.clone(),
             adjusted: entry.adjusted,
@@ -250,6 +305,8 @@ impl UsageLine {
                     && is_twice.is_none()
                     && open.is_some_and(|open| !open.has_own_meters),
                 withheld: open.and_then(|open| open.withheld),
+                days,
+                late,
             },
         };
         let adjusted = line.adjusted.as_ref().map_or([0; 3], |it| [it.total, it.mono, it.color]);

@@ -58,7 +58,7 @@ enum BillingCommand {
     Checks(List),
     /// Accept a finding: the device is billed without a correction
     Accept(CheckAcceptance),
-    /// Credit or add pages in the open period
+    /// Credit or add pages or money in the open period
     Adjust(NewAdjustment),
     /// Record that a machine was moved, replaced or removed, or change its contract or its billing meters
     Change(MachineChange),
@@ -202,16 +202,22 @@ pub(super) fn effect_text(effects: &[BillEffect]) -> String {
     let pages = |pages: Option<BilledPages>| {
         pages.map_or_else(|| "no bill".to_owned(), |it| format!("{} pages", it.total))
     };
+    let amounts = |effect: &BillEffect| {
+        let both = [&effect.amount_after, &effect.amount_before];
+        let [after, before] = both.map(|it| it.as_ref().map_or_else(|| "no amount".to_owned(), |it| it.shown()));
+        if both.iter().all(|it| it.is_none()) { String::new() } else { format!(", {after} instead of {before}") }
+    };
     let lines: Vec<String> = effects
         .iter()
         .map(|it| {
             format!(
-                "{}, {}, {}: {} instead of {}",
+                "{}, {}, {}: {} instead of {}{}",
                 it.customer,
                 it.site,
                 it.days,
                 pages(it.after),
-                pages(it.before)
+                pages(it.before),
+                amounts(it)
             )
         })
         .collect();

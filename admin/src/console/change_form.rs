@@ -65,17 +65,23 @@ impl ChangeInput {
     }
 }
 
-/// A text field, the date, or a list of choices.
+/// A text field, a day, or a list of choices.
 pub(super) struct ChangeField {
     name: &'static str,
     label: &'static str,
     hint: String,
     choices: Vec<(String, String)>,
+    is_day: bool,
 }
 
 impl ChangeField {
     pub(super) fn text(name: &'static str, label: &'static str, hint: &str) -> Self {
-        ChangeField { name, label, hint: hint.to_owned(), choices: Vec::new() }
+        ChangeField { name, label, hint: hint.to_owned(), choices: Vec::new(), is_day: name == "date" }
+    }
+
+    /// A day that may stay empty, unlike the field `date`.
+    pub(super) fn day(name: &'static str, label: &'static str, hint: &str) -> Self {
+        ChangeField { is_day: true, ..Self::text(name, label, hint) }
     }
 
     pub(super) fn select<T: ToString>(
@@ -129,13 +135,11 @@ impl ChangePage {
     }
 
     /// The label and the text of each field that was filled in.
-    fn entered(&self) -> Vec<(&str, &str)> {
+    fn entered(&self) -> Vec<(&str, String)> {
         let entered = self.change.fields.iter().filter_map(|field| {
             let value = self.input.text(field.name)?;
-            Some((
-                field.label,
-                field.choices.iter().find(|it| it.0 == value).map_or(value, |it| it.1.as_str()),
-            ))
+            let text = field.choices.iter().find(|it| it.0 == value).map_or(value, |it| it.1.as_str());
+            Some((field.label, if field.is_day { typed_day(text) } else { text.to_owned() }))
         });
         entered.collect()
     }
@@ -150,6 +154,19 @@ fn difference(effect: &BillEffect) -> String {
     let [before, after] =
         [effect.before, effect.after].map(|pages| pages.map_or(0, |pages: BilledPages| pages.total));
     format!("{}{}", if after > before { "+" } else { "" }, grouped_signed(&after.saturating_sub(before)))
+}
+
+/// Empty unless there are amounts in one currency.
+fn amount_difference(effect: &BillEffect) -> String {
+    let both = [&effect.amount_before, &effect.amount_after];
+    let Some(currency) = both.iter().find_map(|it| Some(&it.as_ref()?.currency)) else { return String::new() };
+    if both.into_iter().flatten().any(|it| it.currency != *currency) {
+        return String::new();
+    }
+
+    let [before, after] = both.map(|it| it.as_ref().map(|it| it.amount).unwrap_or_default());
+    let sign = if after > before { "+" } else { "" };
+    format!("{sign}{} {currency}", after.plus(before.negated()).shown(currency))
 }
 
 impl ChangeForm {

@@ -49,6 +49,8 @@ const MAX_READ_CONNECTIONS: u32 = 4;
 /// Pool size for the reads of site streams. They have their own pool because reports can take long, and a
 /// site gives up if it has no `Welcome` after a minute.
 const MAX_STREAM_CONNECTIONS: u32 = 2;
+/// Pool size for reports, each of which keeps its connection until it ends.
+const MAX_SNAPSHOT_CONNECTIONS: u32 = 6;
 /// Pool size for writes on PostgreSQL, and so the bound on concurrent batches. SQLite has one writer.
 const MAX_WRITE_CONNECTIONS: u32 = 8;
 /// Timeout for a query that costs the database almost nothing.
@@ -61,12 +63,19 @@ pub(crate) enum DatabaseKind {
     Postgres,
 }
 
-/// Connects to a server, or to the file, and brings the tables to this version. Gives who writes, who reads, and who does so for
-/// streams.
-pub(crate) async fn open(
-    file: &Path,
-    server: Option<&DatabaseUrl>,
-) -> Result<(DatabaseKind, [AnyPool; 3]), AdminStoreError> {
+/// The connections of a process.
+pub(crate) struct DatabasePools {
+    pub(crate) kind: DatabaseKind,
+    pub(crate) write: AnyPool,
+    pub(crate) read: AnyPool,
+    /// For the reads of site streams.
+    pub(crate) streams: AnyPool,
+    /// For reports. All statements of one of its transactions see the same rows.
+    pub(crate) snapshots: AnyPool,
+}
+
+/// Connects to a server, or to the file, and brings the tables to this version.
+pub(crate) async fn open(file: &Path, server: Option<&DatabaseUrl>) -> Result<DatabasePools, AdminStoreError> {
     let (kind, options) = connect_options(file, server)?;
     // Says at once what is wrong, where a pool tries until its time is over.
     let mut first = connect_with(kind, &options).await?;
@@ -80,8 +89,10 @@ pub(crate) async fn open(
     let read =
         pool(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql())).connect_with(options.clone()).await?;
     // Commands have no streams, and need no connection for them.
-    let streams = pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options);
-    Ok((kind, [write, read, streams]))
+    let streams = pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options.clone());
+    let snapshots = pool(kind, MAX_SNAPSHOT_CONNECTIONS, Some(kind.snapshot_sql())).connect_lazy_with(options);
+
+    Ok(DatabasePools { kind, write, read, streams, snapshots })
 }
 
 /// One connection to a server, or to the file. It migrates nothing.
@@ -135,6 +146,17 @@ impl DatabaseKind {
         match self {
             DatabaseKind::Sqlite => "PRAGMA query_only = ON",
             DatabaseKind::Postgres => "SET default_transaction_read_only = ON",
+        }
+    }
+
+    /// A report may wait for a command's reader between two statements.
+    fn snapshot_sql(self) -> &'static str {
+        match self {
+            DatabaseKind::Sqlite => self.read_only_sql(),
+            DatabaseKind::Postgres => {
+                "SET default_transaction_read_only = ON; SET default_transaction_isolation = 'repeatable read';
+                 SET idle_in_transaction_session_timeout = '30min'"
+            }
         }
     }
 

@@ -355,7 +355,7 @@ async fn statement_message(
     let (style, sites) = (destination.style(store).await?, store.short_site_names().await?);
     // Programs read CSV files and layouts, and know a site by its full name.
     let names = (style.format == ExportFormat::Xlsx && style.columns.is_empty()).then_some(&sites);
-    let export = export_with_names(store, &report, style.or_columns(STATEMENT_COLUMNS), names).await?;
+    let export = export_with_names(store, &report, style, STATEMENT_COLUMNS, names).await?;
     let (figures, name) =
         (statement_text(&report, &sites).await?, file_name(Some(&customer), &month, destination.format));
     let link = format!("{console}/usage/statement?month={month}&customer={}", percent_encode(&customer));

@@ -48,7 +48,9 @@ fn machine_text(line: &UsageLine, sites: &ShortSiteNames) -> String {
         Some(total) => format!("{} {}", grouped_signed(&total), line.used.unit.as_deref().unwrap_or("pages")),
         None => "no total reported".to_owned(),
     };
-    format!("{names}: {used}\n")
+    let price = line.price.as_ref().map(|it| format!(", {} {}", it.amount.shown(&it.currency), it.currency));
+
+    format!("{names}: {used}{}\n", price.unwrap_or_default())
 }
 
 /// The sums of a report, and its first machines.
@@ -70,11 +72,14 @@ pub(super) async fn statement_text(
             .filter_map(|(label, pages)| Some(format!("{label}: {}\n", grouped_signed(&pages?)))),
     );
     text.extend(sum.by_unit.sheets.map(|sheets| format!("Sheets: {}\n", grouped(&sheets))));
-    for bill in PriceBook::load(report).await?.sums(report, AmountGroup::Customer).await? {
-        text += &format!("Amount before taxes: {} {}\n", bill.amount.shown(), bill.currency);
+    let prices = PriceBook::load(report).await?;
+    for bill in prices.sums(report, AmountGroup::Customer).await? {
+        text += &format!("Amount before taxes: {} {}\n", bill.amount.shown(&bill.currency), bill.currency);
     }
     text.push('\n');
-    text.extend(report.page(None, MAX_LISTED_MACHINES).await?.iter().map(|line| machine_text(line, sites)));
+    for line in report.page(None, MAX_LISTED_MACHINES).await? {
+        text += &machine_text(&prices.priced(line), sites);
+    }
     if let more @ 1.. = sum.devices.saturating_sub(MAX_LISTED_MACHINES.into()) {
         text += &format!("and {}\n", counted(&more, "further machine"));
     }

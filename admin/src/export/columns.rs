@@ -83,7 +83,7 @@ pub(crate) fn names() -> Vec<String> {
     catalogue().map(|(name, _)| name).collect()
 }
 
-fn price_columns() -> [(String, CellSource); 3] {
+pub(super) fn price_columns() -> [(String, CellSource); 3] {
     [
         ("amount", CellSource::Amount("price.amount")),
         ("currency", CellSource::Value("price.currency")),

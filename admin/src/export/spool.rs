@@ -52,24 +52,33 @@ pub(crate) async fn export_usage(
     report: &UsageReport,
     style: ExportStyle,
 ) -> anyhow::Result<ExportFile> {
-    export_with_names(store, report, style, None).await
+    export_with_names(store, report, style, &columns::standard(), None).await
 }
 
-/// Like [`export_usage`]. With `sites`, each site has the name that its customer knows.
+/// Like [`export_usage`]. A file without a layout has the `usual` columns, and those of prices if there are any. With `sites`, each
+/// site has the name that its customer knows.
 pub(crate) async fn export_with_names(
     store: &AdminStore,
     report: &UsageReport,
     style: ExportStyle,
+    usual: &[impl AsRef<str> + Sync],
     sites: Option<&ShortSiteNames>,
 ) -> anyhow::Result<ExportFile> {
     let to_json = |line: UsageLine| {
         let mut json = json!(line);
         add_billing_meters(&mut json, [line.used.total, line.used.mono, line.used.color]);
+        if let Some(price) = &line.price {
+            json["price"]["amount"] = price.amount.in_currency(&price.currency).into();
+        }
         (json, line)
     };
-    let is_priced = style.columns.iter().any(|it| columns::is_price(&it.column));
+    
+    let is_priced = style.columns.is_empty() || style.columns.iter().any(|it| columns::is_price(&it.column));
     let prices = if is_priced { PriceBook::load(report).await? } else { PriceBook::default() };
-    let mut spool = ExportSpool::start(store, style.or_columns(&columns::standard()), to_json).await?;
+    let mut names: Vec<String> = usual.iter().map(|name| name.as_ref().to_owned()).collect();
+    names.extend(columns::price_columns().into_iter().filter(|_| !prices.is_empty()).map(|column| column.0));
+
+    let mut spool = ExportSpool::start(store, style.or_columns(&names), to_json).await?;
     let push = |mut line: UsageLine| {
         if let Some(sites) = sites {
             line.site = sites.of(&line.site);

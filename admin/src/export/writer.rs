@@ -160,7 +160,8 @@ fn fill_workbook(
     let [time_format, day_format] = ["yyyy-mm-dd hh:mm", "yyyy-mm-dd"].map(|usual| {
         Format::new().set_num_format(reader.dates.as_ref().map_or(usual, |dates| dates.excel.as_str()))
     });
-    let amount_format = Format::new().set_num_format("0.00#");
+    // By the number of decimals.
+    let amount_formats = ["0", "0.0", "0.00", "0.000"].map(|pattern| Format::new().set_num_format(pattern));
     let serial = |at: DateTime| at.duration_since(EXCEL_EPOCH).as_secs() as f64 / 86_400.0;
     let mut lines = lines.peekable();
     for number in 1.. {
@@ -182,7 +183,9 @@ fn fill_workbook(
                         sheet.write_string(row, column, quire_proto::text::strip_bidi(&text))?
                     }
                     Some(Cell::Amount(amount)) => {
-                        sheet.write_number_with_format(row, column, amount.parse::<f64>()?, &amount_format)?
+                        let decimals = amount.split_once('.').map_or(0, |parts| parts.1.len());
+                        let format = &amount_formats[decimals.min(amount_formats.len() - 1)];
+                        sheet.write_number_with_format(row, column, amount.parse::<f64>()?, format)?
                     }
                     Some(Cell::Time(time)) => match local(time, &zone) {
                         Some(at) => sheet.write_number_with_format(row, column, serial(at), &time_format)?,

@@ -12,6 +12,7 @@ pub(crate) mod legacy_messages;
 pub(crate) mod packed_reading;
 pub mod period;
 mod restored_count;
+pub(crate) mod serial;
 pub mod site;
 pub(crate) mod supply_level;
 pub(crate) mod tally;

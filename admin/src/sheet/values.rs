@@ -162,8 +162,10 @@ pub(crate) fn check_identifier<'a>(
     }
 }
 
-/// A serial number without case, spaces and punctuation.
+/// A serial number without case, spaces, punctuation and a firmware's suffix.
 pub(crate) fn serial_key(serial: &str) -> String {
+    let serial = crate::model::serial::as_labelled(serial.trim());
+
     fold_word(normalize_serial(serial, None).as_deref().unwrap_or(serial))
 }
 

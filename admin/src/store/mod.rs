@@ -4,8 +4,8 @@
 //! `accounts` keep what admins manage. `sites`, `devices`, `readings` and `tallies` read what `crate::intake` wrote. `links` fences
 //! the writes of a stream, and `delivery_queue` queues messages. `list_scope` applies the filters of every list.
 //! `recovery` records a restore of the database, and `removals` what must not come back with one.
-//! `machine_sources` writes the links from devices to machines.
-//! `sold_sites` hides a site's past from its buyer. `refold` and `search_backfill` upgrade old rows.
+//! `machine_sources` writes the links from devices to machines. `snapshot` gives a report one state of the database.
+//! `sold_sites` hides a site's past from its buyer. `upgrade` updates old rows.
 
 pub mod accounts;
 pub mod audit;
@@ -23,14 +23,14 @@ pub(crate) mod machine_sources;
 pub mod reading_bases;
 pub mod readings;
 pub(crate) mod recovery;
-mod refold;
 pub(crate) mod removals;
 pub(crate) mod scope;
-mod search_backfill;
 pub(crate) mod sites;
+mod snapshot;
 pub(crate) mod sold_sites;
 pub(crate) mod tallies;
 mod transactions;
+mod upgrade;
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ use sqlx::AnyPool;
 use tokio::sync::watch;
 
 pub use self::list_scope::ListScope;
-use crate::database::{self, AdminStoreError, DatabaseKind, DatabaseUrl};
+use crate::database::{self, AdminStoreError, DatabaseKind, DatabasePools, DatabaseUrl};
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;
 
@@ -57,6 +57,8 @@ pub struct AdminStore {
     pub(crate) read: AnyPool,
     /// Reads, too, for the streams of sites alone.
     pub(crate) streams: AnyPool,
+    snapshots: AnyPool,
+    snapshot: Option<snapshot::SharedSnapshot>,
     /// Where files are that one answer needs.
     pub(crate) dir: PathBuf,
     /// Where support bundles are.
@@ -87,7 +89,7 @@ impl AdminStore {
             let made = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(&file);
             made.map_err(sqlx::Error::Io)?;
         }
-        let (kind, [write, read, streams]) = database::open(&file, server).await?;
+        let DatabasePools { kind, write, read, streams, snapshots } = database::open(&file, server).await?;
         let (dir, bundles) = (dir.to_owned(), dir.join("bundles"));
         let (scope, actor) = (Arc::new(CustomerScope::All), Arc::new(AuditActor::command_line()));
         let store = AdminStore {
@@ -99,6 +101,8 @@ impl AdminStore {
             write,
             read,
             streams,
+            snapshots,
+            snapshot: None,
             dir,
             bundles,
             zone: watch::Sender::new(TimeZone::UTC),
@@ -115,6 +119,7 @@ impl AdminStore {
     pub async fn close(&self) {
         self.read.close().await;
         self.streams.close().await;
+        self.snapshots.close().await;
         // The write-ahead log can still hold the settings of closed jobs. SQLite empties it only when the
         // last connection closes, and one of a cancelled query or of a command may still be open.
         if self.kind == DatabaseKind::Sqlite

@@ -3,6 +3,7 @@
 //! Machines move between sites, clusters are replaced, sites change their customer on a day, contracts begin and end, billing
 //! days change, boards are replaced, and pages are credited. Each customer's final bills must have exactly the pages that it owes. So
 //! must its statements, and the invoices of two accounting systems that get the meter feed, one often and one every 30 days.
+//! Each customer's amounts must be those of its pages and of the days on which it had each machine under contract.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +16,13 @@ use quire_admin::billing::checks::{CheckAcceptance, CheckKind, accept_check};
 use quire_admin::billing::feed::{FeedQuery, FeedRowKind, meter_feed};
 use quire_admin::billing::machine::list::machines;
 use quire_admin::billing::machine::placement::GapPayer;
+use quire_admin::billing::money::Money;
+use quire_admin::billing::prices::rating::{ChargeKind, LinePrice};
 use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use quire_admin::billing::schedule::{ScheduleChange, set_billing_schedule};
 use quire_admin::billing::statement::statement;
 use quire_admin::equipment::EquipmentEdit;
-use quire_admin::sim::{EnrolledSite, SiteStream};
+use quire_admin::sim::{EnrolledSite, SiteStream, add_price_plan};
 use quire_admin::sites::{change_site_on, revoke_site};
 use quire_admin::store::{AdminStore, ListScope};
 use quire_proto::convert;
@@ -33,6 +36,9 @@ use crate::printer::{EventCounts, SeededRng};
 use crate::world::midnight;
 
 const CUSTOMERS: [&str; 2] = ["Default", "Second"];
+/// Each customer's price of a page, in cents.
+const PAGE_CENTS: [i64; 2] = [2, 3];
+const BASE_FEE_CENTS: i64 = 3_100;
 const SITES: [&str; 3] = ["north", "south", "west"];
 const STEPS: u64 = 60;
 const EVENTS: [&str; 7] = [
@@ -69,6 +75,8 @@ struct MachineRun {
     machines: Vec<MovingMachine>,
     chance: SeededRng,
     owed: PagesByMachine,
+    /// The days under contract by customer, up to the last event.
+    days: [u64; 2],
 }
 
 /// An accounting system that bills the change of each machine's billing total at each customer.
@@ -107,6 +115,32 @@ impl AccountingSystem {
     }
 }
 
+/// The sums of a customer's final lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Charged {
+    page_cents: i64,
+    days: u64,
+}
+
+fn cents(amount: Money) -> i64 {
+    amount.to_string().replace('.', "").parse().unwrap()
+}
+
+impl Charged {
+    /// Adds a line, with its days before `until`. Its base fee must be that of its days in months of 28 to 31.
+    fn add(&mut self, price: &LinePrice, until: Millis) {
+        let fee: i64 = price.charges.iter().filter(|it| it.kind == ChargeKind::BaseFee).map(|it| cents(it.amount)).sum();
+        let days = i64::from(price.days);
+        // A cent for each of the machine's lines on the bill.
+        let allowed = BASE_FEE_CENTS * days / 31 - 3..=BASE_FEE_CENTS * days / 28 + 3;
+        assert!(allowed.contains(&fee), "{price:?}");
+
+        self.page_cents += cents(price.amount) - fee;
+        let first_ms = midnight(&price.first_day, &TimeZone::UTC);
+        self.days += u64::from(price.days).min(until.0.saturating_sub(first_ms) / DAY);
+    }
+}
+
 async fn enrol(store: &AdminStore, site: usize, customer: usize, now: Millis) -> RunningSite {
     let cluster = format!("{site}{:015}", now.0);
     let enrolled =
@@ -127,6 +161,12 @@ impl MachineRun {
             .owed
             .entry((CUSTOMERS[self.sites[machine.site].customer].to_owned(), machine.serial.clone()))
             .or_default() += pages;
+    }
+
+    fn pass_days(&mut self, days: u64) {
+        for machine in self.machines.iter().filter(|machine| machine.is_managed) {
+            self.days[self.sites[machine.site].customer] += days;
+        }
     }
 
     /// Each machine prints fewer than `most` pages, and is read.
@@ -232,12 +272,19 @@ async fn run_year(store: AdminStore, seed: u64) {
     let at =
         |step: u64, hour: u64| Millis(midnight("2024-01-06", &TimeZone::UTC) + step * 6 * DAY + hour * HOUR);
     store.add_customer(CUSTOMERS[1], at(0, 0)).await.unwrap();
+    for (customer, cents) in CUSTOMERS.into_iter().zip(PAGE_CENTS) {
+        let as_mono = ScheduleChange { unclassified_as_mono: Some(true), ..ScheduleChange::default() };
+        set_billing_schedule(&store, customer, &as_mono, at(0, 0)).await.unwrap();
+        add_price_plan(&store, customer, at(0, 0), ["31", &format!("0.0{cents}"), "1"]).await.unwrap();
+    }
+
     let mut run = MachineRun {
         store,
         sites: Vec::new(),
         machines: Vec::new(),
         chance: SeededRng::new(seed),
         owed: BTreeMap::new(),
+        days: [0; 2],
     };
     for site in 0..SITES.len() {
         run.sites.push(enrol(&run.store, site, site % 2, at(0, 0)).await);
@@ -252,6 +299,7 @@ async fn run_year(store: AdminStore, seed: u64) {
     let (ids, mut happened) = (run.machine_ids().await, EventCounts::default());
     let mut systems = [AccountingSystem::default(), AccountingSystem::default()];
     for step in 1..STEPS {
+        run.pass_days(6);
         let mut decision = None;
         if step % 2 == 0 {
             // Each kind comes once, and then by chance.
@@ -280,13 +328,16 @@ async fn run_year(store: AdminStore, seed: u64) {
     let end = at(STEPS + 20, 0);
     while finalize_month(&run.store, end).await.unwrap() {}
     let mut billed = BTreeMap::<_, i64>::new();
+    let mut charged = [Charged::default(); 2];
     for month in (0..15).map(|n| format!("{}-{:02}", 2024 + n / 12, n % 12 + 1)) {
         let report =
             usage_report(&run.store, &UsageQuery::new(UsagePeriod::Month(month.parse().unwrap())), end).await;
-        for line in statement(&run.store, &report.unwrap(), None, 100).await.unwrap() {
+        for line in statement(&report.unwrap(), None, 100).await.unwrap() {
             let (usage, explained) = (&line.usage, line.entries.iter().map(|entry| entry.total).sum::<i64>());
             assert_eq!(Some(explained), usage.used.total, "QUIRE_SEED={seed}: {line:?}");
             if usage.is_final && usage.managed {
+                let customer = CUSTOMERS.iter().position(|name| usage.customer.as_deref() == Some(*name));
+                charged[customer.unwrap()].add(usage.price.as_ref().unwrap(), at(STEPS - 1, 0));
                 *billed
                     .entry((usage.customer.clone().unwrap(), usage.serial.clone().unwrap()))
                     .or_default() += explained;
@@ -297,6 +348,11 @@ async fn run_year(store: AdminStore, seed: u64) {
         sums.retain(|_, pages| *pages != 0);
     }
     assert_eq!(billed, run.owed, "QUIRE_SEED={seed}");
+    for (n, customer) in CUSTOMERS.into_iter().enumerate() {
+        let pages: i64 = run.owed.iter().filter(|it| it.0.0 == customer).map(|it| it.1).sum();
+        let owed = Charged { page_cents: pages * PAGE_CENTS[n], days: run.days[n] };
+        assert_eq!(charged[n], owed, "QUIRE_SEED={seed}: {customer}");
+    }
     assert_eq!((run.machine_ids().await, happened.0.len()), (ids, EVENTS.len()), "QUIRE_SEED={seed}");
     run.store.close().await;
 }

@@ -179,7 +179,7 @@ impl Report {
             let period = Period { from: Millis(ends[0]), to: Millis(ends[1]) };
             let report =
                 usage_report(store, &UsageQuery::new(UsagePeriod::Exact(period)), period.to).await.unwrap();
-            let lines = statement(store, &report, None, 1_000).await.unwrap();
+            let lines = statement(&report, None, 1_000).await.unwrap();
             for line in &lines {
                 let (used, sum) = (&line.usage.used, |of: fn(&StatementEntry) -> i64| {
                     line.entries.iter().map(of).sum::<i64>()

@@ -95,6 +95,7 @@ fn a_clerk_enters_a_shared_allowance_gets_the_right_statement_and_closes_the_mon
     }
     for (label, text) in [
         ("Customer", "Acme"),
+        ("First day", "2023-12-01"),
         ("Currency", "EUR"),
         ("Base fee", "20"),
         ("Included monochrome pages", "1000"),
@@ -103,19 +104,21 @@ fn a_clerk_enters_a_shared_allowance_gets_the_right_statement_and_closes_the_mon
     ] {
         browser.fill(label, text);
     }
-    browser.check("The machines share", true);
-    browser.click("Save");
+    browser.fill("Base fee and included pages", "For all machines together");
+    browser.click("Show the effect");
     browser.wait_for_text("each but the last with its number of pages");
     browser.fill("Price of a further monochrome page", "500 at 0.05; 0.02");
+    browser.click("Show the effect");
+    browser.wait_for_text("41.00 EUR");
     browser.inspect("price-plan");
-    browser.click("Save");
+    browser.click("Confirm");
     browser.wait_for_text("All machines together");
     browser.inspect("prices");
 
     browser.click("Cost centres");
     browser.within("PR1000111").fill("Cost centre of", "Sales");
-    browser.within("PR1000111").click("Save");
-    browser.wait_for_text("Final bills keep their cost centres");
+    browser.click("Save");
+    browser.wait_for_text("Saved 1 cost centre");
     browser.inspect("cost-centres");
 
     ensure!(runtime.block_on(Box::pin(finalize_month(&store, at("2024-01-06"))))?, "December is not final");

@@ -1,5 +1,6 @@
 //! The entries of a source in a period, as a function of its meters, placements and contracts. No I/O.
 
+use jiff::civil::Date;
 use quire_proto::id::Millis;
 use quire_proto::store::Tally;
 
@@ -28,6 +29,27 @@ pub(crate) struct LedgerEntry {
     /// The source's unclassified pages before `start`.
     pub(crate) unclassified_before: i64,
     pub(crate) adjusted: Option<AdjustedPages>,
+    pub(crate) timing: EntryTiming,
+}
+
+/// What decides the days of an open entry, and the periods of its pages.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EntryTiming {
+    /// The time in which the machine stands there under this contract, also before the period.
+    pub(crate) held: Option<Period>,
+    /// The day of an imported meter from before the period, if no bill has followed it.
+    pub(crate) opening_day: Option<Date>,
+    /// The source has been on a final bill.
+    pub(crate) was_billed: bool,
+    /// The final periods that got readings afterwards, each with what the source had counted by its end.
+    pub(crate) late: Vec<(ClosedPeriod, Tally)>,
+}
+
+/// A final period of a site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClosedPeriod {
+    pub(crate) period: Period,
+    pub(crate) customer: i64,
 }
 
 /// A period of a site.
@@ -58,6 +80,8 @@ pub(crate) struct LedgerSource {
     pub(crate) sales: Vec<(u64, i64)>,
     /// The times in which its customer had no contract.
     pub(crate) gaps: Vec<Period>,
+    /// The final periods in which it has readings that are on no bill, in time order.
+    pub(crate) late: Vec<ClosedPeriod>,
 }
 
 /// A holder's first meter belongs to its own placement.
@@ -134,8 +158,8 @@ impl LedgerSource {
                 None => history.placements.first().is_none_or(|first| first.role == SourceRole::Former),
             };
             let state = terms.at(end_ms);
-            let is_listed =
-                self.is_expected && is_holder && state != ContractState::Removed && end_ms > period.from.0;
+            let is_held = self.is_expected && is_holder && state != ContractState::Removed;
+            let is_listed = is_held && end_ms > period.from.0;
             if !is_listed && !has_pages(&start.0, &end) {
                 continue;
             }
@@ -157,6 +181,7 @@ impl LedgerSource {
             entries.push(LedgerEntry {
                 span: Period { from, to: if is_listed { Millis(end_ms) } else { from } },
                 late_customer: self.sales.iter().find(|sale| end_ms <= sale.0).map(|sale| sale.1),
+                timing: self.timing(of, is_held.then_some(Period { from: Millis(from_ms), to: Millis(end_ms) })),
                 ..self.entry(std::mem::replace(&mut start, end.clone()), end, state)
             });
         }
@@ -172,6 +197,18 @@ impl LedgerSource {
         entries
     }
 
+    fn timing(&self, of: &LedgerPeriod, held: Option<Period>) -> EntryTiming {
+        let was_billed = self.mark.is_some();
+        let opening = self.history.opening().filter(|opening| opening.at_ms <= of.period.from.0);
+        let opening_day = opening.and(self.history.typed.opening_day).filter(|_| of.is_next && !was_billed);
+
+        let counted = |closed: &ClosedPeriod| Some((*closed, self.history.counted(closed.period.to.0)?.0));
+        // The days after an imported meter belong to the first bill.
+        let late = self.late.iter().filter(|_| opening_day.is_none()).filter_map(counted).collect();
+
+        EntryTiming { held, opening_day, was_billed, late }
+    }
+
     fn entry(&self, start: MarkedTally, end: MarkedTally, state: ContractState) -> LedgerEntry {
         let before = || UsedCounters::from(tally::used(&Tally::default(), &start.0)).unclassified;
         LedgerEntry {
@@ -183,6 +220,7 @@ impl LedgerSource {
             late_customer: None,
             meters: self.meters,
             adjusted: None,
+            timing: EntryTiming::default(),
         }
     }
 }

@@ -41,7 +41,7 @@ const READINGS_SQL: &str = "SELECT at_ms, reading FROM packed_readings WHERE sit
 /// The typed meters of site `$1`, of device `$2` or of all if that is empty. Each has the tally of the reading
 /// before it, and of the two after it: the second one confirms a reset.
 const TYPED_SQL: &str = concat!(
-    "SELECT m.device, m.at_ms, m.total, m.mono, m.color, m.restarted, m.opening, m.next_payer, ",
+    "SELECT m.device, m.day, m.at_ms, m.total, m.mono, m.color, m.restarted, m.opening, m.next_payer, ",
     tally_sql!("<= m.at_ms", "DESC", "m.device", "$1"),
     " AS earlier, ",
     tally_sql!("> m.at_ms", "ASC", "m.device", "$1"),

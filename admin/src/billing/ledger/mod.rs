@@ -1,6 +1,6 @@
 //! The ledger: the dated entries of pages behind every bill, statement, check, preview and meter feed.
 //!
-//! `entries` is the one function that makes them, from a source's running total (`history`, `typed_chain`). These three do no I/O.
+//! `entries` is the one function that makes them, from a source's running total (`history`, `typed_chain`). `days` dates them. These do no I/O.
 //! `load` and `rows` query their input. `marks` stores how far each source is billed, `accounts` what each customer was billed for
 //! it, and `sums` the sums of recent periods.
 //!
@@ -8,6 +8,7 @@
 //! a confirmed jump) therefore counts in the first period that is not final, and the bills that were sent add up to what was printed.
 
 pub(crate) mod accounts;
+pub(crate) mod days;
 pub(crate) mod entries;
 pub(crate) mod history;
 pub(crate) mod load;

@@ -1,14 +1,16 @@
 //! The entries of a site's devices in one period: computed from their histories, or read from the stored bills.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt as _;
+use quire_proto::id::Millis;
 use sqlx::AnyConnection;
 
 use crate::billing::calendar::SitePeriod;
-use crate::billing::ledger::entries::{LedgerEntry, LedgerPeriod, LedgerSource};
+use crate::billing::ledger::entries::{ClosedPeriod, EntryTiming, LedgerEntry, LedgerPeriod, LedgerSource};
 use crate::billing::ledger::load;
 use crate::billing::ledger::typed_chain::WithheldPages;
+use crate::billing::money::Money;
 use crate::billing::pages::{AdjustedPages, BillingMeters};
 use crate::database::{AdminStoreError, int, uint};
 use crate::equipment::terms::ContractState;
@@ -105,6 +107,21 @@ const BOUNDARY_SQL: &str = concat!(
      LEFT JOIN billed b ON b.site = $1 AND b.device = d.id AND $3 = 1 WHERE coalesce(b.through_ms, 0) <= $2 OR d.id LIKE 'manual-%'"
 );
 
+/// The final periods of site `$1` in which a device has readings that are on no bill, each with the device's last tally in it. Devices
+/// without a mark count from `$2` on.
+const LATE_SQL: &str = concat!(
+    "SELECT d.id, p.from_ms, p.until_ms, p.customer, ",
+    tally_sql!("<= p.until_ms", "DESC", "d.id", "$1"),
+    " FROM device_list d LEFT JOIN billed b ON b.site = $1 AND b.device = d.id
+     JOIN bill_periods p ON p.site = $1 AND p.until_ms > coalesce(b.through_ms, $2)
+     WHERE d.site = $1 AND p.customer IS NOT NULL AND EXISTS (SELECT 1 FROM readings WHERE site = $1 AND device = d.id
+         AND at_ms > coalesce(b.through_ms, $2) AND at_ms > p.from_ms AND at_ms <= p.until_ms) ORDER BY p.until_ms"
+);
+
+/// The devices of site `$1` that have expired since its last bill, which ended at `$2`, or had a price on it.
+const STILL_PRICED_SQL: &str = "SELECT d.id FROM device_list d WHERE d.site = $1 AND d.expired_at_ms > 0 AND (d.expired_at_ms > $2
+     OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = $2 AND b.site = $1 AND b.device = d.id))";
+
 /// The input of a site's entries in an open period, beside the rows of its devices.
 struct SiteLedger<'a> {
     of: &'a SitePeriod,
@@ -113,6 +130,8 @@ struct SiteLedger<'a> {
     sources: BTreeMap<String, LedgerSource>,
     own_meters: BTreeMap<String, i64>,
     manual: Vec<OpenDbRow>,
+    /// Expired devices whose base fee is due until a user ends their contract.
+    still_priced: BTreeSet<String>,
 }
 
 impl<'a> SiteLedger<'a> {
@@ -133,6 +152,7 @@ impl<'a> SiteLedger<'a> {
             sources: BTreeMap::new(),
             own_meters: BTreeMap::new(),
             manual: Vec::new(),
+            still_priced: BTreeSet::new(),
         };
         let any = sqlx::query("SELECT 1 FROM devices_with_history WHERE site = $1 LIMIT 1").bind(site);
         if any.fetch_optional(&mut *db).await?.is_some() {
@@ -145,7 +165,30 @@ impl<'a> SiteLedger<'a> {
             all.add_boundary(db, gap.from.0, |_| {}).await?;
             all.add_boundary(db, gap.to.0, |source| source.gaps.push(*gap)).await?;
         }
+        if of.is_priced() {
+            all.load_price_basis(db).await?;
+        }
         Ok(all)
+    }
+
+    /// Loads what only prices depend on.
+    async fn load_price_basis(&mut self, db: &mut AnyConnection) -> Result<(), AdminStoreError> {
+        let site = &self.of.site;
+        let expired = sqlx::query_scalar(STILL_PRICED_SQL).bind(site.key).bind(site.ended_ms.unwrap_or(0));
+        self.still_priced = expired.fetch_all(&mut *db).await?.into_iter().collect();
+        if !self.period.is_next {
+            return Ok(());
+        }
+
+        let late = sqlx::query_as::<_, (String, i64, i64, i64, Vec<u8>)>(LATE_SQL);
+        let late = late.bind(site.key).bind(int(self.period.since_ms)?).fetch_all(db).await?;
+        for (device, from_ms, until_ms, customer, stored) in late {
+            let period = Period { from: Millis(uint(from_ms)), to: Millis(uint(until_ms)) };
+            let source = self.sources.entry(device).or_default();
+            source.history.read.push(tally::decode(&stored));
+            source.late.push(ClosedPeriod { period, customer });
+        }
+        Ok(())
     }
 
     /// Loads what users have entered, and the placements.
@@ -154,10 +197,10 @@ impl<'a> SiteLedger<'a> {
         for (device, history) in load::histories(db, site, None).await? {
             self.sources.entry(device).or_default().history = history;
         }
-        let adjustments = sqlx::query_as::<_, (String, i64, i64, String)>(
-            "SELECT device, mono, color, reason FROM adjustments WHERE site = $1 AND period_ms >= $2 AND period_ms < $3 ORDER BY key",
+        let adjustments = sqlx::query_as::<_, (String, i64, i64, i64, String)>(
+            "SELECT device, mono, color, amount, reason FROM adjustments WHERE site = $1 AND period_ms >= $2 AND period_ms < $3 ORDER BY key",
         );
-        for (device, mono, color, reason) in
+        for (device, mono, color, amount, reason) in
             adjustments.bind(site).bind(int(from.0)?).bind(int(to.0)?).fetch_all(&mut *db).await?
         {
             let sum = self.sources.entry(device).or_default().adjusted.get_or_insert_default();
@@ -166,6 +209,7 @@ impl<'a> SiteLedger<'a> {
                 total: sum.total + mono + color,
                 mono: sum.mono + mono,
                 color: sum.color + color,
+                amount: Some(sum.amount.unwrap_or_default().plus(Money(amount))).filter(|sum| sum.0 != 0),
                 reason,
             };
         }
@@ -206,7 +250,7 @@ impl<'a> SiteLedger<'a> {
     }
 
     /// Whether a device is listed even without pages: it has a reading that is not billed, or its site should have read it, or users
-    /// type its meters.
+    /// type its meters, or it has a base fee.
     fn is_expected(&self, row: &OpenDbRow, source: &LedgerSource) -> bool {
         let (from_ms, left_ms) = (self.of.period.from.0, uint(row.left_ms));
         let more_ms = if row.replaced_at_ms == row.left_ms { REPLACEMENT_MS } else { 0 };
@@ -220,7 +264,7 @@ impl<'a> SiteLedger<'a> {
         row.metered_at_ms
             .is_some_and(|read_ms| uint(read_ms) > row.through_ms.map_or(self.period.since_ms, uint))
             || self.of.site.revoked_at_ms.is_none_or(|revoked_ms| uint(revoked_ms) > from_ms)
-                && (left_ms == 0 || left_ms.saturating_add(more_ms) > from_ms || is_typed)
+                && (left_ms == 0 || left_ms.saturating_add(more_ms) > from_ms || is_typed || self.still_priced.contains(&row.labels.id))
     }
 
     fn rows(&mut self, row: OpenDbRow) -> impl Iterator<Item = LedgerRow> + use<> {
@@ -298,6 +342,7 @@ impl FinalDbRow {
             meters: self.billing_meters.into(),
             unclassified_before: self.unclassified_before,
             adjusted: self.adjusted.and_then(|json| serde_json::from_str(&json).ok()),
+            timing: EntryTiming::default(),
         };
         LedgerRow { labels: self.labels, part: self.part, entry, open: None }
     }

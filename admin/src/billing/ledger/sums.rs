@@ -10,12 +10,9 @@ use sqlx::AssertSqlSafe;
 
 use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::rows::site_rows;
-use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::database::{AdminStoreError, int};
 use crate::list::PAGE_ROWS;
-use crate::model::ActionError;
-use crate::model::period::Month;
 use crate::store::AdminStore;
 
 /// Periods whose sums one transaction stores.
@@ -69,11 +66,12 @@ fn stamp_of(of: &SitePeriod) -> String {
     let SitePeriod { site, period, meters, is_final, final_at, .. } = of;
     let version = env!("CARGO_PKG_VERSION");
     format!(
-        "{version} {} {} {} {is_final} {}",
+        "{version} {} {} {} {is_final} {} {}",
         site.revision,
         period.from.0,
         meters.stored(),
-        final_at.is_some()
+        final_at.is_some(),
+        of.is_priced()
     )
 }
 
@@ -92,7 +90,7 @@ async fn load_valid(
     );
     let bounds = range(|key| key.0).into_iter().chain(range(|key| key.1));
     let rows = bounds.fold(sqlx::query_as(AssertSqlSafe(sql)), |rows, bound| rows.bind(bound));
-    let rows: Vec<(i64, i64, i64, String, String)> = rows.fetch_all(&store.read).await?;
+    let rows: Vec<(i64, i64, i64, String, String)> = rows.fetch_all(&mut *store.reader().await?).await?;
     let mut rows: BTreeMap<_, _> =
         rows.into_iter().map(|row| ((row.0, row.1, row.2), (row.3, row.4))).collect();
     Ok(periods
@@ -129,45 +127,42 @@ async fn compute(store: &AdminStore, of: &SitePeriod) -> Result<PeriodSums, Admi
     Ok(sums)
 }
 
-/// Computes and stores the sums that have changed, of the periods that end from last month to the next. It deletes older ones.
-pub(crate) async fn store_recent(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
-    let (last, zone) = (Month::last_complete(&store.zone(), now), store.zone());
-    for month in (0..3).map(|later| last.add_months(later)) {
-        let periods = match usage_report(store, &UsageQuery::new(UsagePeriod::Month(month)), now).await {
-            Ok(report) => report.sites,
-            Err(ActionError::Store(error)) => return Err(error),
-            // It has not begun.
-            Err(_) => continue,
-        };
-        let valid = load_valid(store, &periods, "stamp").await?;
-        let outdated: Vec<_> = periods
-            .iter()
-            .zip(valid)
-            .filter(|(of, valid)| valid.is_none() && of.site.ended_ms.is_some())
-            .map(|it| it.0)
-            .collect();
-        for periods in outdated.chunks(PERIODS_PER_TRANSACTION) {
-            let mut all = Vec::new();
-            for of in periods {
-                all.push((
-                    key_of(of),
-                    stamp_of(of),
-                    serde_json::to_string(&compute(store, of).await?).unwrap_or_default(),
-                ));
-            }
-            let mut tx = store.begin().await?;
-            for ((until_ms, site, customer), stamp, sums) in all {
-                let put = sqlx::query(
-                    "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums) VALUES ($1, $2, $3, $4, $5)
-                     ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums",
-                );
-                put.bind(until_ms).bind(site).bind(customer).bind(stamp).bind(sums).execute(&mut *tx).await?;
-            }
-            let old = sqlx::query("DELETE FROM ledger_sums WHERE until_ms < $1")
-                .bind(int(last.period(&zone).from.0)?);
-            old.execute(&mut *tx).await?;
-            tx.commit().await?;
+/// Computes and stores the sums of those periods that lack valid ones.
+pub(crate) async fn store_outdated(store: &AdminStore, periods: &[SitePeriod]) -> Result<(), AdminStoreError> {
+    let valid = load_valid(store, periods, "stamp").await?;
+    let mut outdated = Vec::new();
+    for (of, valid) in periods.iter().zip(valid) {
+        if valid.is_none() && of.site.ended_ms.is_some() {
+            outdated.push(of);
         }
+    }
+
+    for periods in outdated.chunks(PERIODS_PER_TRANSACTION) {
+        let mut computed = Vec::new();
+        for of in periods {
+            computed.push(serde_json::to_string(&compute(store, of).await?).unwrap_or_default());
+        }
+
+        let mut tx = store.begin().await?;
+        for (of, sums) in periods.iter().zip(computed) {
+            let (until_ms, site, customer) = key_of(of);
+            let put = sqlx::query(
+                "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums) VALUES ($1, $2, $3, $4, $5)
+                 ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums",
+            );
+            put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(of)).bind(sums).execute(&mut *tx).await?;
+        }
+        tx.commit().await?;
+    }
+    Ok(())
+}
+
+/// Deletes the sums of the periods that ended before a time.
+pub(crate) async fn delete_before(store: &AdminStore, until: Millis) -> Result<(), AdminStoreError> {
+    let until_ms = int(until.0)?;
+    let any = sqlx::query("SELECT 1 FROM ledger_sums WHERE until_ms < $1 LIMIT 1").bind(until_ms);
+    if any.fetch_optional(&store.read).await?.is_some() {
+        store.execute(sqlx::query("DELETE FROM ledger_sums WHERE until_ms < $1").bind(until_ms)).await?;
     }
     Ok(())
 }

@@ -12,6 +12,7 @@
 //! Invariant: no page is counted twice. A typed meter counts no more than the next reading shows, and what was
 //! billed beyond that is a credit.
 
+use jiff::civil::Date;
 use quire_proto::store::{Stand, Tally};
 
 use crate::billing::machine::placement::GapPayer;
@@ -28,6 +29,7 @@ const OPENING_SLACK_MS: u64 = 7 * DAY_MS;
 #[derive(sqlx::FromRow)]
 pub(super) struct TypedMeterFacts {
     pub(super) device: String,
+    day: String,
     at_ms: i64,
     total: i64,
     mono: Option<i64>,
@@ -60,6 +62,8 @@ pub(crate) struct TypedChain {
     offsets: Vec<(Tally, Tally)>,
     /// The imported meter, whose usage is all that another tool has billed.
     pub(super) opening: Option<Tally>,
+    /// The day that the import gave for it.
+    pub(super) opening_day: Option<Date>,
     /// The oldest pages that wait for a decision.
     pub(crate) withheld: Option<WithheldPages>,
 }
@@ -191,6 +195,7 @@ impl TypedChain {
             }
         }
         self.opening = Some(self.with_offsets(opening));
+        self.opening_day = row.day.parse().ok();
         if earlier.is_none_or(|read| {
             self.counts_step((row, typed), tally::main_values(read), typed.at_ms + OPENING_SLACK_MS)
         }) {

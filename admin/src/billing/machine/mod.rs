@@ -2,13 +2,13 @@
 //!
 //! A *source* is a reported or manual device. `placement` decides which sources are one machine and where that is billed
 //! when. `sources` registers devices, `family` stores their placements, `refresh` runs both, and `list` reads the results.
-//! `notes` has the service notes, which follow a machine from source to source.
+//! `notes` has the service notes, which follow a machine from source to source. `links` leads from a machine to its predecessors.
 //!
 //! Invariant: at any time, exactly one source of a machine is billed. So each page belongs to one placement.
 
 pub(super) mod family;
+pub(crate) mod links;
 pub mod list;
-
 pub(crate) mod notes;
 pub(crate) mod own_meters;
 pub mod placement;

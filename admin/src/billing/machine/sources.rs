@@ -4,10 +4,10 @@ use quire_proto::input::fold_word;
 use sqlx::AnyConnection;
 
 use crate::billing::ledger::accounts;
-use crate::billing::machine::own_meters;
+use crate::billing::machine::{links, own_meters};
 use crate::billing::machine::placement::derived_id;
-use crate::billing::prices::plans::copy_to_successor;
 use crate::model::device::decode_reading;
+use crate::model::serial::as_labelled;
 use crate::store::machine_sources::{self, SourceRegistration};
 
 /// Devices that are not registered, or whose serial number became known, the oldest first. Only sites with a new revision have any.
@@ -36,13 +36,18 @@ impl NewSource {
     /// Without a serial number, a site's next collector finds the machine by its model and the end of its MAC address.
     /// Two bytes of that identify nothing, so they stay if the site masks MAC addresses.
     fn family(&self) -> Option<String> {
-        if let Some(serial) = self.serial.as_deref().map(fold_word).filter(|serial| !serial.is_empty()) {
+        if let Some(serial) = self.serial.as_deref().map(as_labelled).map(fold_word).filter(|serial| !serial.is_empty()) {
             return Some(derived_id(&serial));
         }
         let reading = decode_reading(self.reading.as_deref()?);
         let (model, mac) = (reading.facts.model.as_ref()?, reading.facts.mac?.to_string());
         Some(derived_id(&format!("{model} {}", mac.get(12..)?)))
     }
+}
+
+/// The id of a device's machine before it joins another.
+fn own_machine(site_id: &str, device: &str) -> String {
+    derived_id(&format!("{site_id} {device}"))
 }
 
 /// The next devices to register.
@@ -54,7 +59,7 @@ pub(super) async fn unregistered(db: &mut AnyConnection) -> Result<Vec<NewSource
 pub(super) async fn register(db: &mut AnyConnection) -> Result<Vec<String>, sqlx::Error> {
     let mut rows = Vec::new();
     for new in unregistered(db).await? {
-        let machine = derived_id(&format!("{} {}", new.site_id, new.device));
+        let machine = own_machine(&new.site_id, &new.device);
         let family = new.family().unwrap_or_else(|| machine.clone());
         let NewSource { site, device, serial_chars, .. } = new;
         rows.push(SourceRegistration { site, device, machine, family, serial_chars });
@@ -78,11 +83,35 @@ pub(crate) async fn join_sources(
     );
     let both: Vec<(i64, String, i64)> = both.bind(site).bind(gone).bind(kept).fetch_all(&mut *db).await?;
     if let [(stays, new, customer), (dropped, old, _)] = &both[..] {
-        copy_to_successor(db, *customer, (site, old.as_str()), (site, new.as_str())).await?;
+        links::link_merge(db, *customer, [*dropped, *stays], gone).await?;
         own_meters::copy(db, *customer, (site, old.as_str()), (site, new.as_str())).await?;
         accounts::hand_over(db, (*dropped, *stays)).await?;
         sqlx::query("DELETE FROM placements WHERE source = $1").bind(*dropped).execute(&mut *db).await?;
         machine_sources::delete(db, *dropped).await?;
     }
     machine_sources::hand_over(db, site, (gone, kept)).await
+}
+
+/// Undoes [`join_sources`] for a device that has got readings back from `holder`. Each is its own machine again.
+pub(crate) async fn separate_sources(
+    db: &mut AnyConnection,
+    site: i64,
+    (holder, returned): (&str, &str),
+) -> Result<(), sqlx::Error> {
+    for (customer, machine) in links::unlink_merge(db, site, returned).await? {
+        own_meters::remove_copy(db, customer, &machine).await?;
+    }
+
+    let held = sqlx::query_as(
+        "SELECT s.id, m.own_machine FROM machine_sources m JOIN sites s ON s.key = m.site WHERE m.site = $1 AND m.device = $2
+             AND NOT EXISTS (SELECT 1 FROM machine_sources o WHERE o.site = $1 AND o.device = $3)",
+    );
+    let held: Option<(String, String)> =
+        held.bind(site).bind(holder).bind(returned).fetch_optional(&mut *db).await?;
+
+    // The source that stayed was that of the returned device.
+    if held.is_some_and(|(site_id, machine)| machine == own_machine(&site_id, returned)) {
+        machine_sources::hand_over(db, site, (holder, returned)).await?;
+    }
+    Ok(())
 }

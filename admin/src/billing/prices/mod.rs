@@ -1,15 +1,18 @@
 //! Prices: what the lines of a bill cost.
 //!
-//! `rating` is the one function that prices a bill, in the exact amounts of `money`. These two do no I/O. `plans` stores price plans
-//! and cost centres. `book` collects a bill's lines from the ledger, stores the prices of final ones, and sums amounts.
+//! `rating` prices a bill, by the plans that `lookup` finds for each machine and day. `plans` and `cost_centres` store what users enter.
+//! `bill` collects a bill's lines from the ledger, and stores the prices of final ones. `book` has the prices of a report, and their sums.
 //!
 //! Invariant: a bill's charges add up to its lines, and its lines to every sum, whatever a report selects.
 //!
 //! Invariant: a final line's price is stored with the line, so no later plan changes it.
 
+pub(crate) mod bill;
 pub(crate) mod book;
-pub mod money;
+pub(crate) mod cost_centres;
+pub(crate) mod lookup;
 pub(crate) mod plans;
 pub mod rating;
+pub(crate) mod terms;
 #[cfg(test)]
 mod tests;

@@ -10,49 +10,13 @@ use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::billing::prices::money::{Money, divide, minor_unit, split};
+use crate::billing::ledger::days::LineDays;
+use crate::billing::money::{Money, divide, minor_unit, split};
+use crate::billing::prices::lookup::{CustomerPlans, PlanKey};
+use crate::billing::prices::terms::{PagePrices, PlanTerms};
 
 /// The parts of a month: a multiple of 28, 29, 30 and 31, so that each day is a whole number of them.
 const MONTH_PARTS: i128 = 377_580;
-
-/// The prices of a plan. Its base fee, included pages and steps are those of one month.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PlanTerms {
-    /// Three letters, such as `EUR`.
-    pub(crate) currency: String,
-    #[serde(default)]
-    pub(crate) base_fee: Money,
-    /// The customer's machines have one base fee and one allowance together. Otherwise each has its own.
-    #[serde(default)]
-    pub(crate) shared: bool,
-    #[serde(default)]
-    pub(crate) mono: PagePrices,
-    #[serde(default)]
-    pub(crate) color: PagePrices,
-}
-
-/// The prices of monochrome or of colour pages.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PagePrices {
-    /// The allowance.
-    #[serde(default)]
-    pub(crate) included: u32,
-    /// For the further pages, in order. Without steps they are not priced.
-    #[serde(default)]
-    pub(crate) steps: Vec<PriceStep>,
-}
-
-/// The price of each of some further pages.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PriceStep {
-    /// How many; left out in the last step, which has the rest.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) pages: Option<u32>,
-    pub(crate) price: Money,
-}
 
 /// What a charge is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -65,6 +29,7 @@ pub enum ChargeKind {
     ColorIncluded,
     Color,
     Unpriced,
+    Adjustment,
 }
 
 impl ChargeKind {
@@ -77,11 +42,12 @@ impl ChargeKind {
             Self::ColorIncluded => "Colour pages, included",
             Self::Color => "Further colour pages",
             Self::Unpriced => "Pages without a price",
+            Self::Adjustment => "Credits and further charges",
         }
     }
 }
 
-/// A base fee, or pages at one price.
+/// A base fee, pages at one price, or an adjustment in money.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[allow(missing_docs, reason = "the names say it")]
 pub struct PriceCharge {
@@ -95,6 +61,16 @@ pub struct PriceCharge {
     /// The first day of its plan, if it is a machine's part of a shared plan's charge.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared_plan: Option<String>,
+    /// The last day of the final period that it belongs to, if its readings arrived after that bill.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub late_period: Option<String>,
+}
+
+impl PriceCharge {
+    /// Whether it has pages, and not only an amount.
+    pub fn has_pages(&self) -> bool {
+        !matches!(self.kind, ChargeKind::BaseFee | ChargeKind::Adjustment)
+    }
 }
 
 /// What a line of a bill costs.
@@ -112,46 +88,39 @@ pub struct LinePrice {
     pub charges: Vec<PriceCharge>,
 }
 
-/// All that decides a customer's prices. Plans are listed by their first day.
-#[derive(Debug, Default)]
-pub(super) struct CustomerPlans {
-    pub(super) currency: String,
-    pub(super) general: BTreeMap<Date, PlanTerms>,
-    /// By machine, each with its last day if it has one.
-    pub(super) own: BTreeMap<String, BTreeMap<Date, (PlanTerms, Option<Date>)>>,
-    pub(super) cost_centres: BTreeMap<String, String>,
+impl LinePrice {
+    pub(super) fn new(plans: &CustomerPlans, line: &RatedLine, charges: Vec<PriceCharge>) -> Self {
+        LinePrice {
+            currency: plans.currency.clone(),
+            amount: charges.iter().fold(Money::default(), |sum, it| sum.plus(it.amount)),
+            cost_centre: plans.cost_centre_on(&line.machine, line.days.last()),
+            first_day: line.days.first.to_string(),
+            days: line.days.count,
+            charges,
+        }
+    }
+
+    pub(super) fn billed_days(&self) -> Option<LineDays> {
+        Some(LineDays { first: self.first_day.parse().ok()?, count: self.days })
+    }
+
+    /// The pages that the amount lacks.
+    pub(crate) fn unpriced_pages(&self) -> i64 {
+        self.charges.iter().filter(|it| it.kind == ChargeKind::Unpriced).map(|it| it.pages).sum()
+    }
 }
 
 /// A managed line of a bill.
 #[derive(Clone, Debug)]
 pub(super) struct RatedLine {
     pub(super) machine: String,
-    /// The days on which the machine stood there. A line without any has the plan of `first_day`.
-    pub(super) first_day: Date,
-    pub(super) days: u32,
+    pub(super) days: LineDays,
     /// Mono, colour and unclassified.
     pub(super) pages: [i64; 3],
 }
 
-/// The first day of a plan, the machine unless the plan is shared, and whether it is the machine's own.
-type PoolKey<'a> = (Date, Option<&'a str>, bool);
-
-impl CustomerPlans {
-    fn plan_on<'a>(&'a self, machine: &'a str, day: Date) -> Option<(PoolKey<'a>, &'a PlanTerms)> {
-        let own = self.own.get(machine).and_then(|plans| plans.range(..=day).next_back());
-        if let Some((first_day, (terms, last_day))) = own
-            && last_day.is_none_or(|last| day <= last)
-        {
-            return Some(((*first_day, Some(machine), true), terms));
-        }
-        let (first_day, terms) = self.general.range(..=day).next_back()?;
-        Some(((*first_day, (!terms.shared).then_some(machine), false), terms))
-    }
-}
-
-fn days_from(first: Date, count: u32) -> impl Iterator<Item = Date> {
-    first.series(1.days()).take(count as usize)
-}
+/// A plan, and the machine unless the plan is shared.
+type PoolKey<'a> = (PlanKey<'a>, Option<&'a str>);
 
 /// The parts of its billing month that a day is.
 fn parts_of(day: Date, billing_day: i8) -> i128 {
@@ -163,9 +132,9 @@ fn parts_of(day: Date, billing_day: i8) -> i128 {
     MONTH_PARTS / i128::from((begins(month + 1) - begins(month)).get_days().max(1))
 }
 
-fn charge(kind: ChargeKind, pages: i128, price: Option<Money>, millionths: i128) -> PriceCharge {
+pub(super) fn charge(kind: ChargeKind, pages: i128, price: Option<Money>, millionths: i128) -> PriceCharge {
     let pages = i64::try_from(pages).unwrap_or(i64::MAX);
-    PriceCharge { kind, pages, price, amount: Money::from_millionths(millionths), shared_plan: None }
+    PriceCharge { kind, pages, price, amount: Money::from_millionths(millionths), shared_plan: None, late_period: None }
 }
 
 struct Pool<'a> {
@@ -173,8 +142,8 @@ struct Pool<'a> {
     days: BTreeSet<Date>,
     /// The position of each line in the bill, with its days, mono pages and colour pages under this plan.
     members: Vec<(usize, [i128; 3])>,
-    /// What closing bills have charged for the same days.
-    earlier: Vec<&'a PriceCharge>,
+    /// What other bills have charged for the same days.
+    earlier: Vec<PriceCharge>,
 }
 
 impl Pool<'_> {
@@ -186,6 +155,15 @@ impl Pool<'_> {
     fn charged(&self, kind: ChargeKind) -> (i128, i128) {
         let of_kind = self.earlier.iter().filter(|it| it.kind == kind);
         of_kind.fold((0, 0), |sum, it| (sum.0 + i128::from(it.pages), sum.1 + i128::from(it.amount.0)))
+    }
+
+    /// What further pages at one price add to the rounded amount of the earlier ones, in the currency's smallest unit.
+    fn units_for(&self, kind: ChargeKind, pages: i128, price: Option<Money>, unit: i128) -> i128 {
+        let same = self.earlier.iter().filter(|it| it.kind == kind && it.price == price);
+        let before: i128 = same.map(|it| i128::from(it.pages)).sum();
+        let units = |pages: i128| divide(pages.saturating_mul(i128::from(price.unwrap_or_default().0)), unit);
+
+        units(before + pages) - units(before)
     }
 
     /// Divides pages into included ones and steps. A credit has the price of the first step.
@@ -229,9 +207,8 @@ impl Pool<'_> {
         ] {
             let mut left = self.weights(of);
             for (kind, pages, price) in self.graduate(prices, kinds, left.iter().sum(), parts) {
-                let exact = pages.saturating_mul(i128::from(price.unwrap_or_default().0));
                 let shares = split(pages, &left);
-                let amounts = split(divide(exact, unit), &shares);
+                let amounts = split(self.units_for(kind, pages, price, unit), &shares);
                 for (n, member) in self.members.iter().enumerate().filter(|(n, _)| shares[*n] != 0) {
                     left[n] -= shares[n];
                     found.push((member.0, charge(kind, shares[n], price, amounts[n].saturating_mul(unit))));
@@ -242,65 +219,115 @@ impl Pool<'_> {
     }
 }
 
-/// The price of each line of one bill; none if no line has a plan. `earlier` are the lines of the customer's closing bills within its
-/// period: what they had of a shared base fee and allowance is not given again.
+/// The pools of some lines.
+struct Pools<'a> {
+    plans: &'a CustomerPlans,
+    pools: BTreeMap<PoolKey<'a>, Pool<'a>>,
+    /// The pages of each line that have no plan, or are unclassified.
+    unpriced: Vec<i128>,
+}
+
+impl<'a> Pools<'a> {
+    fn of(plans: &'a CustomerPlans, lines: &'a [RatedLine]) -> Self {
+        let unpriced = lines.iter().map(|line| i128::from(line.pages[2].max(0))).collect();
+        let mut pools = Pools { plans, pools: BTreeMap::new(), unpriced };
+
+        for (n, line) in lines.iter().enumerate() {
+            pools.add(n, line);
+        }
+        pools
+    }
+
+    /// Divides the pages of line `n` among its plans by their days.
+    fn add(&mut self, n: usize, line: &'a RatedLine) {
+        let days = LineDays { count: line.days.count.max(1), ..line.days }.each();
+        let days: Vec<_> = days.map(|day| (day, self.plans.plan_on(&line.machine, day))).collect();
+        let runs: Vec<_> = days.chunk_by(|one, next| one.1.map(|it| it.0) == next.1.map(|it| it.0)).collect();
+        let lengths: Vec<i128> = runs.iter().map(|run| run.len() as i128).collect();
+        let mono = split(i128::from(line.pages[0]), &lengths);
+        let color = split(i128::from(line.pages[1]), &lengths);
+
+        for (at, run) in runs.into_iter().enumerate() {
+            let Some((plan, terms)) = run[0].1 else {
+                self.unpriced[n] += mono[at] + color[at];
+                continue;
+            };
+
+            let key = (plan, (!terms.shared).then_some(line.machine.as_str()));
+            let empty = Pool { terms, days: BTreeSet::new(), members: Vec::new(), earlier: Vec::new() };
+            let pool = self.pools.entry(key).or_insert(empty);
+            let own_days = if line.days.count == 0 { &run[..0] } else { run };
+            pool.days.extend(own_days.iter().map(|day| day.0));
+            pool.members.push((n, [own_days.len() as i128, mono[at], color[at]]));
+        }
+    }
+
+    /// Deducts what a line of a closing bill had of the shared plans.
+    fn deduct_closing(&mut self, line: &LinePrice) {
+        let general = &self.plans.general;
+        let begun = |day: Date| general.range(..=day).next_back().map(|plan| *plan.0);
+
+        for ((plan, _), pool) in self.pools.iter_mut().filter(|(key, _)| key.1.is_none()) {
+            let name = Some(plan.first_day.to_string());
+            let shares = line.charges.iter().filter(|it| it.shared_plan == name && it.late_period.is_none());
+            let before = pool.earlier.len();
+            pool.earlier.extend(shares.cloned());
+
+            if pool.earlier.len() > before {
+                let days = line.billed_days().into_iter().flat_map(LineDays::each);
+                pool.days.extend(days.filter(|day| begun(*day) == Some(plan.first_day)));
+            }
+        }
+    }
+
+    /// The charges of each line.
+    fn charges(self, billing_day: i8) -> Vec<Vec<PriceCharge>> {
+        let mut charges = vec![Vec::new(); self.unpriced.len()];
+        for ((plan, machine), pool) in self.pools {
+            let shared_plan = machine.is_none().then(|| plan.first_day.to_string());
+            for (n, found) in pool.charges(billing_day, minor_unit(&self.plans.currency)) {
+                charges[n].push(PriceCharge { shared_plan: shared_plan.clone(), ..found });
+            }
+        }
+
+        for (charges, pages) in charges.iter_mut().zip(self.unpriced) {
+            charges.extend((pages != 0).then(|| charge(ChargeKind::Unpriced, pages, None, 0)));
+        }
+        charges
+    }
+}
+
+/// The charges of each line of one bill. `closing` are the lines of the customer's closing bills within its period: what they had of a
+/// shared base fee and allowance is not given again.
 pub(super) fn rate(
     plans: &CustomerPlans,
     billing_day: i8,
     lines: &[RatedLine],
-    earlier: &[LinePrice],
-) -> Vec<LinePrice> {
-    let mut pools = BTreeMap::<PoolKey<'_>, Pool<'_>>::new();
-    let mut unpriced: Vec<i128> = lines.iter().map(|line| i128::from(line.pages[2].max(0))).collect();
-    for (n, line) in lines.iter().enumerate() {
-        let days: Vec<Date> = days_from(line.first_day, line.days.max(1)).collect();
-        let key = |day: &Date| plans.plan_on(&line.machine, *day).map(|plan| plan.0);
-        let runs: Vec<&[Date]> = days.chunk_by(|one, next| key(one) == key(next)).collect();
-        let lengths: Vec<i128> = runs.iter().map(|run| run.len() as i128).collect();
-        let [mono, color] = [line.pages[0], line.pages[1]].map(|pages| split(i128::from(pages), &lengths));
-        for (at, run) in runs.into_iter().enumerate() {
-            let Some((key, terms)) = plans.plan_on(&line.machine, run[0]) else {
-                unpriced[n] += mono[at] + color[at];
-                continue;
-            };
-            let empty = Pool { terms, days: BTreeSet::new(), members: Vec::new(), earlier: Vec::new() };
-            let pool = pools.entry(key).or_insert(empty);
-            let own_days = if line.days == 0 { &run[..0] } else { run };
-            pool.days.extend(own_days.iter().copied());
-            pool.members.push((n, [own_days.len() as i128, mono[at], color[at]]));
-        }
+    closing: &[LinePrice],
+) -> Vec<Vec<PriceCharge>> {
+    let mut pools = Pools::of(plans, lines);
+    for line in closing.iter().filter(|line| line.currency == plans.currency) {
+        pools.deduct_closing(line);
     }
-    if pools.is_empty() {
-        return Vec::new();
+
+    pools.charges(billing_day)
+}
+
+/// What each of the `late` lines would have added to a final period, which had the lines `billed`.
+pub(super) fn rate_late(
+    plans: &CustomerPlans,
+    billing_day: i8,
+    late: &[RatedLine],
+    billed: &[RatedLine],
+) -> Vec<Vec<PriceCharge>> {
+    let billed = Pools::of(plans, billed);
+    let mut late = Pools::of(plans, late);
+
+    for (key, pool) in &mut late.pools {
+        let Some(before) = billed.pools.get(key) else { continue };
+        let charges = before.charges(billing_day, minor_unit(&plans.currency));
+        pool.earlier.extend(charges.into_iter().map(|(_, charge)| charge));
+        pool.days.extend(&before.days);
     }
-    let mut charges = vec![Vec::<PriceCharge>::new(); lines.len()];
-    for ((first_day, machine, _), mut pool) in pools {
-        let shared_plan = machine.is_none().then(|| first_day.to_string());
-        for line in earlier.iter().filter(|line| shared_plan.is_some() && line.currency == plans.currency) {
-            let before = pool.earlier.len();
-            pool.earlier.extend(line.charges.iter().filter(|it| it.shared_plan == shared_plan));
-            if pool.earlier.len() > before
-                && let Ok(first) = line.first_day.parse::<Date>()
-            {
-                let begun = |day: Date| plans.general.range(..=day).next_back().map(|plan| *plan.0);
-                pool.days.extend(days_from(first, line.days).filter(|day| begun(*day) == Some(first_day)));
-            }
-        }
-        for (n, found) in pool.charges(billing_day, minor_unit(&plans.currency)) {
-            charges[n].push(PriceCharge { shared_plan: shared_plan.clone(), ..found });
-        }
-    }
-    let mut prices = Vec::new();
-    for ((line, mut charges), unpriced) in lines.iter().zip(charges).zip(unpriced) {
-        charges.extend((unpriced != 0).then(|| charge(ChargeKind::Unpriced, unpriced, None, 0)));
-        prices.push(LinePrice {
-            currency: plans.currency.clone(),
-            amount: charges.iter().fold(Money::default(), |sum, it| sum.plus(it.amount)),
-            cost_centre: plans.cost_centres.get(&line.machine).cloned(),
-            first_day: line.first_day.to_string(),
-            days: line.days,
-            charges,
-        });
-    }
-    prices
+    late.charges(billing_day)
 }

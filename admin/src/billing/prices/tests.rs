@@ -3,10 +3,11 @@
 use jiff::civil::{Date, date};
 use proptest::prelude::*;
 
-use crate::billing::prices::money::Money;
-use crate::billing::prices::rating::{
-    ChargeKind, CustomerPlans, LinePrice, PagePrices, PlanTerms, PriceStep, RatedLine, rate,
-};
+use crate::billing::ledger::days::LineDays;
+use crate::billing::money::Money;
+use crate::billing::prices::lookup::CustomerPlans;
+use crate::billing::prices::rating::{self, ChargeKind, LinePrice, PriceCharge, RatedLine, rate_late};
+use crate::billing::prices::terms::{PagePrices, PlanTerms, PriceStep};
 
 const FIRST: Date = date(2026, 11, 1);
 
@@ -21,7 +22,15 @@ fn plans(terms: PlanTerms) -> CustomerPlans {
 }
 
 fn line(machine: &str, first: i8, days: u32, mono: i64) -> RatedLine {
-    RatedLine { machine: machine.to_owned(), first_day: date(2026, 11, first), days, pages: [mono, 0, 0] }
+    RatedLine { machine: machine.to_owned(), days: LineDays { first: date(2026, 11, first), count: days }, pages: [mono, 0, 0] }
+}
+
+fn prices(plans: &CustomerPlans, lines: &[RatedLine], charges: Vec<Vec<PriceCharge>>) -> Vec<LinePrice> {
+    lines.iter().zip(charges).map(|(line, charges)| LinePrice::new(plans, line, charges)).collect()
+}
+
+fn rate(plans: &CustomerPlans, billing_day: i8, lines: &[RatedLine], closing: &[LinePrice]) -> Vec<LinePrice> {
+    prices(plans, lines, rating::rate(plans, billing_day, lines, closing))
 }
 
 fn amounts(prices: &[LinePrice]) -> String {
@@ -52,6 +61,31 @@ fn a_typed_amount_that_may_have_thousands_is_refused() {
         let amount: Money = stored.parse().unwrap();
         assert_eq!(Money::parse_typed(&amount.typed()), Ok(amount));
     }
+}
+
+#[test]
+fn a_typed_amount_may_have_thousands_and_a_currency() {
+    for (amount, spellings) in [
+        ("1234.50", &["1.234,50", "1,234.50", "1 234,50", "1'234.50", "EUR 1234,5"][..]),
+        ("0.0085", &[".0085", ",0085"]),
+        ("49.90", &["49,90 €", "$49.90", "49.90 CHF"]),
+        ("1000.00", &["1.000,-", "1 000"]),
+        ("1234567.00", &["1.234.567"]),
+    ] {
+        for typed in spellings {
+            assert_eq!(Money::parse_typed(typed).unwrap().to_string(), amount, "{typed}");
+        }
+    }
+    for typed in ["", "€", "-", ".", "0,85 ct", "500 0.05", "1.23,50", "1.000 €", "1,234.567,8", "0.008.5"] {
+        assert!(Money::parse_typed(typed).is_err(), "{typed}");
+    }
+}
+
+#[test]
+fn an_amount_has_the_decimals_of_its_currency() {
+    let amount: Money = "5247".parse().unwrap();
+
+    assert_eq!(["JPY", "EUR", "KWD"].map(|it| amount.in_currency(it)), ["5247", "5247.00", "5247.000"]);
 }
 
 #[test]
@@ -92,13 +126,30 @@ fn a_closing_bill_and_the_next_have_a_shared_fee_and_allowance_once() {
 fn pages_before_the_first_plan_have_no_price() {
     let mut plans = plans(terms("30", false));
     plans.general = [(date(2026, 11, 16), terms("30", false))].into();
-    assert!(rate(&plans, 1, &[line("a", 1, 15, 10)], &[]).is_empty());
+    assert_eq!(rate(&plans, 1, &[line("a", 1, 15, 10)], &[])[0].unpriced_pages(), 10);
     let prices = rate(&plans, 1, &[line("a", 1, 30, 1_200)], &[]);
     let last = prices[0].charges.last().unwrap();
     assert_eq!((amounts(&prices).as_str(), last.kind, last.pages), ("20.00", ChargeKind::Unpriced, 600));
 }
 
 proptest! {
+    #[test]
+    fn late_pages_cost_what_they_would_have_added_to_their_bill(
+        shared: bool,
+        in_time in prop::array::uniform2(0..2_000_i64),
+        late in 0..2_000_i64,
+    ) {
+        let mono = PagePrices::parse("1000", "500 at 0.0533; 0.0217").unwrap();
+        let plans = plans(PlanTerms { mono, ..terms("30", shared) });
+        let bill = |more| [line("a", 6, 25, in_time[0] + more), line("b", 1, 30, in_time[1])];
+        let sum = |prices: Vec<LinePrice>| prices.iter().map(|price| price.amount.0).sum::<i64>();
+
+        let lines = [line("a", 6, 25, late)];
+        let added = sum(prices(&plans, &lines, rate_late(&plans, 1, &lines, &bill(0))));
+
+        prop_assert_eq!(sum(rate(&plans, 1, &bill(0), &[])) + added, sum(rate(&plans, 1, &bill(late), &[])));
+    }
+
     /// However pages are spread over the machines of a shared plan, they cost what a count page by page gives.
     #[test]
     fn amounts_add_up(
@@ -119,7 +170,7 @@ proptest! {
         }
         let prices = rate(&plans(terms), 1, &lines, &[]);
 
-        let days = i64::from(lines.iter().map(|line| line.days).max().unwrap());
+        let days = i64::from(lines.iter().map(|line| line.days.count).max().unwrap());
         let pages: i64 = machines.iter().map(|machine| machine.1).sum();
         let (mut counts, mut at) = (vec![0_i64; steps.len()], 0);
         counts[0] = pages.min(0);

@@ -22,6 +22,7 @@ use crate::billing::typed_time;
 use crate::billing::usage::{CounterSnapshot, device_title};
 use crate::database::{AdminStoreError, fold_case, int, strip_nul, uint};
 use crate::model::period::{self, DAY_MS};
+use crate::model::serial::as_labelled;
 use crate::model::{ActionError, format_time, tally};
 use crate::store::machine_sources::mark_stale;
 use crate::store::{AdminStore, tallies};
@@ -163,11 +164,12 @@ pub(super) async fn find_metered_device(
     type Row = (String, Option<String>, Option<String>, Option<String>, Option<i64>, i64, i64);
     let rows = sqlx::query_as(
         "SELECT id, vendor, model, serial, first_seen_ms, expired_at_ms, replaced_at_ms FROM devices
-         WHERE site = $1 AND (id = $2 OR lower(serial) = $3)
+         WHERE site = $1 AND (id = $2 OR lower(serial) IN ($3, $4))
          UNION ALL SELECT id, NULL, model, serial, NULL, retired_at_ms, 0 FROM manual_devices
-         WHERE site = $1 AND (id = $2 OR folded = $3)",
+         WHERE site = $1 AND (id = $2 OR folded IN ($3, $4))",
     );
     let rows = rows.bind(site.key).bind(strip_nul(device)).bind(fold_case(device.trim()));
+    let rows = rows.bind(fold_case(as_labelled(device.trim())));
     let mut rows: Vec<Row> = rows.fetch_all(db).await?;
     if rows.iter().any(|row| row.0 == device) {
         rows.retain(|row| row.0 == device);

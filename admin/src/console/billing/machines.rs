@@ -10,6 +10,7 @@ use crate::billing::effect::BillEffect;
 use crate::billing::machine::list::{
     MachineEvent, MachineLine, SourceLine, machine_events, machine_sources, machines,
 };
+use crate::billing::money::Money;
 use crate::billing::pages::BillingMeters;
 use crate::billing::typed_meters::{MeteredDevice, latest_meters, metered_device};
 use crate::billing::usage::CounterSnapshot;
@@ -268,22 +269,28 @@ async fn adjust_pages(
         let sign = if input.text("way") == Some("add") { 1 } else { -1 };
         let [mono, color] = [input.count("mono")?, input.count("color")?]
             .map(|pages| pages.map(|it| sign * units::signed(it)));
+        let amount = input.text("amount").map(Money::parse_typed).transpose().map_err(ActionError::Invalid)?;
+        if amount.is_some_and(|amount| amount < Money::default()) {
+            return Err(ActionError::Invalid("type the amount without a sign, and choose Credit".to_owned()));
+        }
+        let amount = amount.map(|amount| if sign < 0 { amount.negated() } else { amount });
         let reason = input.text("reason").unwrap_or_default().to_owned();
         adjust(
             &caller.store,
-            &NewAdjustment { site, device: id, mono, color, reason, preview: input.is_preview },
+            &NewAdjustment { site, device: id, mono, color, amount, reason, preview: input.is_preview },
             clock::now(),
         )
         .await
     };
     let outcome = futures::future::OptionFuture::from((!input.is_new).then_some(adjusting)).await;
     let fields = vec![
-        ChangeField::select("way", "Adjustment", [("credit", "Credit pages"), ("add", "Add pages")]),
+        ChangeField::select("way", "Adjustment", [("credit", "Credit"), ("add", "Further charge")]),
         ChangeField::text("mono", "Monochrome pages", ""),
         ChangeField::text("color", "Colour pages", ""),
+        ChangeField::text("amount", "Amount", "Money before taxes, for example to correct a final bill. It needs a price plan."),
         ChangeField::text("reason", "Reason", "The bill and the statement show it."),
     ];
-    form_of(&device, "Credit or add pages", "The adjustment goes on the next bill.", fields).respond(
+    form_of(&device, "Credit or charge", "The adjustment goes on the next bill.", fields).respond(
         caller.frame(),
         input,
         outcome,

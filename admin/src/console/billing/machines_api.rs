@@ -47,7 +47,7 @@ async fn record_machine_change(caller: AdminCaller, Json(change): Json<MachineCh
     Ok(Json(change_machine(&caller.store, &change, clock::now()).await?))
 }
 
-/// Credit or add pages in the open period.
+/// Credit or add pages or money in the open period.
 #[utoipa::path(post, path = "/api/v1/billing/adjustments", tag = "billing", request_body = NewAdjustment,
     responses((status = 200, description = "The open bills that differ", body = [BillEffect]),
               (status = 404, description = "No such site or device", body = ApiErrorBody)))]
@@ -83,6 +83,6 @@ async fn list_month_end(caller: AdminCaller, list: ListRequest) -> ListResult {
     responses((status = 200, description = "By site and device id", body = [StatementLine])))]
 async fn list_statement(caller: AdminCaller, mut list: ListRequest) -> ListResult {
     let report = pinned_report(&caller.store, &mut list).await?;
-    let lines = statement(&caller.store, &report, list.cursor(parse_cursor)?, list.limit()?).await?;
+    let lines = statement(&report, list.cursor(parse_cursor)?, list.limit()?).await?;
     list.respond_with_cursor(&lines, |last| cursor_of(&last.usage))
 }

@@ -7,19 +7,18 @@ use quire_web::columns::Column;
 use serde::Deserialize;
 
 use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
-use crate::billing::prices::money::Money;
-use crate::billing::prices::plans::{
-    CostCentreChange, CostCentreLine, NewPricePlan, PricePlanLine, cost_centres, price_plans, remove_plan,
-    save_plan, set_cost_centre,
-};
-use crate::billing::prices::rating::{PagePrices, PlanTerms};
+use crate::billing::money::Money;
+use crate::billing::prices::cost_centres::{CostCentreChange, CostCentreLine, cost_centres, set_cost_centres};
+use crate::billing::prices::plans::{NewPricePlan, PricePlanLine, price_plans, remove_plan, save_plan};
+use crate::billing::prices::terms::{PagePrices, PlanTerms};
 use crate::clock;
 use crate::console::billing::{
     UsageParams, customer_choices, day_text, month_choices, month_href, pinned_report,
 };
-use crate::console::change_form::ChangeInput;
+use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
+use crate::console::error::PageError;
 use crate::console::list::{ListRequest, TableColumn, TableView};
-use crate::console::pages::{FormResult, refuse_at, render, render_again};
+use crate::console::pages::{FormResult, render, render_again};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 use crate::model::ActionError;
 use crate::model::choice::parse_choice;
@@ -79,7 +78,7 @@ pub(super) fn routes() -> RouteTable {
         .post("/usage/prices/plan", RouteAccess::Operator, edit_plan)
         .post("/usage/prices/remove", RouteAccess::Operator, remove)
         .get("/usage/cost-centres", RouteAccess::Viewer, list_centres)
-        .post("/usage/cost-centres", RouteAccess::Operator, set_centre)
+        .post("/usage/cost-centres", RouteAccess::Operator, set_centres)
         .get("/usage/amounts", RouteAccess::Viewer, show_amounts)
 }
 
@@ -96,29 +95,38 @@ async fn list_plans(caller: AdminCaller, list: ListRequest) -> FormResult {
     page.table.export("prices", PLAN_FILE)?.map_or_else(|| render(&page), Ok)
 }
 
-#[derive(Template)]
-#[template(path = "billing/price_plan.html")]
-struct PlanPage {
-    frame: PageFrame,
-    customers: Vec<(String, String)>,
-    input: ChangeInput,
-    problem: String,
-}
+async fn plan_form(store: &AdminStore) -> Result<ChangeForm, PageError> {
+    let mut customers = customer_choices(store).await?;
+    customers[0] = (String::new(), "Choose a customer".to_owned());
+    let sharing = [("false", "For each machine"), ("true", "For all machines together")];
 
-impl PlanPage {
-    fn typed(&self, name: &'static str) -> &str {
-        self.input.text(name).unwrap_or_default()
-    }
-
-    fn is_shared(&self) -> bool {
-        self.input.flag("shared") == Some(true)
-    }
+    let fields = vec![
+        ChangeField::select("customer", "Customer", customers),
+        ChangeField::text("machine", "Machine", "Its serial number or equipment ID. Empty for all machines without a plan of their own."),
+        ChangeField::day("first_day", "First day", "Empty for this billing month. A customer's first plan then prices all that is not billed."),
+        ChangeField::day("last_day", "Last day", "Only to end the plan of one machine. It then has the customer's plan."),
+        ChangeField::text("currency", "Currency", "Three letters, such as EUR or USD."),
+        ChangeField::text("base_fee", "Base fee", "For one month, before taxes."),
+        ChangeField::text("mono_included", "Included monochrome pages", "In one month."),
+        ChangeField::text("mono_steps", "Price of a further monochrome page", "One price, such as 0.0085, or steps: 500 at 0.05; 0.02"),
+        ChangeField::text("color_included", "Included colour pages", "In one month."),
+        ChangeField::text("color_steps", "Price of a further colour page", "One price, or steps."),
+        ChangeField::select("shared", "Base fee and included pages", sharing),
+    ];
+    Ok(ChangeForm {
+        title: "Price plan".to_owned(),
+        about: "A plan holds until the first day of the next one, and replaces one with the same first day.".to_owned(),
+        fields,
+        back: PLANS_PATH.to_owned(),
+        ..ChangeForm::default()
+    })
 }
 
 /// Fills the form in with a stored plan.
 fn suggest_plan(input: &mut ChangeInput, plan: &PricePlanLine) {
     input.suggest("customer", &plan.customer);
-    input.suggest("machine", plan.machine_name.as_deref().or(plan.machine.as_deref()).unwrap_or_default());
+    let machine = plan.machine_name.as_ref().or(plan.successors.first()).or(plan.machine.as_ref());
+    input.suggest("machine", machine.map_or("", String::as_str));
     input.suggest("first_day", &plan.first_day);
     input.suggest("last_day", plan.last_day.as_deref().unwrap_or_default());
     input.suggest("currency", &plan.terms.currency);
@@ -147,13 +155,13 @@ fn typed_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
             mono: PagePrices::parse(text("mono_included"), text("mono_steps"))?,
             color: PagePrices::parse(text("color_included"), text("color_steps"))?,
         },
+        preview: input.is_preview,
     })
 }
 
 async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
     let store = &caller.store;
-    let mut customers = customer_choices(store).await?;
-    customers[0] = (String::new(), "Choose a customer".to_owned());
+    let mut form = plan_form(store).await?;
     if input.is_new {
         let plans = price_plans(store).await?;
         if let Some(plan) = plans.iter().find(|plan| input.text("plan") == Some(plan.id.as_str())) {
@@ -161,21 +169,18 @@ async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
         } else if let Some(plan) = plans.first() {
             input.suggest("currency", &plan.terms.currency);
         }
-        return render(&PlanPage { frame: caller.frame(), customers, input, problem: String::new() });
+        return form.respond(caller.frame(), input, None);
     }
+
     let saved = match typed_plan(&input) {
-        Ok(new) => save_plan(store, &new, clock::now()).await,
+        Ok(new) => Box::pin(save_plan(store, &new, clock::now())).await,
         Err(error) => Err(error),
     };
-    match saved {
-        Ok(plan) => {
-            let done = format!("Saved. The plan prices the open bills from {}.", plan.days());
-            Ok(Notice::success(done).redirect(PLANS_PATH))
-        }
-        Err(error) => {
-            render_again(error, |problem| PlanPage { frame: caller.frame(), customers, input, problem })
-        }
+    if let Ok(saved) = &saved {
+        form.subjects = vec![(saved.plan.subject().to_owned(), format!("From {}", saved.plan.days()))];
+        form.done = format!("Saved. The plan prices the open bills from {}.", saved.plan.days());
     }
+    form.respond(caller.frame(), input, Some(saved.map(|saved| saved.effects)))
 }
 
 #[derive(Deserialize)]
@@ -195,29 +200,64 @@ struct CentresPage {
     frame: PageFrame,
     customers: Vec<(String, String)>,
     table: TableView<CostCentreLine>,
+    /// What was typed and could not be saved.
+    unsaved: Vec<CostCentreChange>,
+    problem: String,
 }
 
-async fn list_centres(caller: AdminCaller, mut list: ListRequest) -> FormResult {
-    list.prefer_managed();
-    let lines = cost_centres(&list.scope).await?;
-    // The query has filtered them.
-    list.scope.managed = None;
-    let page = CentresPage {
-        customers: customer_choices(&caller.store).await?,
-        frame: caller.frame(),
-        table: TableView::new(lines, &list, CENTRE_COLUMNS).await?,
-    };
+impl CentresPage {
+    async fn load(caller: &AdminCaller, mut list: ListRequest) -> Result<Self, PageError> {
+        list.prefer_managed();
+        let lines = cost_centres(&list.scope).await?;
+        // The query has filtered them.
+        list.scope.managed = None;
+
+        Ok(CentresPage {
+            customers: customer_choices(&caller.store).await?,
+            frame: caller.frame(),
+            table: TableView::new(lines, &list, CENTRE_COLUMNS).await?,
+            unsaved: Vec::new(),
+            problem: String::new(),
+        })
+    }
+
+    fn typed<'a>(&'a self, line: &'a CostCentreLine) -> &'a str {
+        let is_own = |it: &&CostCentreChange| it.machine == line.machine || line.serial.as_ref() == Some(&it.machine);
+        let unsaved = self.unsaved.iter().find(is_own).map(|it| &it.cost_centre);
+
+        unsaved.or(line.cost_centre.as_ref()).map_or("", String::as_str)
+    }
+}
+
+async fn list_centres(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = CentresPage::load(&caller, list).await?;
+
     page.table.export("cost-centres", CENTRE_FILE)?.map_or_else(|| render(&page), Ok)
 }
 
-async fn set_centre(caller: AdminCaller, Form(change): Form<CostCentreChange>) -> FormResult {
-    let back = format!("/usage/cost-centres?customer={}", percent_encode(&change.customer));
-    match set_cost_centre(&caller.store, &change).await {
-        Ok(()) => {
-            Ok(Notice::success("Saved. Final bills keep their cost centres.".to_owned()).redirect(&back))
-        }
-        Err(error) => refuse_at(&back, error),
+/// The rows of the form in which the cost centre is no longer the one that was shown.
+fn changed_centres(input: &ChangeInput) -> Vec<CostCentreChange> {
+    let mut shown = input.all("shown");
+    let rows = input.all("customer").zip(input.all("machine")).zip(input.all("cost_centre"));
+
+    rows.filter(|(_, typed)| shown.next() != Some(*typed))
+        .map(|((customer, machine), typed)| CostCentreChange {
+            customer: customer.to_owned(),
+            machine: machine.to_owned(),
+            cost_centre: typed.to_owned(),
+        })
+        .collect()
+}
+
+async fn set_centres(caller: AdminCaller, list: ListRequest, input: ChangeInput) -> FormResult {
+    let changes = changed_centres(&input);
+    if let Err(error) = set_cost_centres(&caller.store, &changes).await {
+        let page = CentresPage::load(&caller, list).await?;
+        return render_again(error, |problem| CentresPage { unsaved: changes, problem, ..page });
     }
+
+    let saved = quire_web::counted(&(changes.len() as u64), "cost centre");
+    Ok(Notice::success(format!("Saved {saved}. Final bills keep theirs.")).redirect(&list.address.current_href()))
 }
 
 #[derive(Template)]

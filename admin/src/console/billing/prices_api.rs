@@ -8,10 +8,8 @@ use quire_web::routes;
 
 use crate::billing::month_end::{DoneMark, mark_done};
 use crate::billing::prices::book::AmountSum;
-use crate::billing::prices::plans::{
-    CostCentreChange, CostCentreLine, NewPricePlan, PricePlanLine, cost_centres, price_plans, remove_plan,
-    save_plan, set_cost_centre,
-};
+use crate::billing::prices::cost_centres::{CostCentreChange, CostCentreLine, cost_centres, set_cost_centres};
+use crate::billing::prices::plans::{NewPricePlan, PricePlanLine, SavedPricePlan, price_plans, remove_plan, save_plan};
 use crate::clock;
 use crate::console::billing::UsageParams;
 use crate::console::billing::prices::amounts;
@@ -40,14 +38,17 @@ async fn list_price_plans(list: ListRequest) -> ListResult {
 
 /// Add a price plan, or replace the one with the same customer, machine and first day.
 #[utoipa::path(post, path = "/api/v1/billing/prices", tag = "billing", request_body = NewPricePlan,
-    responses((status = 201, description = "As stored", body = PricePlanLine),
+    responses((status = 201, description = "As stored", body = SavedPricePlan),
+              (status = 200, description = "A preview: nothing is stored", body = SavedPricePlan),
               (status = 404, description = "No such customer", body = ApiErrorBody),
               (status = 409, description = "The customer's plans have another currency", body = ApiErrorBody)))]
 async fn save_price_plan(
     caller: AdminCaller,
     Json(new): Json<NewPricePlan>,
-) -> ManageResult<(StatusCode, Json<PricePlanLine>)> {
-    Ok((StatusCode::CREATED, Json(save_plan(&caller.store, &new, clock::now()).await?)))
+) -> ManageResult<(StatusCode, Json<SavedPricePlan>)> {
+    let saved = Box::pin(save_plan(&caller.store, &new, clock::now())).await?;
+
+    Ok((if new.preview { StatusCode::OK } else { StatusCode::CREATED }, Json(saved)))
 }
 
 /// Remove a price plan.
@@ -78,7 +79,7 @@ async fn change_cost_centre(
     caller: AdminCaller,
     Json(change): Json<CostCentreChange>,
 ) -> ManageResult<StatusCode> {
-    set_cost_centre(&caller.store, &change).await?;
+    set_cost_centres(&caller.store, &[change]).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

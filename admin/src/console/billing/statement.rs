@@ -6,6 +6,7 @@ use quire_web::Notice;
 use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
 
+use crate::billing::pages::AdjustedPages;
 use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
 use crate::billing::prices::rating::ChargeKind;
 use crate::billing::report::{UsageCursor, UsageReport};
@@ -13,7 +14,7 @@ use crate::billing::statement::{StatementEntryKind, StatementLine, StatementMete
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::clock;
 use crate::console::billing::{
-    UsageParams, count_text, cursor_of, customer_choices, local_time, month_choices, month_href,
+    UsageParams, count_text, cursor_of, customer_choices, day_text, local_time, month_choices, month_href,
     pinned_report, signed_text,
 };
 use crate::console::list::{CsvDownload, ListAddress, ListRequest, parse_cursor};
@@ -26,6 +27,7 @@ use crate::model::ActionError;
 use crate::model::period::{Month, long_day};
 use crate::store::AdminStore;
 use crate::store::brand::DealerBrand;
+use crate::store::details::AccountDetails;
 
 const COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
@@ -59,6 +61,8 @@ struct StatementPage {
     customers: Vec<(String, String)>,
     standing: String,
     sum: SiteUsage,
+    /// Empty for several customers.
+    recipient: AccountDetails,
     /// The day on which it became final, or else today.
     date: String,
     /// Of the customers that have lines on this page.
@@ -72,23 +76,30 @@ impl StatementPage {
         self.lines.iter().any(|line| line.usage.unclassified_reason.is_some())
     }
 
+    /// Why the lines on this page have adjustments in money on a customer's bill.
+    fn adjustment_reasons(&self, bill: &AmountSum) -> String {
+        let lines = self.lines.iter().filter(|line| line.usage.customer.as_ref() == Some(&bill.customer));
+        let adjusted = lines.filter_map(|line| line.usage.adjusted.as_ref()).filter(|it| it.amount.is_some());
+
+        adjusted.map(|it| it.reason.as_str()).collect::<Vec<_>>().join("; ")
+    }
+
     /// The sum of a statement with one customer and currency.
     fn total_amount(&self) -> Option<String> {
         let [sum] = &self.amounts[..] else { return None };
-        self.sum.customer.is_some().then(|| format!("{} {}", sum.amount.shown(), sum.currency))
+        self.sum.customer.is_some().then(|| format!("{} {}", sum.amount.shown(&sum.currency), sum.currency))
     }
 }
 
 /// Up to `limit` lines behind `after`, with their prices and meters.
 async fn statement(
-    store: &AdminStore,
     (report, prices): (&UsageReport, &PriceBook),
     after: Option<UsageCursor>,
     limit: u32,
 ) -> Result<Vec<StatementLine>, AdminStoreError> {
     let page: Vec<UsageLine> =
         report.page(after, limit).await?.into_iter().map(|line| prices.priced(line)).collect();
-    with_meters(store, page).await
+    with_meters(report, page).await
 }
 
 fn source_words(meter: &StatementMeter) -> &'static str {
@@ -124,7 +135,7 @@ async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
         columns.extend([("AMOUNT", "amount"), ("CURRENCY", "currency")]);
     }
     let mut file = CsvDownload::new(store, &columns)?;
-    let mut lines = statement(store, (report, &prices), None, PAGE_ROWS).await?;
+    let mut lines = statement((report, &prices), None, PAGE_ROWS).await?;
     while let Some(last) = lines.last() {
         for StatementLine { usage, meters, entries } in &lines {
             for meter in meters {
@@ -139,12 +150,14 @@ async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
                 file.line(&row(usage, ["correction", &entry.at, entry.kind.explain()], &pages))?;
             }
             if let Some(adjusted) = &usage.adjusted {
-                file.line(&row(usage, ["adjustment", &usage.to, &adjusted.reason], adjusted))?;
+                // The row `billed` has the amount, so that the column adds up.
+                let pages = AdjustedPages { amount: None, ..adjusted.clone() };
+                file.line(&row(usage, ["adjustment", &usage.to, &adjusted.reason], &pages))?;
             }
             let note = usage.billing_meters.map(|meters| meters.describe()).unwrap_or_default();
             let mut billed = serde_json::json!(usage.used);
             if let Some(price) = &usage.price {
-                billed["amount"] = serde_json::json!(price.amount);
+                billed["amount"] = serde_json::json!(price.amount.in_currency(&price.currency));
                 billed["currency"] = serde_json::json!(price.currency);
             }
             file.line(&row(
@@ -154,7 +167,6 @@ async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
             ))?;
         }
         lines = statement(
-            store,
             (report, &prices),
             Some((last.usage.id.clone(), last.usage.position)),
             PAGE_ROWS,
@@ -179,7 +191,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         Ok(report) => {
             let prices = PriceBook::load(&report).await?;
             (
-                statement(store, (&report, &prices), list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
+                statement((&report, &prices), list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
                 report.standing(now),
                 report.sums().await?.pop(),
                 prices.sums(&report, AmountGroup::Customer).await?,
@@ -193,7 +205,13 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     for line in &mut lines {
         line.usage.site = sites.of(&line.usage.site);
     }
+    let recipient = match sum.as_ref().and_then(|sum| sum.customer.as_deref()) {
+        Some(customer) => store.customer_details(customer).await?,
+        None => AccountDetails::default(),
+    };
+
     render(&StatementPage {
+        recipient,
         frame: caller.frame(),
         brand: store.brand().await?,
         is_subscribed: is_subscribed(store).await?,

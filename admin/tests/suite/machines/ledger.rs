@@ -49,7 +49,7 @@ impl BillingFixture {
 
     /// The first line's statement: how many meters it has, and its entries with their totals.
     async fn explained(&self, month: &str) -> String {
-        let line = statement(&self.store, &self.managed(month).await, None, 1).await.unwrap().remove(0);
+        let line = statement(&self.managed(month).await, None, 1).await.unwrap().remove(0);
         let entries: Vec<String> =
             line.entries.iter().map(|it| format!("{:?} {}", it.kind, it.total)).collect();
         format!("{} meters: {}", line.meters.len(), entries.join(", "))

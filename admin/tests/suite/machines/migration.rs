@@ -179,6 +179,7 @@ async fn enrolments_that_were_billed_apart_keep_their_bills() {
             "{collision}"
         );
         assert!(lines.iter().all(|it| it.used.total == Some(100)), "{collision}: {lines:?}");
+        drop(report);
         store.close().await;
     }
 }

@@ -1,12 +1,14 @@
 //! Tests of amounts on open, final, closing and late bills, and of the mark that a bill is done.
 
-use quire_admin::billing::changes::ChangeDate;
+use quire_admin::billing::changes::{ChangeDate, MachineChange, MachineChangeKind, change_machine};
+use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use quire_admin::billing::schedule::{ScheduleChange, set_billing_schedule};
+use quire_admin::sim::import_file;
 use quire_admin::sites::change_site_on;
 use quire_admin::store::accounts::AdminRole;
 use serde_json::json;
 
-use crate::site::AdminFixture;
+use crate::site::{AdminFixture, database};
 use crate::site::http::ConsoleClient;
 use crate::suite::bills::{BillingFixture, at};
 
@@ -147,5 +149,200 @@ async fn a_machine_has_the_customers_plan_after_the_last_day_of_its_own() {
     let form = "customer=Default&currency=EUR&base_fee=1.000";
     let page = root.send("POST /usage/prices/plan", form).await.text;
     assert!(page.contains("type 1000 or 1.00"), "{page}");
+    admin.stop().await;
+}
+
+/// A plan with a fee of 31.00, 1,000 included pages and 0.01 for each further one.
+async fn save_allowance(world: &BillingFixture, client: &ConsoleClient, first_day: &str) {
+    let as_mono = ScheduleChange { unclassified_as_mono: Some(true), ..ScheduleChange::default() };
+    set_billing_schedule(&world.store, "Default", &as_mono, at("2023-12-11")).await.unwrap();
+
+    let mono = json!({"included": 1000, "steps": [{"price": "0.01"}]});
+    let terms = json!({"currency": "EUR", "base_fee": "31", "mono": mono});
+    let plan = json!({"customer": "Default", "first_day": first_day, "terms": terms});
+    client.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;
+}
+
+async fn save_own_plan(client: &ConsoleClient, machine: &str, base_fee: &str, cost_centre: &str) {
+    let terms = json!({"currency": "EUR", "base_fee": base_fee});
+    let plan = json!({"customer": "Default", "machine": machine, "first_day": "2023-12-01", "terms": terms});
+    client.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;
+
+    let centre = json!({"customer": "Default", "machine": machine, "cost_centre": cost_centre});
+    client.expect(204, "POST /api/v1/billing/cost-centres", &centre.to_string()).await;
+}
+
+#[apply(test_on_both)]
+async fn a_report_keeps_its_snapshot_while_its_bill_becomes_final() {
+    let mut world = BillingFixture::with_machine().await;
+    let query = UsageQuery::new(UsagePeriod::Month("2023-12".parse().unwrap()));
+    let report = usage_report(&world.store, &query, at("2024-01-05")).await.unwrap();
+
+    assert!(world.end_month("2024-01-05").await);
+    world.read_all(&[("2023-12-31", 1_500)]).await;
+
+    assert_eq!(report.page(None, 10).await.unwrap()[0].used.total, Some(100));
+}
+
+#[apply(test_on_both)]
+async fn late_pages_use_the_allowance_of_their_own_period() {
+    let mut world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    save_allowance(&world, &root, "2023-12-01").await;
+    while world.end_month("2024-01-05").await {}
+
+    // December's 26 days include 839 pages, of which 100 are billed. It gets 900 more, and January has 1,000.
+    world.read_all(&[("2023-12-31", 2_000), ("2024-01-30", 3_000)]).await;
+    for _ in 0..2 {
+        assert_eq!(amounts(&root, "month=2024-01").await, "32.61");
+        while world.end_month("2024-02-05").await {}
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn an_expired_machine_keeps_its_base_fee_until_it_is_removed() {
+    let mut world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    save_allowance(&world, &root, "2023-12-01").await;
+    let expire = format!("UPDATE devices SET expired_at_ms = {}", at("2023-12-20").0);
+    database::execute(world.dir.path(), &expire).await;
+
+    assert_eq!(amounts(&root, "month=2024-01").await, "31.00");
+    while world.end_month("2024-01-05").await {}
+    assert_eq!(amounts(&root, "month=2024-01").await, "31.00");
+
+    let removal = MachineChange { total: None, ..super::change(MachineChangeKind::Removed, "2024-01-11", 0) };
+    let effects = change_machine(&world.store, &removal, at("2024-01-11T12:00")).await.unwrap();
+    assert_eq!(effects[0].amount_after.as_ref().unwrap().amount.to_string(), "10.00");
+    assert_eq!(amounts(&root, "month=2024-02").await, "");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn a_first_bill_has_the_days_since_the_imported_meter_in_any_time_zone() {
+    let world = BillingFixture::new().await;
+    let file = "Customer,Site,Serial Number,Meter Date,Total\nDefault,hall,SN100200,2023-10-31,5000\n";
+    import_file(&world.store, file.as_bytes(), at("2023-12-08")).await.unwrap();
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    let west = ScheduleChange { own_time_zone: Some("America/Chicago".to_owned()), ..ScheduleChange::default() };
+    set_billing_schedule(&world.store, "Default", &west, at("2023-12-09")).await.unwrap();
+
+    save_allowance(&world, &root, "2023-12-01").await;
+    assert_eq!(amounts(&root, "month=2023-12").await, "31.00");
+    save_allowance(&world, &root, "2023-10-01").await;
+    assert_eq!(amounts(&root, "month=2023-12").await, "62.00");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn an_undone_merge_leaves_each_machine_its_own_plan() {
+    for (kept, gone) in [("d", "e"), ("e", "d")] {
+        let mut world = BillingFixture::with_machine().await;
+        world.read_total("2023-12-06T09:00", "e", 50_000).await;
+        let admin = world.serve().await;
+        let root = client(&admin, &[]).await;
+        save_plan(&root, "31").await;
+        save_own_plan(&root, "E", "310", "Print room").await;
+
+        world.send_news("2023-12-12", kept, &["d", "e"]).await;
+        assert_eq!(amounts(&root, "month=2023-12&by=cost-centre").await, "260.00");
+        world.send_news("2023-12-13", gone, &[gone]).await;
+        assert_eq!(amounts(&root, "month=2023-12&by=cost-centre").await, "26.00 260.00");
+
+        let centres = root.expect(200, "GET /api/v1/billing/cost-centres", "").await;
+        assert_eq!(json!([centres[1]["serial"], centres[1]["cost_centre"]]), json!(["E", "Print room"]));
+        admin.stop().await;
+    }
+}
+
+#[apply(test_on_both)]
+async fn a_loan_machine_has_the_plan_of_each_machine_that_it_replaces() {
+    let mut world = BillingFixture::with_machine().await;
+    world.read_total("2023-12-06T09:00", "e", 50_000).await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    save_own_plan(&root, "D", "31", "Reception").await;
+    save_own_plan(&root, "E", "310", "Print room").await;
+
+    for (day, old, new, totals) in [
+        ("2023-12-12", "D", "LOAN", [1_100, 700]),
+        ("2023-12-20", "LOAN", "D", [700, 1_100]),
+        ("2024-01-10", "E", "LOAN", [50_000, 700]),
+    ] {
+        let swap = MachineChange {
+            device: old.to_owned(),
+            new_serial: Some(new.to_owned()),
+            new_total: Some(totals[1]),
+            ..super::change(MachineChangeKind::Replaced, day, totals[0])
+        };
+        change_machine(&world.store, &swap, at(&format!("{day}T12:00"))).await.unwrap();
+    }
+
+    assert_eq!(amounts(&root, "month=2024-01&by=cost-centre").await, "310.00 31.00");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn a_credit_in_money_is_previewed_billed_and_exported() {
+    let world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    let credit = |amount: &str, preview: bool| {
+        json!({"site": "acme", "device": "d", "amount": amount, "reason": "Goodwill", "preview": preview}).to_string()
+    };
+    root.expect(400, "POST /api/v1/billing/adjustments", &credit("-5.50", false)).await;
+    save_plan(&root, "31").await;
+    root.expect(400, "POST /api/v1/billing/adjustments", &credit("-5.505", false)).await;
+
+    for preview in [true, false] {
+        assert_eq!(amounts(&root, "month=2023-12").await, "26.00");
+        let effects = root.expect(200, "POST /api/v1/billing/adjustments", &credit("-5.50", preview)).await;
+        assert_eq!(effects[0]["amount_after"]["amount"], "20.50");
+    }
+    let file = root.send("GET /api/v1/usage/export?month=2023-12&format=csv", "").await.text;
+    assert!(file.trim_end().ends_with(",20.50,EUR,"), "{file}");
+
+    let plan = root.expect(200, "GET /api/v1/billing/prices", "").await[0]["id"].clone();
+    root.expect(409, &format!("DELETE /api/v1/billing/prices/Default/{}", plan.as_str().unwrap()), "").await;
+    let checks = root.expect(200, "GET /api/v1/billing/checks?kind=unpriced", "").await;
+    assert!(checks[0]["what"].as_str().unwrap().starts_with("100 pages have no price"), "{checks}");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn a_plan_without_a_first_day_leaves_an_open_month_that_has_ended_alone() {
+    let world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+
+    for base_fee in ["31", "62"] {
+        let plan = json!({"customer": "Default", "terms": {"currency": "EUR", "base_fee": base_fee}});
+        root.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;
+        assert_eq!(amounts(&root, "month=2023-12").await, "26.00");
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn the_form_of_cost_centres_saves_all_changed_rows_or_shows_them_again() {
+    let mut world = BillingFixture::with_machine().await;
+    world.read_total("2023-12-06", "e", 50_000).await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    let form = |second: &str| {
+        let row = "customer=Default&shown=";
+        format!("{row}&machine=D&cost_centre=Sales&{row}&machine={second}&cost_centre=Legal")
+    };
+
+    let page = root.send("POST /usage/cost-centres", &form("unknown")).await.text;
+    assert!(page.contains("has no machine") && page.contains(r#"value="Sales""#), "{page}");
+    root.send("POST /usage/cost-centres", &form("E")).await;
+
+    let centres = root.expect(200, "GET /api/v1/billing/cost-centres", "").await;
+    assert_eq!(json!([centres[0]["cost_centre"], centres[1]["cost_centre"]]), json!(["Sales", "Legal"]));
     admin.stop().await;
 }

@@ -38,7 +38,7 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     drop(office.add_printer(14, "MV3000333", 20_640, 80)?);
     record("MV3000333", "Replaced by", &swap, "+60");
     browser.wait_for_text(&format!("Replaced by {NEW}"));
-    record(NEW, "Credit or add pages", &[("Monochrome pages", "40"), ("Reason", "Test pages")], "−40");
+    record(NEW, "Credit or charge", &[("Monochrome pages", "40"), ("Reason", "Test pages")], "−40");
 
     let (console, month) =
         (office.cluster.admin().context("no Web Admin")?.console, jiff::Timestamp::now().strftime("%Y-%m"));

@@ -10,7 +10,7 @@ const BATCH_ROWS: i64 = 1_000;
 
 impl AdminStore {
     /// Rewrites the search text of the sites in `search_backfill`. It continues where an interrupted run ended.
-    pub(super) async fn backfill_search(&self) -> Result<(), AdminStoreError> {
+    pub(in crate::store) async fn backfill_search(&self) -> Result<(), AdminStoreError> {
         let sites = sqlx::query_scalar("SELECT site FROM search_backfill");
         let sites: Vec<i64> = sites.fetch_all(&self.read).await?;
         for site in sites {

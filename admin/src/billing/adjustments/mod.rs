@@ -1,12 +1,16 @@
-//! Adjustments: pages that a user credits or adds on a machine's line in the open period.
+//! Adjustments: pages or money that a user credits or adds on a machine's line in the open period.
+
+pub(super) mod rows;
 
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
 use serde::Deserialize;
-use sqlx::AnyConnection;
 use utoipa::ToSchema;
 
 use crate::billing::effect::{BillChange, BillEffect};
+use crate::billing::money::{Money, minor_unit};
+use crate::billing::prices::lookup::CustomerPlans;
+use crate::billing::prices::terms::PRICE_LIMIT;
 use crate::billing::typed_meters::{metered_device, surroundings};
 use crate::database::int;
 use crate::model::ActionError;
@@ -15,7 +19,7 @@ use crate::store::AdminStore;
 const MAX_PAGES: u64 = 999_999_999;
 const MAX_REASON_CHARS: usize = 200;
 
-/// Pages to credit or to add.
+/// Pages or money to credit or to add.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct NewAdjustment {
@@ -29,6 +33,9 @@ pub struct NewAdjustment {
     /// Colour pages to add; negative for a credit
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub color: Option<i64>,
+    /// Money to add, in the currency of the customer's plans; negative for a credit
+    #[arg(long, value_name = "AMOUNT", allow_hyphen_values = true, value_parser = Money::parse_typed)]
+    pub amount: Option<Money>,
     /// Why; it is shown on the bill
     #[arg(long, value_name = "TEXT")]
     pub reason: String,
@@ -48,10 +55,15 @@ pub async fn adjust(
     now: Millis,
 ) -> Result<Vec<BillEffect>, ActionError> {
     let device = metered_device(store, &new.site, &new.device).await?;
-    let (mono, color, reason) = (new.mono.unwrap_or(0), new.color.unwrap_or(0), normalize_name(&new.reason));
-    if !(1..=MAX_PAGES).contains(&mono.unsigned_abs().max(color.unsigned_abs())) {
+    let mono = new.mono.unwrap_or(0);
+    let color = new.color.unwrap_or(0);
+    let amount = new.amount.unwrap_or_default();
+    let reason = normalize_name(&new.reason);
+
+    let pages = mono.unsigned_abs().max(color.unsigned_abs());
+    if pages > MAX_PAGES || amount.max(amount.negated()) >= PRICE_LIMIT || (pages == 0 && amount.0 == 0) {
         return Err(ActionError::Invalid(
-            "give the monochrome or colour pages, with at most 9 digits".to_owned(),
+            "give the monochrome or colour pages, or an amount, with at most 9 digits".to_owned(),
         ));
     }
     if !(1..=MAX_REASON_CHARS).contains(&reason.chars().count()) || reason.contains(char::is_control) {
@@ -68,9 +80,14 @@ pub async fn adjust(
         .iter()
         .find_map(|site| site.upcoming().find(|of| of.customer.is_some() && first.at_ms <= of.period.to.0));
     let ended = || ActionError::Invalid(format!("the site `{}` gets no further bill", device.site.name));
-    let period_ms = int(open.ok_or_else(ended)?.period.from.0)?;
+    let open = open.ok_or_else(ended)?;
+    let period_ms = int(open.period.from.0)?;
+
+    let currency = CustomerPlans::load(&mut change.tx, open.customer_key).await?.currency;
+    let money = describe_amount(amount, &currency)?;
+
     let insert = sqlx::query(
-        "INSERT INTO adjustments (site, device, period_ms, mono, color, reason) VALUES ($1, $2, $3, $4, $5, $6)",
+        "INSERT INTO adjustments (site, device, period_ms, mono, color, reason, amount) VALUES ($1, $2, $3, $4, $5, $6, $7)",
     );
     insert
         .bind(device.site.key)
@@ -79,19 +96,26 @@ pub async fn adjust(
         .bind(mono)
         .bind(color)
         .bind(&reason)
+        .bind(amount.0)
         .execute(&mut *change.tx)
         .await?;
-    let detail = format!("device {}: mono {mono:+}, colour {color:+}, {reason}", device.id);
+    let detail = format!("device {}: mono {mono:+}, colour {color:+}, {money}{reason}", device.id);
     store.audit_site_in(&mut change.tx, device.site.key, "billing.adjust", &detail).await?;
     Ok(change.finish(new.preview).await?)
 }
 
-/// Gives the adjustments of a device that is gone to the one that took its place.
-pub(crate) async fn hand_over(
-    db: &mut AnyConnection,
-    site: i64,
-    (from, to): (&str, &str),
-) -> Result<(), sqlx::Error> {
-    let update = sqlx::query("UPDATE adjustments SET device = $3 WHERE site = $1 AND device = $2");
-    update.bind(site).bind(from).bind(to).execute(db).await.map(drop)
+/// An amount for the audit log. One that no bill can have is refused.
+fn describe_amount(amount: Money, currency: &str) -> Result<String, ActionError> {
+    if amount.0 == 0 {
+        return Ok(String::new());
+    }
+    if currency.is_empty() {
+        let why = "the customer's bills have no amounts: add a price plan first, or adjust pages";
+        return Err(ActionError::Invalid(why.to_owned()));
+    }
+    if i128::from(amount.0) % minor_unit(currency) != 0 {
+        return Err(ActionError::Invalid(format!("{amount} has more decimals than {currency}: round it")));
+    }
+
+    Ok(format!("{} {currency}, ", amount.in_currency(currency)))
 }

@@ -29,11 +29,57 @@ fn require_unambiguous(text: &str, marks: &[char]) -> Result<(), String> {
     Ok(())
 }
 
+fn no_amount(text: &str) -> String {
+    format!("`{text}` is no amount: type it as in 1250.00 or 0.0085, with at most six decimals")
+}
+
+/// An amount without a currency's sign or code, and with zeros for the dash of `49,-`.
+fn without_currency(text: &str) -> String {
+    let is_code = |word: &str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_uppercase());
+    let text = text.trim();
+    let text = text.split_at_checked(3).filter(|parts| is_code(parts.0)).map_or(text, |parts| parts.1);
+    let end = text.split_at_checked(text.len().saturating_sub(3));
+    let text = end.filter(|parts| is_code(parts.1)).map_or(text, |parts| parts.0);
+    let text = text.trim_matches(|letter: char| letter.is_whitespace() || "€$£¥".contains(letter));
+
+    match text.strip_suffix(['-', '–']).filter(|rest| rest.ends_with(['.', ','])) {
+        Some(rest) => format!("{rest}00"),
+        None => text.replace('−', "-"),
+    }
+}
+
+/// The digits before and after the decimal mark, which is the last point or comma unless that occurs twice.
+fn split_decimals(digits: &str) -> (&str, &str) {
+    let Some(at) = digits.rfind(['.', ',']) else { return (digits, "0") };
+    let (whole, rest) = digits.split_at(at);
+    let (mark, decimals) = rest.split_at(1);
+
+    if whole.contains(mark) { (digits, "0") } else { (whole, decimals) }
+}
+
+/// A whole number without what separates its thousands; `None` if that stands elsewhere.
+fn without_groups(whole: &str) -> Option<String> {
+    let is_separator = |letter: char| letter.is_whitespace() || ".,'’".contains(letter);
+    let Some(separator) = whole.chars().find(|letter| is_separator(*letter)) else {
+        return Some(format!("0{whole}"));
+    };
+
+    let groups: Vec<&str> = whole.split(separator).collect();
+    let begins_well = (1..=3).contains(&groups[0].len()) && !groups[0].starts_with('0');
+    (begins_well && groups[1..].iter().all(|group| group.len() == 3)).then(|| groups.concat())
+}
+
 impl Money {
-    /// From a field of a form. Unlike in JSON, a point may be meant to separate thousands.
+    /// As a person writes it: perhaps with a currency and with its thousands apart. Unlike in JSON, a point may separate those.
     pub(crate) fn parse_typed(text: &str) -> Result<Self, String> {
-        require_unambiguous(text.trim(), &['.'])?;
-        text.parse()
+        let number = without_currency(text);
+        require_unambiguous(&number, &['.', ','])?;
+
+        let (sign, digits) = number.strip_prefix('-').map_or(("", &*number), |rest| ("-", rest));
+        let (whole, decimals) = split_decimals(digits);
+        let plain = without_groups(whole).map(|whole| format!("{sign}{whole}.{decimals}"));
+
+        plain.filter(|_| !digits.is_empty()).and_then(|plain| plain.parse().ok()).ok_or_else(|| no_amount(text.trim()))
     }
 
     /// As [`Self::parse_typed`] reads it.
@@ -46,27 +92,45 @@ impl Money {
         Money(i64::try_from(millionths).unwrap_or(if millionths < 0 { -i64::MAX } else { i64::MAX }))
     }
 
-    pub(super) fn plus(self, other: Money) -> Self {
+    pub(crate) fn negated(self) -> Self {
+        Money(self.0.saturating_neg())
+    }
+
+    pub(crate) fn plus(self, other: Money) -> Self {
         Money(self.0.saturating_add(other.0))
     }
 
-    /// Two to six digits.
-    fn decimals(self) -> String {
+    /// The decimal mark and at least `least` digits, or as many as it needs.
+    fn fraction(self, least: usize) -> String {
         let digits = format!("{:06}", self.0.unsigned_abs() % MILLION);
-        format!("{:0<2}", digits.trim_end_matches('0'))
+        let digits = format!("{:0<least$}", digits.trim_end_matches('0'));
+
+        if digits.is_empty() { digits } else { format!(".{digits}") }
     }
 
-    /// With its thousands apart, as pages have it.
-    pub(crate) fn shown(self) -> String {
+    fn plain(self, least_decimals: usize) -> String {
+        let sign = if self.0 < 0 { "-" } else { "" };
+
+        format!("{sign}{}{}", self.0.unsigned_abs() / MILLION, self.fraction(least_decimals))
+    }
+
+    /// With the decimals of a currency, as files have it.
+    pub(crate) fn in_currency(self, currency: &str) -> String {
+        self.plain(decimals_of(currency))
+    }
+
+    /// The same with its thousands apart, as pages have it.
+    pub(crate) fn shown(self, currency: impl AsRef<str>) -> String {
+        let sign = if self.0 < 0 { "−" } else { "" };
         let whole = quire_web::grouped(&(self.0.unsigned_abs() / MILLION));
-        format!("{}{whole}.{}", if self.0 < 0 { "−" } else { "" }, self.decimals())
+
+        format!("{sign}{whole}{}", self.fraction(decimals_of(currency.as_ref())))
     }
 }
 
 impl fmt::Display for Money {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sign = if self.0 < 0 { "-" } else { "" };
-        write!(out, "{sign}{}.{}", self.0.unsigned_abs() / MILLION, self.decimals())
+        out.write_str(&self.plain(2))
     }
 }
 
@@ -83,9 +147,7 @@ impl FromStr for Money {
         let is_clear = is_number(whole) && is_number(decimals) && decimals.len() <= 6;
         match format!("{whole}{decimals:0<6}").parse::<i64>() {
             Ok(millionths) if is_clear => Ok(Money(sign * millionths)),
-            _ => Err(format!(
-                "`{text}` is no amount: type it as in 1250.00 or 0.0085, with at most six decimals"
-            )),
+            _ => Err(no_amount(text)),
         }
     }
 }
@@ -104,16 +166,20 @@ impl From<Money> for String {
     }
 }
 
-/// The smallest amount on a bill in a currency, in millionths.
-pub(super) fn minor_unit(currency: &str) -> i128 {
+fn decimals_of(currency: &str) -> usize {
     let is_among = |list: &str| list.split(' ').any(|code| code == currency);
     if is_among(WHOLE_CURRENCIES) {
-        1_000_000
+        0
     } else if is_among(MILLI_CURRENCIES) {
-        1_000
+        3
     } else {
-        10_000
+        2
     }
+}
+
+/// The smallest amount on a bill in a currency, in millionths.
+pub(super) fn minor_unit(currency: &str) -> i128 {
+    (decimals_of(currency)..6).map(|_| 10).product()
 }
 
 /// The nearest whole quotient, with halves away from zero; 0 if the divisor is.

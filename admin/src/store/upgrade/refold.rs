@@ -9,7 +9,7 @@ use crate::store::AdminStore;
 impl AdminStore {
     /// Brings every site's key into the form that lookups use. Sites whose names differ only in that form stay apart:
     /// a number is appended to one name.
-    pub(super) async fn refold_site_names(&self) -> Result<(), AdminStoreError> {
+    pub(in crate::store) async fn refold_site_names(&self) -> Result<(), AdminStoreError> {
         let keys = sqlx::query_scalar("SELECT DISTINCT folded FROM sites");
         let mut keys: BTreeSet<String> = keys.fetch_all(&self.read).await?.into_iter().collect();
         let outdated: Vec<String> = keys.iter().filter(|key| fold_case(key) != **key).cloned().collect();

@@ -1,0 +1,164 @@
+//! Links from a machine to its predecessor: one that it replaced on a day, or that was merged into it.
+//!
+//! Price plans and cost centres are looked up through them, and never copied. So they end with a loan, and with a merge that is undone.
+
+use std::collections::BTreeMap;
+
+use jiff::civil::Date;
+use sqlx::AnyConnection;
+
+/// Machines that one lookup visits.
+const MAX_CHAIN: usize = 64;
+
+#[derive(Debug)]
+struct MachineLink {
+    key: i64,
+    predecessor: String,
+    /// `None` for a merge.
+    first_day: Option<Date>,
+}
+
+/// A machine whose plans and cost centre another one may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LinkedMachine<'a> {
+    pub(crate) id: &'a str,
+    /// The day since which it stands in for the next one.
+    pub(crate) linked_since: Option<Date>,
+}
+
+/// The links of one customer's machines.
+#[derive(Debug, Default)]
+pub(crate) struct MachineLinks(BTreeMap<String, Vec<MachineLink>>);
+
+impl MachineLinks {
+    pub(crate) async fn load(db: &mut AnyConnection, customer: i64) -> Result<Self, sqlx::Error> {
+        let rows = sqlx::query_as::<_, (i64, String, String, Option<String>)>(
+            "SELECT key, machine, predecessor, first_day FROM machine_links WHERE customer = $1",
+        );
+
+        let mut links = MachineLinks::default();
+        for (key, machine, predecessor, first_day) in rows.bind(customer).fetch_all(db).await? {
+            let first_day = first_day.map(|day| day.parse()).transpose();
+            let first_day = first_day.map_err(|error: jiff::Error| sqlx::Error::Decode(error.into()))?;
+            links.0.entry(machine).or_default().push(MachineLink { key, predecessor, first_day });
+        }
+        Ok(links)
+    }
+
+    /// A machine and its predecessors on a day, the nearest first. Of a predecessor, only the links count that it had when it was replaced.
+    pub(crate) fn chain<'a>(&'a self, machine: &'a str, day: Date) -> Vec<LinkedMachine<'a>> {
+        let mut chain = Vec::new();
+        let mut next = Some((machine, (day, i64::MAX)));
+
+        while let Some((machine, before)) = next.take().filter(|_| chain.len() < MAX_CHAIN) {
+            let merged = self.merged(machine);
+            let links = merged.iter().flat_map(|id| self.0.get(*id)).flatten();
+            let dated = links.filter_map(|link| Some(((link.first_day?, link.key), &*link.predecessor)));
+            let latest = dated.filter(|link| link.0 < before).max();
+
+            let linked_since = latest.map(|((day, _), _)| day);
+            chain.extend(merged.into_iter().map(|id| LinkedMachine { id, linked_since }));
+            next = latest.filter(|link| !link.1.is_empty()).map(|(order, predecessor)| (predecessor, order));
+        }
+        chain
+    }
+
+    /// A machine and all that were merged into it.
+    fn merged<'a>(&'a self, machine: &'a str) -> Vec<&'a str> {
+        let mut all = vec![machine];
+        for n in 0..MAX_CHAIN {
+            let Some(id) = all.get(n) else { break };
+            for link in self.0.get(*id).into_iter().flatten().filter(|link| link.first_day.is_none()) {
+                if !all.contains(&&*link.predecessor) {
+                    all.push(&link.predecessor);
+                }
+            }
+        }
+        all
+    }
+}
+
+/// Records that a machine replaces another from a day on. Each is named by its site and its device.
+pub(crate) async fn link_replacement(
+    db: &mut AnyConnection,
+    customer: i64,
+    old: (i64, &str),
+    new: (i64, &str),
+    day: Date,
+) -> Result<(), sqlx::Error> {
+    let insert = sqlx::query(
+        "INSERT INTO machine_links (customer, machine, predecessor, first_day)
+         SELECT $5, n.machine, o.machine, $6 FROM machine_sources n, machine_sources o
+         WHERE n.site = $1 AND n.device = $2 AND o.site = $3 AND o.device = $4",
+    );
+    let insert = insert.bind(new.0).bind(new.1).bind(old.0).bind(old.1);
+
+    insert.bind(customer).bind(day.to_string()).execute(db).await.map(drop)
+}
+
+/// Records that a machine which was replaced itself is back from a day on, in nobody's place.
+pub(crate) async fn link_return(
+    db: &mut AnyConnection,
+    customer: i64,
+    (site, device): (i64, &str),
+    day: Date,
+) -> Result<(), sqlx::Error> {
+    let insert = sqlx::query(
+        "INSERT INTO machine_links (customer, machine, predecessor, first_day)
+         SELECT $3, m.machine, '', $4 FROM machine_sources m WHERE m.site = $1 AND m.device = $2 AND EXISTS
+             (SELECT 1 FROM machine_links l WHERE l.customer = $3 AND l.predecessor = m.machine AND l.first_day < $4
+                  AND l.key > (SELECT max(o.key) FROM machine_links o WHERE o.customer = $3 AND o.machine = m.machine))",
+    );
+
+    insert.bind(site).bind(device).bind(customer).bind(day.to_string()).execute(db).await.map(drop)
+}
+
+/// Records that the source with the key `dropped` is merged into that with the key `stays`, because the device `gone` is.
+pub(crate) async fn link_merge(
+    db: &mut AnyConnection,
+    customer: i64,
+    [dropped, stays]: [i64; 2],
+    gone: &str,
+) -> Result<(), sqlx::Error> {
+    let insert = sqlx::query(
+        "INSERT INTO machine_links (customer, machine, predecessor, site, device)
+         SELECT $3, n.machine, o.machine, n.site, $4 FROM machine_sources n, machine_sources o WHERE n.key = $1 AND o.key = $2",
+    );
+
+    insert.bind(stays).bind(dropped).bind(customer).bind(gone).execute(db).await.map(drop)
+}
+
+/// Deletes the links of the merge that removed a device. Returns their customers and machines.
+pub(crate) async fn unlink_merge(
+    db: &mut AnyConnection,
+    site: i64,
+    device: &str,
+) -> Result<Vec<(i64, String)>, sqlx::Error> {
+    let delete =
+        sqlx::query_as("DELETE FROM machine_links WHERE site = $1 AND device = $2 RETURNING customer, machine");
+
+    delete.bind(site).bind(device).fetch_all(db).await
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::date;
+
+    use super::*;
+
+    #[test]
+    fn a_loan_machine_has_only_the_predecessor_of_the_day() {
+        let mut links = MachineLinks::default();
+        let swaps = [("loan", "small", 5), ("small", "loan", 10), ("loan", "large", 15), ("loan", "", 25)];
+        for (key, (machine, predecessor, day)) in (1..).zip(swaps) {
+            let link = MachineLink { key, predecessor: predecessor.to_owned(), first_day: Some(date(2027, 1, day)) };
+            links.0.entry(machine.to_owned()).or_default().push(link);
+        }
+        let chain = |machine, day| {
+            Vec::from_iter(links.chain(machine, date(2027, 1, day)).iter().map(|it| it.id)).join(" ")
+        };
+
+        assert_eq!([4, 5, 15, 25].map(|day| chain("loan", day)), ["loan", "loan small", "loan large", "loan"]);
+        assert_eq!(chain("small", 20), "small loan small");
+    }
+}

@@ -1,0 +1,297 @@
+//! The prices of one bill: of all of a customer's periods that end at one time, or of the late pages of one sold site.
+//!
+//! A bill is always priced whole, so a line's amount does not depend on what a report selects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::ToSpan as _;
+use jiff::civil::Date;
+use quire_proto::id::Millis;
+use sqlx::AnyConnection;
+
+use crate::billing::calendar::SitePeriod;
+use crate::billing::ledger::days::LineDays;
+use crate::billing::money::Money;
+use crate::billing::prices::lookup::CustomerPlans;
+use crate::billing::prices::rating::{ChargeKind, LinePrice, PriceCharge, RatedLine, charge, rate, rate_late};
+use crate::billing::usage::{LatePages, UsageLine};
+use crate::database::{AdminStoreError, insert_all, int};
+use crate::model::period::Period;
+
+/// A managed line of a period that is open or is becoming final.
+pub(crate) struct LineToPrice {
+    pub(super) site: i64,
+    pub(super) device: String,
+    pub(super) part: i64,
+    pub(super) customer: i64,
+    pub(super) is_late: bool,
+    pub(super) period: Period,
+    period_first_day: Date,
+    billing_day: i8,
+    days: LineDays,
+    /// Mono, colour and unclassified, with the late ones.
+    pages: [i64; 3],
+    late: Vec<LatePages>,
+    adjusted: Option<Money>,
+}
+
+impl LineToPrice {
+    /// `None` unless it is managed, and its customer has plans.
+    pub(crate) fn of(line: &UsageLine, of: &SitePeriod) -> Option<Self> {
+        let days = line.basis.days.filter(|_| line.managed)?;
+        let billing_day = of.site.payer_after(of.period.from).schedule.billing_day;
+
+        Some(LineToPrice {
+            site: of.site.key,
+            device: line.id.clone(),
+            part: line.basis.part,
+            customer: of.customer_key,
+            is_late: of.is_late,
+            period: of.period,
+            period_first_day: of.first_day,
+            billing_day: i8::try_from(billing_day).unwrap_or(1),
+            days,
+            pages: [line.used.mono, line.used.color, line.used.unclassified].map(|it| it.unwrap_or(0)),
+            late: line.basis.late.clone(),
+            adjusted: line.adjusted.as_ref().and_then(|it| it.amount),
+        })
+    }
+}
+
+pub(super) fn decode_price(json: &str) -> Result<LinePrice, sqlx::Error> {
+    serde_json::from_str(json).map_err(|error| sqlx::Error::Decode(error.into()))
+}
+
+/// A line of a final bill.
+struct BilledLine {
+    until: Millis,
+    site: i64,
+    device: String,
+    is_late: bool,
+    price: LinePrice,
+}
+
+impl BilledLine {
+    /// The lines of a customer's bills that end after a time.
+    async fn load(db: &mut AnyConnection, customer: i64, after: Millis) -> Result<Vec<Self>, AdminStoreError> {
+        let rows = sqlx::query_as::<_, (i64, i64, String, i64, String)>(
+            "SELECT until_ms, site, device, late_customer, price FROM bill_prices WHERE customer = $1 AND until_ms > $2",
+        );
+
+        let mut lines = Vec::new();
+        for (until_ms, site, device, late_customer, json) in
+            rows.bind(customer).bind(int(after.0)?).fetch_all(db).await?
+        {
+            let until = Millis(until_ms.cast_unsigned());
+            lines.push(BilledLine { until, site, device, is_late: late_customer > 0, price: decode_price(&json)? });
+        }
+        Ok(lines)
+    }
+
+    /// The priced pages of its own period, or its late ones of another.
+    fn pages(&self, late_period: Option<&str>) -> [i64; 3] {
+        let of_period = self.price.charges.iter().filter(|it| it.late_period.as_deref() == late_period);
+        let sum = |kinds: [ChargeKind; 2]| {
+            of_period.clone().filter(|it| kinds.contains(&it.kind)).map(|it| it.pages).sum()
+        };
+
+        [sum([ChargeKind::MonoIncluded, ChargeKind::Mono]), sum([ChargeKind::ColorIncluded, ChargeKind::Color]), 0]
+    }
+}
+
+/// The machine of each device of some sites, also of those that were merged into another.
+struct DeviceMachines(BTreeMap<i64, BTreeMap<String, String>>);
+
+impl DeviceMachines {
+    async fn load(db: &mut AnyConnection, sites: BTreeSet<i64>) -> Result<Self, sqlx::Error> {
+        let mut machines = BTreeMap::new();
+        for site in sites {
+            // The later row of a device counts.
+            let rows = sqlx::query_as::<_, (String, String, i64)>(
+                "SELECT b.id, m.machine, CAST(0 AS BIGINT) FROM became b JOIN machine_sources m ON m.site = b.site AND m.device = b.device
+                 WHERE b.site = $1 UNION ALL SELECT device, machine, 1 FROM machine_sources WHERE site = $1 ORDER BY 3",
+            );
+            let rows = rows.bind(site).fetch_all(&mut *db).await?;
+            machines.insert(site, rows.into_iter().map(|row| (row.0, row.1)).collect());
+        }
+        Ok(DeviceMachines(machines))
+    }
+
+    fn of(&self, site: i64, device: &str) -> String {
+        let machine = self.0.get(&site).and_then(|machines| machines.get(device));
+
+        machine.map_or(device, String::as_str).to_owned()
+    }
+}
+
+/// A bill while it is priced. No I/O.
+struct BillPricing<'a> {
+    plans: &'a CustomerPlans,
+    billing_day: i8,
+    lines: &'a [LineToPrice],
+    machines: DeviceMachines,
+    /// The final lines that share days with its period, or with those of its late pages.
+    billed: Vec<BilledLine>,
+    /// Whether the customer has any final line.
+    was_billed: bool,
+}
+
+impl BillPricing<'_> {
+    /// A line without the days before its period for which nothing is due: those without a plan, and those of a shared plan
+    /// that other machines were billed for.
+    fn rated(&self, line: &LineToPrice) -> RatedLine {
+        let machine = self.machines.of(line.site, &line.device);
+        let is_due = |day: Date| {
+            day >= line.period_first_day
+                || self.plans.plan_on(&machine, day).is_some_and(|plan| !(plan.1.shared && self.was_billed))
+        };
+
+        let mut days = line.days;
+        while days.count > 0 && !is_due(days.first) {
+            days = LineDays { first: days.first.saturating_add(1.days()), count: days.count - 1 };
+        }
+        RatedLine { machine, days, pages: line.pages }
+    }
+
+    /// All that was billed for the final period of some late pages. It is empty if that period had no prices.
+    fn billed_for(&self, late: &LatePages) -> Vec<RatedLine> {
+        let name = late.last_day.to_string();
+        let mut own = Vec::new();
+        let mut later = Vec::new();
+
+        for line in self.billed.iter().filter(|line| line.until > late.period.from) {
+            let machine = self.machines.of(line.site, &line.device);
+            if let Some(days) = line.price.billed_days().filter(|days| days.first <= late.last_day) {
+                own.push(RatedLine { machine: machine.clone(), days, pages: line.pages(None) });
+            }
+            later.push((machine, line.pages(Some(&name))));
+        }
+
+        later.retain(|(_, pages)| *pages != [0; 3] && !own.is_empty());
+        let days = longest_days(&own);
+        let later: Vec<RatedLine> = later
+            .into_iter()
+            .map(|(machine, pages)| {
+                let days = days.get(machine.as_str()).copied().unwrap_or(LineDays::none_on(late.last_day));
+                RatedLine { machine, days, pages }
+            })
+            .collect();
+        own.extend(later);
+        own
+    }
+
+    /// Takes the late pages off the `rated` lines, and returns what they cost in their own periods.
+    fn charge_late_pages(&self, rated: &mut [RatedLine]) -> Vec<Vec<PriceCharge>> {
+        let mut by_period = BTreeMap::<Date, Vec<(usize, &LatePages)>>::new();
+        for (n, line) in self.lines.iter().enumerate() {
+            line.late.iter().for_each(|late| by_period.entry(late.last_day).or_default().push((n, late)));
+        }
+
+        let mut charges = vec![Vec::new(); rated.len()];
+        for (last_day, members) in by_period {
+            let billed = self.billed_for(members[0].1);
+            if billed.is_empty() {
+                continue;
+            }
+
+            let billed_days = longest_days(&billed);
+            let mut lines = Vec::new();
+            for (n, late) in &members {
+                let line = &mut rated[*n];
+                line.pages[0] -= late.pages[0];
+                line.pages[1] -= late.pages[1];
+
+                let days = billed_days.get(line.machine.as_str()).copied().filter(|_| late.days.count == 0);
+                let pages = [late.pages[0], late.pages[1], 0];
+                lines.push(RatedLine { machine: line.machine.clone(), days: days.unwrap_or(late.days), pages });
+            }
+
+            for ((n, _), found) in members.iter().zip(rate_late(self.plans, self.billing_day, &lines, &billed)) {
+                let due = found.into_iter().filter(|it| it.pages != 0 || it.amount.0 != 0);
+                charges[*n].extend(due.map(|it| PriceCharge { late_period: Some(last_day.to_string()), ..it }));
+            }
+        }
+        charges
+    }
+
+    fn prices(&self, closing: &[LinePrice]) -> Vec<LinePrice> {
+        let mut rated: Vec<RatedLine> = self.lines.iter().map(|line| self.rated(line)).collect();
+        let late = self.charge_late_pages(&mut rated);
+        let mut charges = rate(self.plans, self.billing_day, &rated, closing);
+
+        for ((charges, late), line) in charges.iter_mut().zip(late).zip(self.lines) {
+            charges.extend(late);
+            charges.extend(line.adjusted.map(|amount| charge(ChargeKind::Adjustment, 0, None, amount.0.into())));
+        }
+
+        let has_plan = rated.iter().any(|line| self.plans.plan_on(&line.machine, line.days.last()).is_some());
+        if !has_plan && charges.iter().flatten().all(|it| it.kind == ChargeKind::Unpriced) {
+            return Vec::new();
+        }
+        rated.iter().zip(charges).map(|(line, charges)| LinePrice::new(self.plans, line, charges)).collect()
+    }
+}
+
+/// The days of each machine's longest line.
+fn longest_days(lines: &[RatedLine]) -> BTreeMap<&str, LineDays> {
+    let mut longest = BTreeMap::new();
+    for line in lines {
+        let days = longest.entry(line.machine.as_str()).or_insert(line.days);
+        if days.count < line.days.count {
+            *days = line.days;
+        }
+    }
+    longest
+}
+
+/// The price of each line of a bill; none if no line has a plan. `open` has those of the customer's earlier bills that are not
+/// final, each with its end.
+pub(super) async fn price_bill(
+    db: &mut AnyConnection,
+    plans: &CustomerPlans,
+    lines: &[LineToPrice],
+    open: &[(Millis, LinePrice)],
+) -> Result<Vec<LinePrice>, AdminStoreError> {
+    let Some(first) = lines.iter().min_by_key(|line| line.period.from) else { return Ok(Vec::new()) };
+    let late_since = lines.iter().flat_map(|line| &line.late).map(|late| late.period.from).min();
+    let billed = BilledLine::load(db, first.customer, late_since.unwrap_or(first.period.from)).await?;
+    let any = sqlx::query("SELECT 1 FROM bill_prices WHERE customer = $1 LIMIT 1").bind(first.customer);
+    let was_billed = any.fetch_optional(&mut *db).await?.is_some();
+
+    let stored = billed.iter().filter(|line| !line.is_late).map(|line| (line.until, &line.price));
+    let all = stored.chain(open.iter().map(|(until, price)| (*until, price)));
+    let within = all.filter(|(until, _)| !first.is_late && first.period.from < *until && *until <= first.period.to);
+    let closing: Vec<LinePrice> = within.map(|(_, price)| price.clone()).collect();
+
+    let sites = lines.iter().map(|line| line.site).chain(billed.iter().map(|line| line.site));
+    let machines = DeviceMachines::load(db, sites.collect()).await?;
+
+    Ok(BillPricing { plans, billing_day: first.billing_day, lines, machines, billed, was_billed }.prices(&closing))
+}
+
+/// Stores the prices of the lines that become final together: a customer's bill, and the late bills of its sites.
+pub(crate) async fn store_final(
+    db: &mut AnyConnection,
+    lines: Vec<LineToPrice>,
+) -> Result<(), AdminStoreError> {
+    let mut bills = BTreeMap::<(i64, Option<i64>), Vec<LineToPrice>>::new();
+    for line in lines {
+        bills.entry((line.customer, line.is_late.then_some(line.site))).or_default().push(line);
+    }
+    for ((customer, _), lines) in bills {
+        let plans = CustomerPlans::load(db, customer).await?;
+        let prices = price_bill(db, &plans, &lines, &[]).await?;
+        let rows: Vec<(LineToPrice, LinePrice)> = lines.into_iter().zip(prices).collect();
+        let into = "bill_prices (until_ms, site, device, part, customer, late_customer, price)";
+        insert_all(db, (into, ""), &rows, |insert, (line, price)| {
+            let insert = insert.bind(line.period.to.0.cast_signed()).bind(line.site).bind(&line.device);
+            let insert = insert.bind(line.part).bind(line.customer);
+            insert
+                .bind(if line.is_late { line.customer } else { 0 })
+                .bind(serde_json::json!(price).to_string())
+        })
+        .await?;
+    }
+    Ok(())
+}
+

@@ -1,0 +1,4 @@
+//! Upgrades of old rows that SQL alone cannot make.
+
+mod refold;
+mod search_backfill;
