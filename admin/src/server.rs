@@ -36,9 +36,11 @@ use crate::{alerts, clock, privacy, supplies};
 /// A link whose other end vanished (a suspended VM) is gone after 25 seconds: on a thin line, a site's answer waits behind its batches.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How soon a revocation, or a job whose signal was lost, reaches a live stream. A poll is one short query.
+/// How soon what a user did in another process, such as a revocation, reaches streams and live pages. A poll is one short query.
 const DATABASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Old readings are thinned out in pieces, and others write in between. A million devices need three a second.
+/// The same for other commits, most of which are readings and check-ins.
+const ROUTINE_WAKE_INTERVAL: Duration = Duration::from_secs(2);
+/// Old readings are thinned out in pieces, and others write in between.
 const THIN_OUT_PAUSE: Duration = Duration::from_millis(100);
 /// How often to check whether more readings have become old enough to thin out.
 const THIN_OUT_INTERVAL: Duration = Duration::from_secs(60);
@@ -259,6 +261,34 @@ async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
+/// The commits of all processes that streams and live pages have not been told of.
+#[derive(Default)]
+struct CommitWatch {
+    connection: Option<sqlx::AnyConnection>,
+    /// The change marker at the last poll, and the latest entry of the audit log.
+    polled: (String, Option<i64>),
+    acknowledged: (String, Option<i64>),
+    woken: Option<tokio::time::Instant>,
+}
+
+impl CommitWatch {
+    async fn has_news(&mut self, store: &AdminStore) -> Result<bool, AdminStoreError> {
+        let marker = store.change_marker(&mut self.connection).await?;
+        if marker != self.polled.0 {
+            let audited = sqlx::query_scalar("SELECT max(key) FROM audit").fetch_one(&store.streams).await?;
+            self.polled = (marker, audited);
+        }
+
+        let is_due = self.woken.is_none_or(|woken| woken.elapsed() >= ROUTINE_WAKE_INTERVAL);
+        Ok(self.polled.1 != self.acknowledged.1 || (is_due && self.polled.0 != self.acknowledged.0))
+    }
+
+    fn acknowledge(&mut self) {
+        self.acknowledged.clone_from(&self.polled);
+        self.woken = Some(tokio::time::Instant::now());
+    }
+}
+
 /// Polls for writes of other processes (the command line, another server), and wakes streams and live pages.
 /// While the database is unreachable it keeps trying; streams that need it end, and their sites retry.
 async fn poll_database(
@@ -267,14 +297,14 @@ async fn poll_database(
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
     let watching = async {
-        let (mut connection, mut seen, mut away) = (None, String::new(), false);
+        let mut watch = CommitWatch::default();
+        let mut away = false;
         loop {
             let looked = async {
-                let version = store.change_marker(&mut connection).await?;
-                if version != seen {
+                if watch.has_news(&store).await? {
                     links.wake().await?;
                     store.notify_changed();
-                    seen = version;
+                    watch.acknowledge();
                 }
                 Ok::<_, AdminStoreError>(())
             };
@@ -349,17 +379,12 @@ async fn follow_company(
     ("company", Ok(()))
 }
 
-/// Thins out and packs old readings to save disk space. It can be
+/// Thins out old readings to save disk space. It can be
 /// cancelled at any point: each step is a transaction.
 async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let thinning = async {
         loop {
-            let step = async {
-                Ok::<_, AdminStoreError>(
-                    compact(&store, clock::now()).await? | store.pack_old_readings().await?,
-                )
-            };
-            let more = step.await.unwrap_or_else(|error| {
+            let more = compact(&store, clock::now()).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "old readings cannot be thinned out: trying again in a minute");
                 false
             });

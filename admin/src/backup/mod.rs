@@ -1,7 +1,7 @@
 //! Backups: one file with the database, the keys and the server's settings.
 //!
 //! `file` is the format, and `schema` lists the tables. `snapshot` writes a backup; `restore` reads one, and `loader` inserts its
-//! rows. `schedule` makes the daily backups, and `upgrade` the one before a migration.
+//! rows. `schedule` makes the daily backups, `turn` chooses the server for them, and `upgrade` the one before a migration.
 //!
 //! Invariant: a backup holds the rows of one transaction, in a form that both databases load. It names its schema version, so a
 //! later release restores it by migrating to that version, loading the rows, and migrating on.
@@ -14,6 +14,7 @@ mod restore;
 pub(crate) mod schedule;
 mod schema;
 mod snapshot;
+mod turn;
 mod upgrade;
 
 pub use self::file::BackupPassphrase;

@@ -1,6 +1,6 @@
 //! Daily backups, and the removal of old ones.
 //!
-//! The files are the only state: a backup is due while the day's file is missing. Their names have the CA's fingerprint, so a
+//! A backup is due while the day's file is missing, unless another server has that `turn`. Their names have the CA's fingerprint, so a
 //! server that was installed anew never removes the backups of the one that it replaces.
 //!
 //! A new passphrase takes effect at the start: plain backups are encrypted, and the day's is written again if it has another.
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::authority::AdminCa;
 use crate::backup::file::{BackupFileReader, PARTIAL_PREFIX, encrypt_if_plain};
 use crate::backup::upgrade::UPGRADE_PREFIX;
-use crate::backup::{BackupPassphrase, back_up};
+use crate::backup::{BackupPassphrase, back_up, turn};
 use crate::clock;
 use crate::database::{DatabaseUrl, int};
 use crate::store::AdminStore;
@@ -107,21 +107,29 @@ async fn back_up_if_due(
         encrypted = encrypt_plain_backups(&files, passphrase).await;
         is_due = BackupFileReader::open(&path, Some(passphrase)).await.is_err();
     }
-    if is_due {
+    let write = async {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
         created.with_context(|| format!("create --backup-dir {}", dir.display()))?;
         remove_older(dir, PARTIAL_PREFIX, MAX_PARTIAL_AGE);
         let bytes = back_up(&store.dir, server, &path, schedule.passphrase.as_ref()).await?;
         tracing::info!(file = %path.display(), bytes, "wrote the daily backup");
+        anyhow::Ok(())
+    };
+    if is_due {
+        Box::pin(turn::back_up_in_turn(store, day, write)).await?;
     }
+
     // Files of later days, which a wrong clock wrote, must not displace the real ones.
     let mut earlier: Vec<Date> = file_names(dir).filter_map(day_of).filter(|other| *other < day).collect();
     earlier.sort();
-    for old in earlier.into_iter().rev().skip(schedule.keep.saturating_sub(1)) {
+    for old in earlier.into_iter().rev().skip(schedule.keep.saturating_sub(path.exists().into())) {
         remove(&path_of(old));
     }
-    let written = path.metadata()?.modified()?.duration_since(UNIX_EPOCH)?;
-    metrics::gauge!("quire_admin_backup_time_seconds").set(written.as_secs_f64());
+
+    let own = path.metadata().ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
+    if let Some(written) = own.or(turn::last_written(store).await?) {
+        metrics::gauge!("quire_admin_backup_time_seconds").set(written.as_secs_f64());
+    }
     encrypted
 }
 

@@ -90,7 +90,7 @@ pub(crate) async fn store_recent_sums(store: &AdminStore, now: Millis) -> Result
             // It has not begun.
             Err(_) => continue,
         };
-        sums::store_outdated(store, &periods).await?;
+        sums::store_outdated(store, &periods, now).await?;
     }
 
     sums::delete_before(store, last.period(&zone).from).await

@@ -139,8 +139,10 @@ pub(crate) struct SiteBilling {
     ended_zone: TimeZone,
     /// See the column `sites.devices_from_ms`.
     devices_from_ms: i64,
-    /// It rises with every change of the site's entries.
+    /// It rises with every change of the site's entries, except for further readings of its devices.
     pub(crate) revision: i64,
+    /// It rises with those.
+    pub(crate) intake_revision: i64,
 }
 
 /// The period for which a report lists a site.
@@ -400,6 +402,7 @@ struct SiteRow {
     revoked_at_ms: Option<i64>,
     devices_from_ms: i64,
     revision: i64,
+    intake_revision: i64,
 }
 
 #[derive(sqlx::FromRow)]
@@ -416,7 +419,7 @@ struct MoveRow {
 
 const SITES_SQL: &str =
     "SELECT c.*, s.key AS site, s.name AS site_name, s.folded AS site_folded, s.billed_from_ms, s.ended_ms,
-        s.ended_zone, s.rescheduled_ms, s.revoked_at_ms, s.devices_from_ms, s.revision
+        s.ended_zone, s.rescheduled_ms, s.revoked_at_ms, s.devices_from_ms, s.revision, s.intake_revision
      FROM sites s JOIN customers c ON c.key = s.customer
      WHERE $1 = 0 OR c.key = $1 OR s.key IN (SELECT site FROM site_moves WHERE customer = $1) ORDER BY s.key";
 
@@ -495,6 +498,7 @@ async fn with_payers(
             ended_zone: stored_zone(store, row.ended_zone.as_deref()),
             devices_from_ms: row.devices_from_ms,
             revision: row.revision,
+            intake_revision: row.intake_revision,
         }
     };
     Ok(rows.into_iter().map(site).collect())
@@ -596,6 +600,7 @@ mod tests {
                 ended_zone: TimeZone::UTC,
                 devices_from_ms: 0,
                 revision: 0,
+                intake_revision: 0,
             };
             assert_eq!(days(site.open_period().map(|of| of.period)), wanted);
         }

@@ -179,10 +179,10 @@ impl MissingRow {
 
 /// Follows a table `p` of sites with their periods' beginnings and cut-off times. `$1` is the greatest age of a reading, `$2` that of a
 /// typed meter, `$3` the present time, and `$4` 1 to include accepted ones. `$5` is [`REPLACEMENT_MS`], `$6` [`TYPED_LISTING_MS`], and
-/// `$7` the limit.
+/// `$7` the limit. `SILENT` stands for the condition that a device has not been heard for that long.
 const MISSING_SQL: &str = "unread AS (
          SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
-         WHERE l.heard_ms < $3 - $1 AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
+         WHERE SILENT AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
              AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms
                  OR l.expired_at_ms > p.from_ms - $5
                      AND EXISTS (SELECT 1 FROM devices d WHERE d.site = l.site AND d.id = l.id AND d.replaced_at_ms = l.expired_at_ms)
@@ -264,7 +264,8 @@ async fn missing_rows(
     if values.is_empty() {
         return Ok(Vec::new());
     }
-    let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {MISSING_SQL}", values.join(", "));
+    let missing = MISSING_SQL.replace("SILENT", &store.kind.heard_before_sql("l", "$3 - $1"));
+    let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {missing}", values.join(", "));
     // The text has the present time, so it is never used again.
     let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
     for number in [

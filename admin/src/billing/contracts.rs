@@ -19,7 +19,7 @@ use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::DEFAULT_CUSTOMER;
 use crate::store::scope::CustomerScope;
-use crate::store::sites::end_enrolment;
+use crate::store::sites::end_site;
 
 /// The end of a customer's contract.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
@@ -257,7 +257,7 @@ pub(super) async fn archive_ended(store: &AdminStore, now: Millis) -> Result<(),
         );
         let sites: Vec<i64> = sites.bind(key).fetch_all(&mut *tx).await?;
         for site in sites {
-            end_enrolment(&mut tx, site, now).await?;
+            end_site(&mut tx, site, now).await?;
             store.audit_site_in(&mut tx, site, "site.revoke", "the contract ended").await?;
         }
         sqlx::query("UPDATE customers SET archived_ms = $1 WHERE key = $2")

@@ -11,6 +11,7 @@ use quire_proto::id::Millis;
 use quire_proto::reading::{ExtraCounter, split_extra_counters};
 use serde::Serialize;
 
+use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::accounts::{MeterAccount, opening_meters};
 use crate::billing::pages::UsedCounters;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
@@ -350,7 +351,7 @@ async fn add_extra_counters(store: &AdminStore, rows: &mut [FeedRow]) -> Result<
             continue;
         }
         let stored: Option<Vec<u8>> = sqlx::query_scalar(
-            "SELECT reading FROM packed_readings WHERE site = $1 AND device = $2 AND at_ms = $3 ORDER BY key DESC LIMIT 1",
+            concat!("SELECT reading FROM packed_readings WHERE ", of_device_sql!("$1", "$2"), " AND at_ms = $3 ORDER BY key DESC LIMIT 1"),
         )
         .bind(row.line.key)
         .bind(row.line.id.clone())

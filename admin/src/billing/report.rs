@@ -86,7 +86,7 @@ impl UsageQuery {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WantedLines {
     None,
-    /// At least one page of those with the highest totals.
+    /// At least one page of those with the highest totals. The sums of a large fleet may then lack the latest readings.
     Highest,
     All,
 }
@@ -124,6 +124,7 @@ pub struct UsageReport {
     pub(super) store: AdminStore,
     query: UsageQuery,
     terms: Vec<String>,
+    now: Millis,
     /// By the key of the site.
     pub(crate) sites: Vec<SitePeriod>,
 }
@@ -188,7 +189,7 @@ pub async fn usage_report(
         return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
     }
     let terms = quire_web::search::terms(&query.text);
-    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, sites })
+    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, now, sites })
 }
 
 /// The final periods that a selection may mean, by site.
@@ -241,7 +242,10 @@ fn resolve(
         };
         // The lines of the first release have neither a customer nor a managed flag, and follow their site.
         if let Some(key) = row.customer_key {
-            (of.customer_key, of.customer, of.site.revision) = (key, row.customer, 0);
+            of.customer_key = key;
+            of.customer = row.customer;
+            of.site.revision = 0;
+            of.site.intake_revision = 0;
         }
         of
     };
@@ -404,7 +408,7 @@ impl UsageReport {
         let is_stored =
             *managed == ManagedFilter::Yes && only.is_none() && devices.is_none() && self.terms.is_empty();
         let stored = if is_stored && wanted != WantedLines::All {
-            sums::load(&self.store, &self.sites).await?
+            sums::load(&self.store, &self.sites, (wanted == WantedLines::Highest).then_some(self.now)).await?
         } else {
             Vec::new()
         };
@@ -507,7 +511,7 @@ mod tests {
         let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {DEVICES_SQL}"));
         let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
         let steps: Vec<&str> = plan.iter().map(|step| step.3.as_str()).collect();
-        let looked_up = steps.iter().filter(|step| step.contains("(site=? AND device=? AND at_ms"));
+        let looked_up = steps.iter().filter(|step| step.contains("(series=? AND at_ms"));
         assert_eq!(looked_up.count(), 3, "{steps:?}");
         let kept =
             steps.iter().filter(|step| step.contains("SEARCH m USING PRIMARY KEY (site=? AND device=? AND"));
@@ -527,12 +531,10 @@ mod tests {
             "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, reading, meters)
              WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 2000)
              SELECT sites.key, n, '', '', '', 1, '', 1, 1, x'', x'' FROM n, sites",
-            "INSERT INTO readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
-                                   received_at_ms, tally)
-             SELECT x'01', id, site, 1, id, '', '', 1, 1, 1, 0, x'', 1, x'0801' FROM devices",
         ] {
             store.execute(sqlx::query(statement)).await.unwrap();
         }
+        store.insert_test_readings("SELECT site, id AS device FROM devices").await;
         let mut lines = 0;
         let each = |_| {
             if lines == 0 {

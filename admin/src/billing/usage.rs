@@ -411,6 +411,8 @@ pub(crate) struct UsageTotals {
     pub(crate) all: SiteUsage,
     /// Devices and their unclassified pages.
     pub(crate) reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
+    /// The time since which some of them lack readings.
+    pub(crate) as_of: Option<Millis>,
 }
 
 impl UsageTotals {

@@ -172,10 +172,10 @@ async fn asset(kind: &'static str, text: &'static str) -> Response {
 async fn readyz(State(console): State<AdminConsoleState>) -> Response {
     if console.is_disk_full() {
         (StatusCode::SERVICE_UNAVAILABLE, "the disk is full\n").into_response()
-    } else if console.is_ready().await {
-        "ok\n".into_response()
+    } else if let Some(reason) = console.unready_reason().await {
+        (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "the database does not answer\n").into_response()
+        "ok\n".into_response()
     }
 }
 

@@ -47,12 +47,10 @@ async fn put_devices(store: &AdminStore) {
         "UPDATE sites SET cluster_id = CAST(id AS BLOB), enrolled_at_ms = 1, device_count = 1",
         "INSERT INTO devices (site, id, zone, unit, address, node, search, first_seen_ms, metered_at_ms, reading, meters)
          SELECT key, 'd', '', '', '', 1, '', 1, 1, x'', x'' FROM sites",
-        "INSERT INTO readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
-                               received_at_ms, tally)
-         SELECT cluster_id, 'r', key, 1, 'd', '', '', 1, 1, 1, 0, x'', 1, x'0801' FROM sites",
     ] {
         store.execute(sqlx::query(statement)).await.unwrap();
     }
+    store.insert_test_readings("SELECT site, id AS device FROM devices").await;
 }
 
 #[tokio::test]

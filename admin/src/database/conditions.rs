@@ -79,6 +79,25 @@ impl SqlConditions {
         format!("({})", any.join(" OR "))
     }
 
+    /// The same for the search text of the row `list` of `device_list`, in the form that PostgreSQL's indexes answer.
+    pub(crate) fn contains_indexed(&mut self, list: &str, term: &str) -> String {
+        let text = &format!("{list}.search");
+        if self.kind == DatabaseKind::Sqlite {
+            return self.contains(text, term);
+        }
+
+        let mut any = Vec::new();
+        for spelling in search::spellings(term) {
+            any.push(format!("{text} LIKE {}", self.bind(&*escaped_pattern(&spelling))));
+            if spelling.chars().any(|letter| search::letter_forms(letter).is_some()) {
+                // The empty text keeps the slow pattern out of the index of trigrams.
+                let matches = self.contains_any_form(&format!("{text} || ''"), &spelling);
+                any.push(format!("({list}.has_accents AND {matches})"));
+            }
+        }
+        format!("({})", any.join(" OR "))
+    }
+
     fn contains_any_form(&mut self, text: &str, spelling: &str) -> String {
         let class = |letter: char| match (search::letter_forms(letter), self.kind) {
             (Some(forms), _) => format!("[{forms}]"),

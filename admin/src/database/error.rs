@@ -22,6 +22,16 @@ pub enum AdminStoreError {
     /// A newer version wrote it, or a migration failed.
     #[error("the database cannot be brought to this version{}", migration_hint(.0))]
     Migration(#[from] MigrateError),
+    /// The migration was not begun.
+    #[error(
+        "the upgrade of the database needs {needed_mb} MB on its disk, which has {free_mb} MB: free some space. Nothing was changed"
+    )]
+    Space {
+        /// In MiB.
+        needed_mb: u64,
+        /// In MiB.
+        free_mb: u64,
+    },
     /// A number of the wire that the database cannot hold.
     #[error("a number is out of range: {0}")]
     Range(u64),
@@ -44,13 +54,17 @@ fn migration_hint(error: &MigrateError) -> &'static str {
     }
 }
 
-/// Advice for `insufficient_privilege` and `invalid_schema_name`. Since PostgreSQL 15, only its owner creates tables in `public`.
+/// Advice for a standby, for a pooler in transaction mode, for `insufficient_privilege` and `invalid_schema_name`. Since PostgreSQL 15, only its owner creates tables in `public`.
 fn privilege_hint(error: &sqlx::Error) -> &'static str {
     match error.as_database_error().and_then(|error| error.code()).as_deref() {
         Some("42501" | "3F000") => {
             " (the URL's user must own the Web Admin's tables and be allowed to create them: as an administrator of that \
              database, run `GRANT USAGE, CREATE ON SCHEMA public TO name`)"
         }
+        Some("25006") => {
+            " (the server is read-only, as a standby is: name the primary, or all servers with `target_session_attrs=read-write`)"
+        }
+        Some("26000" | "42P05") => " (behind PgBouncer, set `pool_mode = session` for this database)",
         _ => "",
     }
 }

@@ -5,13 +5,19 @@ use std::time::{Duration, Instant};
 use sqlx::AnyConnection;
 use sqlx::migrate::Migrator;
 
-use crate::database::{AdminStoreError, DatabaseKind};
+use crate::database::{AdminStoreError, DatabaseKind, uint};
 
 static SQLITE_MIGRATIONS: Migrator = sqlx::migrate!("migrations/sqlite");
 static POSTGRES_MIGRATIONS: Migrator = sqlx::migrate!("migrations/postgres");
 
 /// How often a long migration, backup or restore logs that it is still running.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The migration after which all readings are moved into another table.
+const NARROW_READINGS: i64 = 33;
+/// What that move needs: for logs, and for each reading beyond the space of the indexes that are dropped first.
+const MOVE_BYTES: u64 = 64 << 20;
+const MOVE_BYTES_PER_READING: u64 = 50;
 
 fn migrator(kind: DatabaseKind) -> &'static Migrator {
     match kind {
@@ -51,6 +57,35 @@ pub(crate) async fn migrate_to(
     Ok(migrator(kind).run_direct(Some(version), connection, false).await?)
 }
 
+/// The free bytes on the database's disk. PostgreSQL says where that is only to privileged users, and it may be on another machine.
+async fn free_bytes(kind: DatabaseKind, connection: &mut AnyConnection) -> Result<Option<u64>, sqlx::Error> {
+    let place = sqlx::query_scalar(match kind {
+        DatabaseKind::Sqlite => "SELECT file FROM pragma_database_list WHERE name = 'main'",
+        DatabaseKind::Postgres => {
+            "SELECT setting FROM pg_settings WHERE name = 'data_directory' AND inet_server_addr() IS NOT DISTINCT FROM inet_client_addr()"
+        }
+    });
+    let place: Option<String> = place.fetch_optional(connection).await?;
+
+    let disk = place.and_then(|place| nix::sys::statvfs::statvfs(place.as_str()).ok());
+    Ok(disk.map(|disk| disk.blocks_available().saturating_mul(disk.fragment_size())))
+}
+
+/// Refuses to begin the move of the readings on a disk that cannot hold it.
+async fn require_space(connection: &mut AnyConnection, free_bytes: Option<u64>) -> Result<(), AdminStoreError> {
+    let readings: i64 = sqlx::query_scalar("SELECT count(*) FROM readings").fetch_one(connection).await?;
+    let needed_mb = (MOVE_BYTES + uint(readings) * MOVE_BYTES_PER_READING) >> 20;
+
+    match free_bytes.map(|bytes| bytes >> 20) {
+        Some(free_mb) if readings > 0 && free_mb < needed_mb => Err(AdminStoreError::Space { needed_mb, free_mb }),
+        Some(_) => Ok(()),
+        None => {
+            tracing::info!(readings, needed_mb, "cannot see the database's disk: if it fills, free some space and start again");
+            Ok(())
+        }
+    }
+}
+
 /// Brings a database to this release. Logs each step, unless the database is new.
 pub(super) async fn migrate(
     kind: DatabaseKind,
@@ -60,6 +95,11 @@ pub(super) async fn migrate(
     let Some(found) = schema_version(kind, connection).await?.filter(|found| *found < latest) else {
         return migrate_to(kind, connection, latest).await;
     };
+    if found < NARROW_READINGS {
+        let free_bytes = free_bytes(kind, connection).await?;
+        require_space(connection, free_bytes).await?;
+    }
+
     let started = Instant::now();
     let pending: Vec<_> = migrator(kind).iter().filter(|migration| migration.version > found).collect();
     for migration in pending {
@@ -75,4 +115,23 @@ pub(super) async fn migrate(
     }
     tracing::info!(seconds = started.elapsed().as_secs(), "migrated the database");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlx::Executor as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn readings_are_not_moved_on_a_disk_without_space() {
+        let mut connection = crate::database::connect_in_memory().await.unwrap();
+        let fill = "CREATE TABLE readings AS WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 50000) SELECT n FROM n";
+        connection.execute(fill).await.unwrap();
+
+        let refusal = require_space(&mut connection, Some(65 << 20)).await.unwrap_err().to_string();
+
+        assert!(refusal.contains("needs 66 MB") && refusal.contains("has 65 MB"), "{refusal}");
+        require_space(&mut connection, Some(66 << 20)).await.unwrap();
+    }
 }

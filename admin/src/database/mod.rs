@@ -5,6 +5,7 @@
 
 mod conditions;
 mod error;
+mod hosts;
 pub(crate) mod migrations;
 mod postgres_driver;
 mod tls;
@@ -16,11 +17,11 @@ use std::time::Duration;
 
 use sqlx::any::{AnyConnectOptions, AnyPoolOptions};
 use sqlx::sqlite::SqliteConnectOptions;
-use sqlx::{AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executor as _};
+use sqlx::{AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executor as _, Row as _};
 
 pub(crate) use self::conditions::SqlConditions;
 pub use self::error::AdminStoreError;
-pub(crate) use self::tls::connect_postgres;
+pub(crate) use self::hosts::{PostgresRole, connect_postgres};
 pub use self::url::DatabaseUrl;
 pub(crate) use self::values::{
     fold_case, insert_all, int, search_text, strip_nul, uint, union_all, value_rows,
@@ -127,11 +128,31 @@ async fn connect_with(
     options: &AnyConnectOptions,
 ) -> Result<AnyConnection, AdminStoreError> {
     let mut connection = options.connect().await.map_err(|error| connect_error(options, error))?;
+    if kind == DatabaseKind::Postgres {
+        require_own_session(&mut connection, options).await?;
+    }
+
     connection.execute(kind.session_sql()).await?;
     if kind == DatabaseKind::Postgres {
         connection.execute(POSTGRES_NO_TIME_LIMITS).await?;
     }
     Ok(connection)
+}
+
+/// Refuses a pooler that gives one session to several connections. Settings, locks and prepared statements would get mixed up.
+async fn require_own_session(first: &mut AnyConnection, options: &AnyConnectOptions) -> Result<(), AdminStoreError> {
+    const SESSION_SQL: &str = "SELECT pg_backend_pid() || ' ' || pg_postmaster_start_time()";
+
+    let mut second = options.connect().await.map_err(|error| connect_error(options, error))?;
+    let own: String = first.fetch_one(SESSION_SQL).await?.try_get(0)?;
+    let other: String = second.fetch_one(SESSION_SQL).await?.try_get(0)?;
+    second.close().await?;
+
+    if own == other {
+        let why = "it is a pooler in transaction mode. In PgBouncer, set `pool_mode = session` for this database, or connect to PostgreSQL directly";
+        return Err(AdminStoreError::Address(why.to_owned()));
+    }
+    Ok(())
 }
 
 impl DatabaseKind {
@@ -157,6 +178,14 @@ impl DatabaseKind {
                 "SET default_transaction_read_only = ON; SET default_transaction_isolation = 'repeatable read';
                  SET idle_in_transaction_session_timeout = '30min'"
             }
+        }
+    }
+
+    /// The condition that the row `list` of `device_list` was last heard before a time, in the form that an index has.
+    pub(crate) fn heard_before_sql(self, list: &str, at_ms: &str) -> String {
+        match self {
+            DatabaseKind::Sqlite => format!("{list}.heard_ms < {at_ms}"),
+            DatabaseKind::Postgres => format!("({list}.heard_day <= ({at_ms}) / 86400000 AND {list}.heard_ms + 0 < {at_ms})"),
         }
     }
 
@@ -196,13 +225,17 @@ fn file_options(file: &Path) -> Result<AnyConnectOptions, AdminStoreError> {
 /// Builds an error that names the server and a remedy, but never the user or the password.
 fn connect_error(options: &AnyConnectOptions, error: sqlx::Error) -> AdminStoreError {
     let url = &options.database_url;
-    let Some(host) = url.host_str().filter(|host| !host.is_empty()) else { return error.into() };
+    let host = url::parameter(url, "host").or_else(|| url.host_str().map(str::to_owned));
+    let Some(host) = host.filter(|host| !host.is_empty()) else { return error.into() };
+    let port = url::parameter(url, "port").unwrap_or_else(|| url.port().unwrap_or(5432).to_string());
+    let place = if host.contains(',') { host } else { format!("{host}:{port}") };
+
     let help = if tls::is_tls_error(&error) {
         " (in the URL, `sslrootcert=FILE` names the server's authority, `sslmode=disable` does without TLS)"
     } else {
         ""
     };
-    AdminStoreError::Unreachable(format!("{host}:{}", url.port().unwrap_or(5432)), error, help)
+    AdminStoreError::Unreachable(place, error, help)
 }
 
 #[cfg(test)]

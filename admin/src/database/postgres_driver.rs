@@ -1,9 +1,7 @@
-//! sqlx's PostgreSQL driver without the start-up parameter `extra_float_digits`, which PgBouncer refuses.
+//! sqlx's PostgreSQL driver, connected through `hosts` and `tls`.
 //!
-//! `PgConnectOptions` can leave the parameter out, but `sqlx::Any` builds those options from the URL, which
-//! cannot. So this module registers its own driver for `postgres://`: [`PgOptions`] clears the parameter, and
-//! [`PgSession`] forwards everything to `PgConnection`. PostgreSQL 12 and later print floats exactly without
-//! it. The driver also connects through `tls`.
+//! `sqlx::Any` builds its options from a URL, in which it knows one host and few of libpq's parameters. So this module registers its
+//! own driver for `postgres://`: [`PgOptions`] keeps the URL, and [`PgSession`] forwards everything to `PgConnection`.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -25,7 +23,7 @@ use sqlx_core::any::driver::AnyDriver;
 use sqlx_core::transaction::TransactionManager;
 use tracing::log::LevelFilter;
 
-use crate::database::connect_postgres;
+use crate::database::{PostgresRole, connect_postgres};
 
 /// Registers this driver and SQLite's. Later calls do nothing.
 pub(super) fn install() {
@@ -47,19 +45,13 @@ macro_rules! uninhabited {
 }
 
 #[derive(Clone, Debug)]
-struct PgOptions(PgConnectOptions, Url);
-
-impl PgOptions {
-    fn new(options: PgConnectOptions, url: &Url) -> Self {
-        PgOptions(options.extra_float_digits(None), url.clone())
-    }
-}
+struct PgOptions(Url);
 
 impl TryFrom<&AnyConnectOptions> for PgOptions {
     type Error = Error;
 
     fn try_from(options: &AnyConnectOptions) -> Result<Self> {
-        Ok(Self::new(PgConnectOptions::try_from(options)?, &options.database_url))
+        Self::from_url(&options.database_url)
     }
 }
 
@@ -75,27 +67,32 @@ impl ConnectOptions for PgOptions {
     type Connection = PgSession;
 
     fn from_url(url: &Url) -> Result<Self> {
-        Ok(Self::new(PgConnectOptions::from_url(url)?, url))
+        Ok(PgOptions(url.clone()))
     }
 
     async fn connect(&self) -> Result<PgSession> {
-        connect_postgres(&self.1, self.0.clone(), open_session).await
+        connect_postgres(&self.0, open_session).await
     }
 
-    fn log_statements(self, level: LevelFilter) -> Self {
-        PgOptions(self.0.log_statements(level), self.1)
+    // Nothing changes the driver's default levels.
+    fn log_statements(self, _: LevelFilter) -> Self {
+        self
     }
 
-    fn log_slow_statements(self, level: LevelFilter, duration: Duration) -> Self {
-        PgOptions(self.0.log_slow_statements(level, duration), self.1)
+    fn log_slow_statements(self, _: LevelFilter, _: Duration) -> Self {
+        self
     }
 }
 
 #[derive(Debug)]
 struct PgSession(PgConnection);
 
-fn open_session(options: PgConnectOptions) -> BoxFuture<'static, Result<PgSession>> {
-    Box::pin(async move { options.connect().await.map(PgSession) })
+fn open_session(options: PgConnectOptions) -> BoxFuture<'static, Result<(PgSession, PostgresRole)>> {
+    Box::pin(async move {
+        let mut connection = options.connect().await?;
+        let role = PostgresRole::of(&mut connection).await?;
+        Ok((PgSession(connection), role))
+    })
 }
 
 impl AnyConnectionBackend for PgSession {

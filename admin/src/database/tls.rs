@@ -1,7 +1,8 @@
 //! TLS to PostgreSQL, with the meaning that libpq gives to `sslmode` and `sslrootcert`.
 //!
 //! sqlx trusts the system's authorities in addition to those of `sslrootcert`, so any public certificate would pass
-//! `verify-ca`. It also takes no stream from its caller. With a root file, this module therefore opens the TLS connection itself,
+//! `verify-ca`. It also takes no stream from its caller. It refuses certificates of version 1, too. With a root file or such a certificate, this
+//! module therefore opens the TLS connection itself,
 //! and relays the driver's traffic to it from an abstract Unix socket that admits only this process.
 
 use std::io;
@@ -11,9 +12,9 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use sqlx::Error;
@@ -23,25 +24,21 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixListener};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use x509_parser::prelude::{X509Certificate, X509Version};
 
-use crate::database::url::parameter;
+use crate::database::url::{SYSTEM_ROOTS, parameter, setting};
 use crate::secret;
 
 /// The message `SSLRequest`: its length and its code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
-/// The value of `sslrootcert` that names the system's authorities.
-pub(super) const SYSTEM_ROOTS: &str = "system";
+const VERSION_1_HAS_NO_NAME: &str = "the server's certificate is of version 1, which cannot name a host: issue one with a \
+    subjectAltName, or use `sslmode=verify-ca` with `sslrootcert=FILE`";
 /// The SQLSTATE of a connection that `pg_hba.conf` does not admit.
 const NOT_ADMITTED: &str = "28000";
 
-/// A parameter of the URL, or else its environment variable.
-pub(super) fn tls_setting(url: &Url, name: &str) -> Option<String> {
-    let variable = || std::env::var(format!("PG{}", name.to_uppercase())).ok();
-    parameter(url, name).or_else(variable).filter(|value| !value.is_empty())
-}
 
 /// Calls `open` with options for one connection that is secured as `url` asks. `options` are those of `url`.
-pub(crate) async fn connect_postgres<T>(
+pub(super) async fn connect_secured<T>(
     url: &Url,
     options: PgConnectOptions,
     open: fn(PgConnectOptions) -> BoxFuture<'static, Result<T, Error>>,
@@ -61,20 +58,28 @@ pub(crate) async fn connect_postgres<T>(
     let attempt = |uses_tls: bool| {
         let (options, plain, root_file) = (options.clone(), plain.clone(), root_file.as_deref());
         async move {
-            match root_file {
-                _ if !uses_tls => open(plain).await,
-                Some(file) => {
-                    let stream = handshake(url, &options, file).await?;
-                    let name =
-                        secret::random_word(26).map_err(|error| Error::Tls(error.to_string().into()))?;
-                    let dir = format!("\0quire-admin-{name}");
-                    let listener = UnixListener::bind(format!("{dir}/.s.PGSQL.{}", plain.get_port()))?;
-                    Ok(tokio::try_join!(open(plain.socket(dir)), relay(listener, stream))?.0)
-                }
-                None if matches!(mode, PgSslMode::Allow) => open(options.ssl_mode(PgSslMode::Require)).await,
-                // sqlx takes `system` for the name of a file.
-                None => open(options.ssl_root_cert_from_pem(Vec::new())).await,
+            if !uses_tls {
+                return open(plain).await;
             }
+
+            if root_file.is_none() {
+                let driver_mode = if matches!(mode, PgSslMode::Allow) { PgSslMode::Require } else { mode };
+                // sqlx takes `system` for the name of a file.
+                let opened = open(options.clone().ssl_mode(driver_mode).ssl_root_cert_from_pem(Vec::new())).await;
+                let is_version_1 = opened.as_ref().is_err_and(|error| error.to_string().contains("UnsupportedCertVersion"));
+                if !is_version_1 {
+                    return opened;
+                }
+                if matches!(mode, PgSslMode::VerifyFull) {
+                    return Err(Error::Tls(VERSION_1_HAS_NO_NAME.into()));
+                }
+            }
+
+            let stream = handshake(url, &options, root_file).await?;
+            let name = secret::random_word(26).map_err(|error| Error::Tls(error.to_string().into()))?;
+            let dir = format!("\0quire-admin-{name}");
+            let listener = UnixListener::bind(format!("{dir}/.s.PGSQL.{}", plain.get_port()))?;
+            Ok(tokio::try_join!(open(plain.socket(dir)), relay(listener, stream))?.0)
         }
     };
     let first = match Box::pin(attempt(uses_tls)).await {
@@ -107,7 +112,7 @@ fn root_file(url: &Url, mode: PgSslMode) -> Result<Option<PathBuf>, Error> {
         let file = PathBuf::from(std::env::var_os("HOME")?).join(".postgresql/root.crt");
         file.exists().then_some(file)
     };
-    match (tls_setting(url, "sslrootcert").as_deref(), mode) {
+    match (setting(url, "sslrootcert").as_deref(), mode) {
         (Some(SYSTEM_ROOTS), PgSslMode::VerifyFull) => Ok(None),
         (Some(SYSTEM_ROOTS), _) => wrong("`sslrootcert=system` needs `sslmode=verify-full`"),
         (Some(file), _) => Ok(Some(file.into())),
@@ -122,7 +127,7 @@ fn root_file(url: &Url, mode: PgSslMode) -> Result<Option<PathBuf>, Error> {
 async fn handshake(
     url: &Url,
     options: &PgConnectOptions,
-    root_file: &Path,
+    root_file: Option<&Path>,
 ) -> Result<TlsStream<TcpStream>, Error> {
     let config = client_config(url, root_file, matches!(options.get_ssl_mode(), PgSslMode::VerifyFull))?;
     // With `hostaddr`, the host only names the certificate.
@@ -168,9 +173,10 @@ fn read_certificates(name: &str, file: &Path) -> Result<Vec<CertificateDer<'stat
     Ok(found)
 }
 
-fn client_config(url: &Url, root_file: &Path, checks_name: bool) -> Result<ClientConfig, Error> {
+fn client_config(url: &Url, root_file: Option<&Path>, checks_name: bool) -> Result<ClientConfig, Error> {
     let provider = rustls::crypto::ring::default_provider();
-    let (listed, mut roots) = (read_certificates("sslrootcert", root_file)?, RootCertStore::empty());
+    let listed = root_file.map(|file| read_certificates("sslrootcert", file)).transpose()?.unwrap_or_default();
+    let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(listed.iter().cloned());
     let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
@@ -183,7 +189,7 @@ fn client_config(url: &Url, root_file: &Path, checks_name: bool) -> Result<Clien
             checks_name,
             algorithms,
         }));
-    match (tls_setting(url, "sslcert"), tls_setting(url, "sslkey")) {
+    match (setting(url, "sslcert"), setting(url, "sslkey")) {
         (None, None) => Ok(builder.with_no_client_auth()),
         (Some(chain), Some(key)) => {
             // The parser's errors can quote a line of the key.
@@ -199,10 +205,37 @@ fn client_config(url: &Url, root_file: &Path, checks_name: bool) -> Result<Clien
 
 #[derive(Debug)]
 struct RootFileVerifier {
+    /// Without a root file it is empty, and any certificate passes.
     listed: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// A certificate of version 1, as OpenSSL before 3.2 signs them without extensions. webpki cannot parse it.
+fn parse_version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+
+    (parsed.version() == X509Version::V1).then_some(parsed)
+}
+
+impl RootFileVerifier {
+    /// The root file must have the certificate itself, or the authority that signed it.
+    fn verify_version_1(&self, own: &X509Certificate<'_>) -> Result<(), rustls::Error> {
+        if self.checks_name {
+            return Err(rustls::Error::General(VERSION_1_HAS_NO_NAME.to_owned()));
+        }
+        if !own.validity().is_valid() {
+            return Err(CertificateError::Expired.into());
+        }
+
+        let mut listed = self.listed.iter().filter_map(|it| Some(x509_parser::parse_x509_certificate(it).ok()?.1));
+        let is_trusted = listed.any(|root| {
+            let is_issuer = root.is_ca() && root.subject() == own.issuer() && root.validity().is_valid();
+            root == *own || (is_issuer && own.verify_signature(Some(root.public_key())).is_ok())
+        });
+        if is_trusted { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) }
+    }
 }
 
 impl ServerCertVerifier for RootFileVerifier {
@@ -214,6 +247,13 @@ impl ServerCertVerifier for RootFileVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.listed.is_empty() {
+            return Ok(ServerCertVerified::assertion());
+        }
+        if let Some(own) = parse_version_1(end_entity) {
+            return self.verify_version_1(&own).map(|()| ServerCertVerified::assertion());
+        }
+
         let parsed = ParsedCertificate::try_from(end_entity)?;
         // `openssl req -x509` marks a server's self-signed certificate as an authority, which webpki refuses for a server.
         let is_listed = self.listed.iter().any(|listed| listed[..] == end_entity[..])
@@ -240,7 +280,17 @@ impl ServerCertVerifier for RootFileVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        let Some(own) = parse_version_1(certificate) else {
+            return verify_tls12_signature(message, certificate, signature, &self.algorithms);
+        };
+
+        let key = &own.public_key().subject_public_key.data;
+        let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
+        let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
+        match algorithms.any(|it| it.verify_signature(key, message, signature.signature()).is_ok()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -249,7 +299,10 @@ impl ServerCertVerifier for RootFileVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        match parse_version_1(certificate) {
+            Some(own) => verify_tls13_signature_with_raw_key(message, &own.public_key().raw.into(), signature, &self.algorithms),
+            None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

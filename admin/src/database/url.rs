@@ -7,11 +7,10 @@ use sqlx::any::AnyConnectOptions;
 use sqlx_core::Url;
 
 use crate::database::error::AdminStoreError;
-use crate::database::tls::{SYSTEM_ROOTS, tls_setting};
 use crate::secret;
 
-/// The query parameters allowed in a PostgreSQL URL.
-const ALLOWED_URL_PARAMETERS: [&str; 13] = [
+/// The query parameters that the driver knows.
+pub(super) const DRIVER_PARAMETERS: [&str; 13] = [
     "sslmode",
     "sslrootcert",
     "sslcert",
@@ -25,6 +24,49 @@ const ALLOWED_URL_PARAMETERS: [&str; 13] = [
     "options",
     "statement-cache-capacity",
     "application_name",
+];
+
+/// The value of `sslrootcert` that names the system's authorities.
+pub(super) const SYSTEM_ROOTS: &str = "system";
+
+const BINDING_REMEDY: &str = "the driver has no channel binding. `sslmode=verify-full` protects against the same attack: set that, \
+    and remove this setting";
+
+/// A parameter of libpq that the driver lacks.
+struct LibpqParameter {
+    name: &'static str,
+    variable: &'static str,
+    /// The values that Quire can meet.
+    accepted: &'static [&'static str],
+    /// For all others.
+    remedy: &'static str,
+}
+
+const fn libpq(name: &'static str, variable: &'static str, accepted: &'static [&'static str], remedy: &'static str) -> LibpqParameter {
+    LibpqParameter { name, variable, accepted, remedy }
+}
+
+/// A demand for security in the environment counts as much as one in the URL.
+const LIBPQ_PARAMETERS: [LibpqParameter; 9] = [
+    libpq(
+        "target_session_attrs",
+        "PGTARGETSESSIONATTRS",
+        &["any", "read-write", "read-only", "primary", "standby", "prefer-standby"],
+        "use `read-write`",
+    ),
+    libpq("channel_binding", "PGCHANNELBINDING", &["disable", "prefer"], BINDING_REMEDY),
+    libpq("gssencmode", "PGGSSENCMODE", &["disable", "prefer"], "the driver has no GSSAPI: use `sslmode=verify-full` instead"),
+    libpq("require_auth", "PGREQUIREAUTH", &[], "the driver cannot enforce it: use `sslmode=verify-full`, and choose the method in pg_hba.conf"),
+    libpq("requirepeer", "PGREQUIREPEER", &[], "the driver cannot check it: use a socket directory that only PostgreSQL can write to"),
+    libpq("sslcrl", "PGSSLCRL", &[], "the driver checks no revocations: give `sslrootcert` only the server's present certificate"),
+    libpq("sslcrldir", "PGSSLCRLDIR", &[], "the driver checks no revocations: give `sslrootcert` only the server's present certificate"),
+    libpq(
+        "ssl_min_protocol_version",
+        "PGSSLMINPROTOCOLVERSION",
+        &["TLSv1", "TLSv1.1", "TLSv1.2"],
+        "the driver accepts TLS 1.2 and 1.3: set `ssl_min_protocol_version` in postgresql.conf instead",
+    ),
+    libpq("sslnegotiation", "PGSSLNEGOTIATION", &["postgres"], "remove it: every server also accepts the usual negotiation"),
 ];
 
 /// The value of `--database`, `postgres://…` or `@FILE`. It can hold a password, and so shows itself to nobody.
@@ -52,7 +94,7 @@ impl FromStr for DatabaseUrl {
 impl DatabaseUrl {
     /// True where somebody who reads it learns a password.
     pub(crate) fn has_password(&self) -> bool {
-        self.0.parse::<AnyConnectOptions>().is_ok_and(|options| {
+        with_hosts_in_query(&self.0).parse::<AnyConnectOptions>().is_ok_and(|options| {
             let url = &options.database_url;
             url.password().is_some() || url.query_pairs().any(|(name, _)| name == "password")
         })
@@ -61,21 +103,17 @@ impl DatabaseUrl {
     /// What is wrong is said without the URL.
     pub(super) fn options(&self) -> Result<AnyConnectOptions, AdminStoreError> {
         let wrong = |what: &str| AdminStoreError::Address(what.to_owned());
-        let mut options: AnyConnectOptions = self.0.parse().map_err(|_| wrong("it is not a URL"))?;
+        let mut options: AnyConnectOptions = with_hosts_in_query(&self.0).parse().map_err(|_| wrong("it is not a URL"))?;
         let url = &options.database_url;
         if !matches!(url.scheme(), "postgres" | "postgresql") {
             return Err(wrong("it does not begin with postgres://"));
         }
-        // The driver would log them with their values, and one may be a mistyped `password`.
-        if let Some((name, _)) =
-            url.query_pairs().find(|(name, _)| !ALLOWED_URL_PARAMETERS.contains(&name.as_ref()))
-        {
-            return Err(wrong(&format!("the parameter `{name}` is not known")));
-        }
+        check_parameters(url, |name| std::env::var(name).ok()).map_err(AdminStoreError::Address)?;
+
         let host = host(&options, |name| std::env::var(name).ok());
-        let has_system_roots = tls_setting(url, "sslrootcert").is_some_and(|roots| roots == SYSTEM_ROOTS);
+        let has_system_roots = setting(url, "sslrootcert").is_some_and(|roots| roots == SYSTEM_ROOTS);
         let checked = parameter(url, "sslmode").is_none()
-            && (has_system_roots || host.is_some_and(|host| !is_local_host(&host)));
+            && (has_system_roots || host.is_some_and(|hosts| !hosts.split(',').all(is_local_host)));
         // Each server has a name of its own, by which `live_links` knows whether it runs.
         let name = secret::random_word(16).map_err(AdminStoreError::Random)?;
         let mut parameters = options.database_url.query_pairs_mut();
@@ -86,6 +124,58 @@ impl DatabaseUrl {
         drop(parameters);
         Ok(options)
     }
+}
+
+/// A URL whose several hosts, which only libpq allows, are in the parameters `host` and `port`.
+fn with_hosts_in_query(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let (authority, tail) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    if !hosts.contains(',') {
+        return url.to_owned();
+    }
+
+    let split = |host| match str::rsplit_once(host, ':') {
+        Some((name, port)) if !port.contains(']') => (name.trim_matches(['[', ']']), port),
+        _ => (host.trim_matches(['[', ']']), ""),
+    };
+    let (names, ports): (Vec<&str>, Vec<&str>) = hosts.split(',').map(split).unzip();
+    let ports = if ports.concat().is_empty() { String::new() } else { format!("&port={}", ports.join(",")) };
+
+    // A URL with a user needs a host of its own.
+    let (path, query) = tail.split_once('?').unwrap_or((tail, ""));
+    format!("{scheme}://{login}localhost{path}?host={}{ports}&{query}", names.join(","))
+}
+
+/// Refuses an unknown parameter, and a demand that the driver cannot meet.
+fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Result<(), String> {
+    let is_known = |name: &str| {
+        name == "connect_timeout" || DRIVER_PARAMETERS.contains(&name) || LIBPQ_PARAMETERS.iter().any(|it| it.name == name)
+    };
+    // Its value is left out, because it may be a mistyped `password`.
+    if let Some((name, _)) = url.query_pairs().find(|(name, _)| !is_known(name)) {
+        return Err(format!("the parameter `{name}` is not known"));
+    }
+    if setting(url, "connect_timeout").is_some_and(|seconds| seconds.parse::<i64>().is_err()) {
+        return Err("`connect_timeout` is a number of seconds".to_owned());
+    }
+
+    for LibpqParameter { name, variable: variable_name, accepted, remedy } in LIBPQ_PARAMETERS {
+        let given = parameter(url, name).map(|value| (name, value));
+        let Some((source, value)) = given.or_else(|| Some((variable_name, variable(variable_name)?))) else { continue };
+        if !value.is_empty() && !accepted.contains(&value.as_str()) {
+            return Err(format!("`{source}={value}` cannot be met: {remedy}"));
+        }
+    }
+    Ok(())
+}
+
+/// A parameter of the URL, or else its environment variable.
+pub(super) fn setting(url: &Url, name: &str) -> Option<String> {
+    let known = LIBPQ_PARAMETERS.iter().find(|it| it.name == name);
+    let variable = known.map_or_else(|| format!("PG{}", name.to_uppercase()), |it| it.variable.to_owned());
+
+    parameter(url, name).or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())
 }
 
 /// The last value counts, as it does for the driver.
@@ -163,5 +253,32 @@ mod tests {
         }
         let url: DatabaseUrl = "postgres://u:hunter2@db/q".parse().unwrap();
         assert!(url.has_password() && !format!("{url:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn each_of_several_hosts_gets_its_own_port() {
+        let hosts = |url: &str| {
+            let url = url.parse::<DatabaseUrl>().unwrap().options().unwrap().database_url;
+            let name = |one: &Url| format!("{} {}", parameter(one, "host").unwrap(), parameter(one, "port").unwrap_or_default());
+            Vec::from_iter(crate::database::hosts::each_host(&url).unwrap().iter().map(name))
+        };
+
+        assert_eq!(hosts("postgres://u:a,b@db1:5433,[::1],%2Frun/q"), ["db1 5433", "::1 ", "/run "]);
+        assert_eq!(hosts("postgres:///q?host=db1,db2&port=6432"), ["db1 6432", "db2 6432"]);
+        assert!(parameters("postgres://localhost,db.example/q").contains("sslmode=verify-full"));
+        assert!("postgres://u:secret@db1:1,db2:2/q".parse::<DatabaseUrl>().unwrap().has_password());
+    }
+
+    #[test]
+    fn a_demand_for_security_is_met_or_refused_with_its_remedy() {
+        let check = |query: &str, variable: &str| {
+            let url = Url::parse(&format!("postgres://db/q?{query}")).unwrap();
+            check_parameters(&url, |name| (name == variable).then(|| "require".to_owned()))
+        };
+
+        assert_eq!(check("channel_binding=prefer&connect_timeout=5&gssencmode=disable", "PGCHANNELBINDING"), Ok(()));
+        for (query, variable) in [("channel_binding=require", ""), ("", "PGCHANNELBINDING"), ("", "PGGSSENCMODE"), ("require_auth=md5", "")] {
+            assert!(check(query, variable).unwrap_err().contains("sslmode=verify-full"), "{query}{variable}");
+        }
     }
 }

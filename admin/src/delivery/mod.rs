@@ -25,6 +25,7 @@ pub(crate) mod invitation;
 pub(crate) mod log;
 mod message;
 pub(crate) mod meter_requests;
+mod pacing;
 mod quota;
 pub(crate) mod relay;
 pub(crate) mod sender;

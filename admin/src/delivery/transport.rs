@@ -14,6 +14,8 @@ use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Client, Url};
 use ring::hmac;
 
+use crate::delivery::pacing::wait_for_turn;
+use crate::store::AdminStore;
 use crate::delivery::destinations::DestinationLine;
 use crate::delivery::message::OutgoingMessage;
 use crate::delivery::relay::{PASSWORD_CONTEXT, RelayLine};
@@ -45,6 +47,7 @@ fn unreadable(error: io::Error) -> SendFailure {
 }
 
 pub(super) async fn send_mail(
+    store: &AdminStore,
     key: &ServerJobKey,
     relay: Option<RelayLine>,
     dealer: &DealerProfile,
@@ -60,10 +63,11 @@ pub(super) async fn send_mail(
     }
     let mail =
         OutgoingMail { to: to.to_owned(), id: message.id, subject: message.subject, text: message.text };
-    send_through_relay(key, &relay, dealer, mail, attachment, TRANSFER_TIMEOUT).await
+    send_through_relay(store, key, &relay, dealer, mail, attachment, TRANSFER_TIMEOUT).await
 }
 
 pub(super) async fn send_through_relay(
+    store: &AdminStore,
     key: &ServerJobKey,
     relay: &RelayLine,
     dealer: &DealerProfile,
@@ -87,6 +91,8 @@ pub(super) async fn send_through_relay(
         is_oauth: relay.oauth.is_some(),
         timeout,
     };
+
+    wait_for_turn(store, relay).await?;
     let sent = smtp.send(mail, attachment).await;
     sent.map_err(|failure| {
         failure.explained("the mail relay refused the mail: ", "the mail relay cannot be used: ")

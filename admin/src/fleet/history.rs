@@ -12,6 +12,7 @@ use quire_proto::store::Tally;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::store::reading_origins::of_device_sql;
 use crate::database::{AdminStoreError, int, uint};
 use crate::fleet::events::{self, DeviceEvent};
 use crate::fleet::silence;
@@ -40,7 +41,7 @@ const RECENT_READINGS: usize = 170;
 const MAX_READING_TIMES: i64 = 150_000;
 
 /// The readings of device `$1` of site `$2`.
-const OF_DEVICE_SQL: &str = "FROM readings WHERE device = $1 AND site = $2";
+const OF_DEVICE_SQL: &str = concat!("FROM readings WHERE ", of_device_sql!("$2", "$1"));
 
 /// The days of the period that a word names.
 pub(crate) fn period_days(word: Option<&str>) -> Result<i32, ActionError> {

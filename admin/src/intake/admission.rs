@@ -163,9 +163,11 @@ pub(crate) async fn check_in(
     .bind(int(now.0.saturating_sub(STUCK_AFTER_MS))?)
     .execute(&mut *tx)
     .await?;
-    resume::note_pending(&mut tx, (holder.site, &fence), check_in.pending).await?;
+    if fence.is_behind == 1 {
+        resume::note_pending(&mut tx, (holder.site, &fence), check_in.pending).await?;
+    }
     mark_removed_nodes(&mut tx, holder.site, &check_in.nodes, now).await?;
-    tx.commit().await?;
-    store.notify_changed();
-    Ok(())
+
+    // Live pages learn of it with the next poll of the database.
+    Ok(tx.commit().await?)
 }

@@ -7,7 +7,7 @@ use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
 use crate::database::{int, uint};
-use crate::intake::bulk::{self, GroupOutcome, IntakeTarget};
+use crate::intake::bulk::{self, IntakeTarget};
 use crate::intake::entry::{BatchEntry, Payload, decode_batch};
 use crate::intake::reading::{Inserted, put_reading};
 use crate::intake::{alerts, identity, resume};
@@ -60,6 +60,15 @@ pub(crate) async fn store_batch(
         .await
 }
 
+/// What the entries of a batch have changed.
+#[derive(Default)]
+struct BatchChanges {
+    /// The change in the number of listed devices.
+    devices: i64,
+    /// It had more than further readings of listed devices, so that the site's sums and machines are outdated.
+    is_edit: bool,
+}
+
 pub(super) async fn store_decoded(
     store: &AdminStore,
     holder: AdmittedLink,
@@ -67,26 +76,9 @@ pub(super) async fn store_decoded(
     entries: &[BatchEntry],
     now: Millis,
 ) -> Result<BatchReceipt, LinkError> {
-    let mut in_groups = true;
-    // Twice at most: only a group can make an attempt fail.
-    loop {
-        if let Some(receipt) = store_entries(store, holder, (source, entries), now, in_groups).await? {
-            return Ok(receipt);
-        }
-        in_groups = false;
-    }
-}
+    let readings = int(entries.iter().filter_map(BatchEntry::reading).count() as u64)?;
+    let (mut tx, fence) = store.begin_batch(holder, readings, now).await?;
 
-/// One attempt at a batch. `None`, with nothing stored, if a group has a reading whose id is taken.
-async fn store_entries(
-    store: &AdminStore,
-    holder: AdmittedLink,
-    (source, entries): (BatchSource, &[BatchEntry]),
-    now: Millis,
-    in_groups: bool,
-) -> Result<Option<BatchReceipt>, LinkError> {
-    let (mut tx, fence) = store.begin_fenced(holder, now).await?;
-    store.lock_for_reading_insert(&mut tx).await?;
     let mark = uint(fence.through.unwrap_or(0));
     let mut taken = BatchReceipt { through: mark, ..BatchReceipt::default() };
     let first_seq = if let BatchSource::Outbox { first_seq } = source { first_seq } else { 0 };
@@ -99,23 +91,51 @@ async fn store_entries(
         notice_restore(store, &mut tx, RestoreSign::LostEntries(holder.site), now).await?;
     }
     let target = IntakeTarget { site: holder.site, cluster_id: &fence.cluster_id, now, zone: &store.zone() };
+    let changes = put_entries(&mut tx, target, entries, expected, &mut taken).await?;
+    advance(&mut tx, (holder.site, &fence), source, entries.last()).await?;
+
+    if changes.is_edit {
+        let correct = sqlx::query(
+            "UPDATE sites SET device_count = device_count + $1, reading_count = reading_count + $2, revision = revision + 1 WHERE key = $3",
+        );
+        let correct = correct.bind(changes.devices).bind(int(taken.stored)? - readings);
+        correct.bind(holder.site).execute(&mut *tx).await?;
+    }
+    tx.commit().await?;
+
+    store.notify_readings();
+    Ok(taken)
+}
+
+/// Stores entries, and counts them in `taken`. Those before the number `expected` have been acknowledged before.
+async fn put_entries(
+    tx: &mut Transaction<'_, Any>,
+    target: IntakeTarget<'_>,
+    entries: &[BatchEntry],
+    expected: u64,
+    taken: &mut BatchReceipt,
+) -> Result<BatchChanges, LinkError> {
+    let mut changes = BatchChanges::default();
     // The entries before `group_end` belong to a group that was tried, and `is_stored` says how that went.
-    let (mut devices, mut group_end, mut is_stored) = (0, 0, false);
+    let mut group_end = 0;
+    let mut is_stored = false;
+
     for (index, entry) in entries.iter().enumerate() {
-        if in_groups && index >= group_end {
+        if index >= group_end {
             let group = bulk::next_group(entries[index..].iter().map_while(BatchEntry::reading));
-            (group_end, is_stored) = (index + group.len(), false);
-            match bulk::put_group(&mut tx, target, &group).await? {
-                GroupOutcome::Stored { listed } => (devices, is_stored) = (devices + listed, true),
-                GroupOutcome::Unusual => {}
-                GroupOutcome::IdTaken => return Ok(tx.rollback().await.map(|()| None)?),
-            }
+            let stored = bulk::put_group(tx, target, &group).await?;
+            group_end = index + group.len();
+            is_stored = stored.is_some();
+            changes.devices += stored.map_or(0, |stored| stored.listed);
+            changes.is_edit |= stored.is_some_and(|stored| stored.listed > 0 || stored.has_new_serial);
         }
+
         match &entry.what {
             Payload::Reading(_) if is_stored => taken.stored += 1,
             Payload::Reading(fact) => {
-                let (put, one_more) = put_reading(&mut tx, target, (entry, fact)).await?;
-                devices += i64::from(one_more);
+                let (put, one_more) = put_reading(tx, target, (entry, fact)).await?;
+                changes.devices += i64::from(one_more);
+                changes.is_edit = true;
                 match put {
                     Inserted::New => taken.stored += 1,
                     Inserted::Duplicate if entry.through < expected => taken.skipped += 1,
@@ -124,25 +144,16 @@ async fn store_entries(
                 }
             }
             // They have no ids. Where they come again, so does all that came after them, and the last word stays.
-            Payload::News(news) => devices += identity::apply_news(&mut tx, holder.site, news, now).await?,
-            Payload::Alert(alert) => alerts::put(&mut tx, holder.site, alert, now).await?,
+            Payload::News(news) => {
+                changes.devices += identity::apply_news(tx, target.site, news, target.now).await?;
+                changes.is_edit = true;
+            }
+            Payload::Alert(alert) => alerts::put(tx, target.site, alert, target.now).await?,
             Payload::Superseded(_) => {}
         }
         taken.through = entry.through;
     }
-    advance(&mut tx, (holder.site, &fence), source, entries.last()).await?;
-    sqlx::query(
-        "UPDATE sites SET device_count = device_count + $1, reading_count = reading_count + $2,
-             revision = revision + 1, waiting_since_ms = NULL, stuck = 0 WHERE key = $3",
-    )
-    .bind(devices)
-    .bind(int(taken.stored)?)
-    .bind(holder.site)
-    .execute(&mut *tx)
-    .await?;
-    tx.commit().await?;
-    store.notify_changed();
-    Ok(Some(taken))
+    Ok(changes)
 }
 
 /// Records how far the site's entries have arrived, after a batch that ends with `last`.
@@ -154,7 +165,10 @@ async fn advance(
 ) -> Result<(), LinkError> {
     let through = match (source, last) {
         (BatchSource::Outbox { .. }, Some(last)) => {
-            resume::note_progress(tx, site, last.through).await?;
+            // This very batch may have shown the restore.
+            if fence.is_behind == 1 || fence.may_skip == 1 {
+                resume::note_progress(tx, site, last.through).await?;
+            }
             last.through
         }
         (BatchSource::History { completes: Some(through) }, _) => through,

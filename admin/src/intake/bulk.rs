@@ -1,4 +1,4 @@
-//! Storing of a group of readings with four statements, where one reading at a time takes four each.
+//! Storing of a group of readings with four statements.
 //!
 //! It covers the usual case only: each reading is the first or the next one of a different device. `reading` stores all
 //! other readings one at a time, with the same result.
@@ -12,13 +12,15 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 use crate::database::{int, uint, union_all, value_rows};
 use crate::intake::device::{DeviceUpdate, SiteReading, put_devices};
 use crate::intake::{history, identity, month_ends};
+use crate::model::packed_reading::pack;
+use crate::model::reading_id::SplitReadingId;
 use crate::model::{LinkError, tally};
-use crate::store::reading_bases::put_bases;
+use crate::store::reading_origins::{OriginKeys, ReadingOrigin, id_number_sql, put_origins};
 
 /// Rows in one statement. More gain nothing, because SQLite looks up each named parameter in a list.
 pub(super) const GROUP_SIZE: usize = 16;
-/// The size for what is too short for a full group. Each size takes four of a connection's cached statements.
-const SMALL_GROUP_SIZE: usize = 4;
+/// The sizes of groups. Each takes eight of a connection's cached statements.
+const GROUP_SIZES: [usize; 3] = [GROUP_SIZE, 4, 1];
 
 /// The site whose readings are stored.
 #[derive(Clone, Copy)]
@@ -32,19 +34,19 @@ pub(super) struct IntakeTarget<'a> {
 /// A reading with its outbox number.
 pub(super) type NumberedReading<'a> = (u64, &'a SiteReading);
 
-pub(super) enum GroupOutcome {
-    /// All are stored, and so many of their devices are new or had expired.
-    Stored { listed: i64 },
-    /// The group is empty, or a reading is not the usual case. Nothing was written.
-    Unusual,
-    /// An id is taken. The transaction must be rolled back.
-    IdTaken,
+/// What a group has changed beside its meters.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StoredGroup {
+    /// Its devices that are new or had expired.
+    pub(super) listed: i64,
+    pub(super) has_new_serial: bool,
 }
 
 /// A device's stored state before a reading is applied.
 #[derive(sqlx::FromRow)]
 pub(super) struct StoredDevice {
     id: String,
+    serial: Option<String>,
     pub(super) metered_at_ms: i64,
     pub(super) expired_at_ms: i64,
     pub(super) meters: Vec<u8>,
@@ -60,7 +62,7 @@ pub(super) async fn find_devices(
 ) -> Result<Vec<StoredDevice>, sqlx::Error> {
     let sql = union_all(devices.len(), |n| {
         format!(
-            "SELECT id, metered_at_ms, expired_at_ms, meters, tally, reading FROM devices WHERE site = $1 AND id = ${}",
+            "SELECT id, serial, metered_at_ms, expired_at_ms, meters, tally, reading FROM devices WHERE site = $1 AND id = ${}",
             n + 2
         )
     });
@@ -71,53 +73,112 @@ pub(super) async fn find_devices(
     query.fetch_all(&mut **tx).await
 }
 
-/// Adds readings, each at the time of its tally. False if the id of any is taken.
+/// A reading in its stored parts.
+struct SplitReading<'a> {
+    id: SplitReadingId<'a>,
+    origin: ReadingOrigin,
+    values: Vec<u8>,
+}
+
+impl<'a> SplitReading<'a> {
+    fn new(cluster_id: &[u8], row: &'a ReadingRow) -> Result<Self, LinkError> {
+        let id = SplitReadingId::new(cluster_id, &row.id);
+        let packed = pack(&row.reading);
+        let origin = ReadingOrigin {
+            device: row.device.clone(),
+            cluster_id: cluster_id.to_vec(),
+            id_prefix: id.prefix.to_owned(),
+            id_offset: id.offset,
+            face: row.face.clone(),
+            unit: row.unit.clone(),
+            address: row.address.clone(),
+            node: int(row.node)?,
+            epoch: int(row.epoch)?,
+            late: i64::from(row.late),
+            base: packed.base,
+            former_devices: None,
+        };
+
+        Ok(SplitReading { id, origin, values: packed.values })
+    }
+}
+
+/// The keys of the readings' origins, which are stored if they are new. `None`, with nothing stored, if the id of any is taken.
+async fn origins_unless_taken(
+    tx: &mut Transaction<'_, Any>,
+    target: IntakeTarget<'_>,
+    readings: &[(&ReadingRow, SplitReading<'_>)],
+) -> Result<Option<Vec<OriginKeys>>, sqlx::Error> {
+    let lookup = union_all(readings.len(), |n| {
+        let [hash, number, id] = [3, 4, 5].map(|first| format!("${}", first + 3 * n));
+        format!(
+            "SELECT CAST({n} AS BIGINT), k.key, k.series, (SELECT count(*) FROM packed_readings WHERE {} AND id = {id} AND cluster_id = $2)
+             FROM (SELECT 1) one LEFT JOIN reading_origins k ON k.site = $1 AND k.hash = {hash}",
+            id_number_sql(&number)
+        )
+    });
+    let mut lookup = sqlx::query_as(lookup).bind(target.site).bind(target.cluster_id);
+    for (row, split) in readings {
+        lookup = lookup.bind(split.origin.hash()).bind(split.id.number).bind(&row.id);
+    }
+
+    let mut found: Vec<(i64, Option<i64>, Option<i64>, i64)> = lookup.fetch_all(&mut **tx).await?;
+    if found.iter().any(|(.., taken)| *taken > 0) {
+        return Ok(None);
+    }
+
+    found.sort_unstable();
+    let known = found.into_iter().map(|(_, origin, series, _)| Some(OriginKeys { origin: origin?, series: series? }));
+    match known.collect() {
+        Some(keys) => Ok(Some(keys)),
+        None => {
+            let origins: Vec<&ReadingOrigin> = readings.iter().map(|(_, split)| &split.origin).collect();
+            put_origins(tx, target.site, &origins).await.map(Some)
+        }
+    }
+}
+
+/// Adds readings with different ids, each at the time of its tally. False, with nothing stored, if the id of any is taken.
 pub(super) async fn add_readings(
     tx: &mut Transaction<'_, Any>,
     target: IntakeTarget<'_>,
     readings: &[(u64, &ReadingRow, &Tally)],
 ) -> Result<bool, LinkError> {
-    let sql = format!(
-        "INSERT INTO readings
-             (cluster_id, site, received_at_ms, id, seq, device, unit, address, at_ms, node, epoch, late, reading, base, face, tally)
-         VALUES {} ON CONFLICT (cluster_id, id) DO NOTHING",
-        value_rows(readings.len(), 3, 13)
-    );
-    let mut insert =
-        sqlx::query(AssertSqlSafe(sql)).bind(target.cluster_id).bind(target.site).bind(int(target.now.0)?);
-    let whole: Vec<&[u8]> = readings.iter().map(|(_, row, _)| row.reading.as_ref()).collect();
-    for ((seq, row, tally), (values, base)) in readings.iter().zip(put_bases(tx, target.site, &whole).await?)
-    {
-        insert = insert
-            .bind(&row.id)
-            .bind(int(*seq)?)
-            .bind(&row.device)
-            .bind(&row.unit)
-            .bind(&row.address)
-            .bind(int(tally.at_ms)?)
-            .bind(int(row.node)?)
-            .bind(int(row.epoch)?)
-            .bind(i64::from(row.late))
-            .bind(values)
-            .bind(base)
-            .bind(&row.face)
-            .bind(tally.encode_to_vec());
+    let mut split = Vec::new();
+    for (_, row, _) in readings {
+        split.push((*row, SplitReading::new(target.cluster_id, row)?));
     }
-    Ok(insert.execute(&mut **tx).await?.rows_affected() == readings.len() as u64)
+    let Some(origins) = origins_unless_taken(tx, target, &split).await? else { return Ok(false) };
+
+    let sql = format!(
+        "INSERT INTO readings (site, received_at_ms, at_ms, seq, id_number, origin, series, reading, tally, id) VALUES {}",
+        value_rows(readings.len(), 2, 8)
+    );
+    let mut insert = sqlx::query(AssertSqlSafe(sql)).bind(target.site).bind(int(target.now.0)?);
+    for (((seq, _, tally), (_, split)), keys) in readings.iter().zip(split).zip(origins) {
+        let at_ms = int(tally.at_ms)?;
+        for number in [at_ms, int(*seq)?, split.id.number, keys.origin, keys.series] {
+            insert = insert.bind(number);
+        }
+        insert = insert.bind(split.values).bind(tally.encode_to_vec()).bind(split.id.text_at(at_ms).map(str::to_owned));
+    }
+
+    insert.execute(&mut **tx).await?;
+    Ok(true)
 }
 
-/// The first of these readings as a group of different devices; empty if there are too few.
+/// The first of these readings as a group of different devices and ids.
 pub(super) fn next_group<'a>(
     readings: impl Iterator<Item = NumberedReading<'a>>,
 ) -> Vec<NumberedReading<'a>> {
     let mut group: Vec<NumberedReading<'a>> = Vec::new();
     for (seq, fact) in readings.take(GROUP_SIZE) {
-        if group.iter().any(|(_, other)| other.row.device == fact.row.device) {
+        if group.iter().any(|(_, other)| other.row.device == fact.row.device || other.row.id == fact.row.id) {
             break;
         }
         group.push((seq, fact));
     }
-    let size = [GROUP_SIZE, SMALL_GROUP_SIZE].into_iter().find(|size| *size <= group.len());
+    let size = GROUP_SIZES.into_iter().find(|size| *size <= group.len());
     group.truncate(size.unwrap_or(0));
     group
 }
@@ -154,33 +215,40 @@ fn advance(known: &[StoredDevice], fact: &SiteReading, now: Millis) -> Option<Ad
     Some(Advanced { last, tally, meters: tally::encode_meters(meters), was_unlisted })
 }
 
-/// Stores a group that [`next_group`] made.
+/// Stores a group that [`next_group`] made. `None`, with nothing stored, if it is empty or any of its readings is not the usual case.
 pub(super) async fn put_group(
     tx: &mut Transaction<'_, Any>,
     target: IntakeTarget<'_>,
     group: &[NumberedReading<'_>],
-) -> Result<GroupOutcome, LinkError> {
+) -> Result<Option<StoredGroup>, LinkError> {
     if group.is_empty() {
-        return Ok(GroupOutcome::Unusual);
+        return Ok(None);
     }
+
     let ids: Vec<&str> = group.iter().map(|(_, fact)| fact.row.device.as_str()).collect();
     let known = find_devices(tx, target.site, &ids).await?;
     let advanced: Option<Vec<Advanced>> =
         group.iter().map(|(_, fact)| advance(&known, fact, target.now)).collect();
-    let Some(advanced) = advanced else { return Ok(GroupOutcome::Unusual) };
-    let (mut readings, mut devices, mut listed) = (Vec::new(), Vec::new(), 0);
-    for (&(seq, fact), next) in group.iter().zip(&advanced) {
-        let device = (target.site, fact.row.device.as_str());
-        if let Some(last) = &next.last {
-            month_ends::record(tx, device, (last, &next.tally), target.zone).await?;
-        }
-        readings.push((seq, &fact.row, &next.tally));
-        devices.push(DeviceUpdate { fact, meters: &next.meters, tally: Some(&next.tally) });
-        listed += i64::from(next.was_unlisted);
-    }
+    let Some(advanced) = advanced else { return Ok(None) };
+
+    let readings: Vec<_> = group.iter().zip(&advanced).map(|((seq, fact), next)| (*seq, &fact.row, &next.tally)).collect();
     if !add_readings(tx, target, &readings).await? {
-        return Ok(GroupOutcome::IdTaken);
+        return Ok(None);
+    }
+
+    let mut stored = StoredGroup::default();
+    let mut devices = Vec::new();
+    for (&(_, fact), next) in group.iter().zip(&advanced) {
+        if let Some(last) = &next.last {
+            month_ends::record(tx, (target.site, &fact.row.device), (last, &next.tally), target.zone).await?;
+        }
+
+        let serial = &fact.reading.facts.serial;
+        let is_known = known.iter().any(|device| device.id == fact.row.device && device.serial == *serial);
+        stored.has_new_serial |= serial.is_some() && !is_known;
+        stored.listed += i64::from(next.was_unlisted);
+        devices.push(DeviceUpdate { fact, meters: &next.meters, tally: Some(&next.tally) });
     }
     put_devices(tx, target.site, &devices).await?;
-    Ok(GroupOutcome::Stored { listed })
+    Ok(Some(stored))
 }

@@ -50,7 +50,8 @@ pub(crate) async fn delta_bases(
             format!(
                 "SELECT id, device, unit, address, face, node, epoch, coalesce(substr(reading, 1, {MAX_PACKED_BYTES}), reading) AS reading
                  FROM packed_readings WHERE length(face) <= {MAX_BASE_BYTES} AND key =
-                     (SELECT key FROM readings WHERE site = $1 AND device = ${device} AND at_ms < ${at_ms}
+                     (SELECT key FROM readings WHERE series = (SELECT key FROM reading_series WHERE site = $1 AND device = ${device})
+                      AND at_ms < ${at_ms}
                       ORDER BY at_ms DESC, key DESC LIMIT 1)"
             )
         }))

@@ -8,13 +8,16 @@
 //! or split later. A thinned-out reading that a site sends again is recognised without its id: it still adds
 //! nothing to its neighbours.
 
+use std::collections::BTreeMap;
+
 use jiff::tz::TimeZone;
 use quire_coordinator::metering::meters;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::Reading;
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AssertSqlSafe, Transaction};
 
+use crate::store::reading_origins::of_device_sql;
 use crate::database::{AdminStoreError, int, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::identity;
@@ -22,13 +25,13 @@ use crate::model::LinkError;
 use crate::model::packed_reading::unpack;
 use crate::model::period::{self, DAY_MS, Period};
 use crate::store::AdminStore;
-use crate::store::sites::lock_site;
 
 /// How long every reading is kept.
 const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
-/// Readings after the compaction mark that one transaction examines, each with its device's whole day. With
-/// hourly reads, about 240 are deleted. A writer waits longer than that behind another site's batch.
-const THINNING_BATCH: i64 = 10;
+/// Readings after the compaction mark that one step examines, each with its device's whole day. A million devices need 25 a second.
+const THINNING_BATCH: i64 = 200;
+/// The days of devices that one transaction thins out. With hourly reads, it deletes about 240 readings.
+const DAYS_PER_TRANSACTION: usize = 10;
 /// How far back to look for the two readings before a day. It covers a weekend.
 const LOOKBACK_MS: u64 = 4 * DAY_MS;
 /// Readings of one device and day that are thinned together. The rest of a fuller day follows later: the
@@ -36,13 +39,13 @@ const LOOKBACK_MS: u64 = 4 * DAY_MS;
 const MAX_READINGS_PER_DAY: i64 = 300;
 
 /// The next `$1` readings after the compaction mark.
-const NEXT_BATCH_SQL: &str = "SELECT key, site, device, at_ms, received_at_ms FROM readings
+const NEXT_BATCH_SQL: &str = "SELECT key, site, (SELECT device FROM reading_series WHERE key = series) AS device, at_ms, received_at_ms FROM readings
      WHERE key > (SELECT compacted_through FROM history) ORDER BY key LIMIT $1";
 
 /// The keys of the readings of device `$1` of site `$2`.
 macro_rules! of_device {
     () => {
-        "SELECT key FROM readings WHERE device = $1 AND site = $2"
+        concat!("SELECT key FROM readings WHERE ", of_device_sql!("$2", "$1"))
     };
 }
 
@@ -55,10 +58,6 @@ const DAY_READINGS_SQL: &str = concat!(
     of_device!(),
     " AND at_ms > $4 AND at_ms <= $5 ORDER BY at_ms, key LIMIT $6) later) ORDER BY at_ms, key"
 );
-
-/// Never deletes the highest key: SQLite would reuse it, and a paging client would miss the new reading.
-const DELETE_READING_SQL: &str =
-    "DELETE FROM readings WHERE key = $1 AND key < (SELECT max(key) FROM readings)";
 
 #[derive(sqlx::FromRow)]
 struct ThinningCandidate {
@@ -156,37 +155,58 @@ pub(crate) async fn is_thinned_out(
     Ok(adds_nothing(&row.face, &fact.reading, [first, before, after]))
 }
 
-/// Thins out a few days of devices of one site; false where none is old enough. Readings are looked at
-/// in the order of
-/// their arrival, each once.
+/// Thins out the next days of devices; false if none is old enough. Readings are examined in the order of their arrival, each once.
 ///
 /// # Errors
 /// [`AdminStoreError`] when the store fails.
 pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStoreError> {
     let next: Vec<ThinningCandidate> =
         sqlx::query_as(NEXT_BATCH_SQL).bind(THINNING_BATCH).fetch_all(&store.read).await?;
-    let Some(site) = next.first().map(|first| first.site) else { return Ok(false) };
-    let old: Vec<ThinningCandidate> =
-        next.into_iter().take_while(|row| row.site == site && row.is_old(now)).collect();
+    let old: Vec<ThinningCandidate> = next.into_iter().take_while(|row| row.is_old(now)).collect();
     let Some(last) = old.last() else { return Ok(false) };
-    let mut tx = store.begin().await?;
-    let mark =
-        sqlx::query("UPDATE history SET compacted_through = $1 WHERE compacted_through < $1").bind(last.key);
-    if mark.execute(&mut *tx).await?.rows_affected() == 0 {
+
+    let mark = sqlx::query("UPDATE history SET compacted_through = $1 WHERE compacted_through < $1");
+    if store.execute(mark.bind(last.key)).await?.rows_affected() == 0 {
         // Another server was quicker.
         return Ok(true);
     }
-    // Whoever writes for a site is alone with it.
-    lock_site(&mut tx, site).await?;
-    for row in &old {
-        let day = period::day_of(Millis(uint(row.at_ms)), &store.zone());
-        let stored = load_day(&mut tx, (site, &row.device), day).await?;
-        for key in redundant_keys(&stored, day) {
-            sqlx::query(DELETE_READING_SQL).bind(key).execute(&mut *tx).await?;
+
+    let mut by_site = BTreeMap::<i64, Vec<(String, Period)>>::new();
+    for row in old {
+        let day = (row.device, period::day_of(Millis(uint(row.at_ms)), &store.zone()));
+        let days = by_site.entry(row.site).or_default();
+        if !days.contains(&day) {
+            days.push(day);
         }
     }
-    tx.commit().await?;
+
+    for (site, days) in by_site {
+        for days in days.chunks(DAYS_PER_TRANSACTION) {
+            thin_out(store, site, days).await?;
+        }
+    }
     Ok(true)
+}
+
+/// Deletes the redundant readings of some days of a site's devices.
+async fn thin_out(store: &AdminStore, site: i64, days: &[(String, Period)]) -> Result<(), AdminStoreError> {
+    let mut tx = store.begin().await?;
+    // A customer in another time zone can have a period that begins between the readings that go.
+    let lock = sqlx::query("UPDATE sites SET intake_revision = intake_revision + 1 WHERE key = $1");
+    lock.bind(site).execute(&mut *tx).await?;
+
+    for (device, day) in days {
+        let stored = load_day(&mut tx, (site, device), *day).await?;
+        let keys: Vec<String> = redundant_keys(&stored, *day).iter().map(i64::to_string).collect();
+        if keys.is_empty() {
+            continue;
+        }
+
+        // SQLite would reuse the highest key, and a paging client would miss the new reading.
+        let delete = format!("DELETE FROM readings WHERE key IN ({}) AND key + 0 < (SELECT max(key) FROM readings)", keys.join(", "));
+        sqlx::query(AssertSqlSafe(delete)).persistent(false).execute(&mut *tx).await?;
+    }
+    Ok(tx.commit().await?)
 }
 
 #[cfg(test)]
@@ -245,7 +265,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (statement, index) in
-            [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(site=? AND device=? AND at_ms>?")]
+            [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(series=? AND at_ms>?")]
         {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =

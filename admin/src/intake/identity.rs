@@ -15,6 +15,7 @@ use quire_proto::reading::Status;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
+use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::marks;
 use crate::billing::merges;
 use crate::database::{int, search_text, uint};
@@ -25,7 +26,7 @@ use crate::model::error::malformed;
 use crate::model::packed_reading::unpack;
 use crate::model::{LinkError, tally};
 use crate::privacy::faces;
-use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, REASSIGN_FACE_SQL};
+use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, move_faces};
 use crate::{equipment, supplies};
 
 /// Limit on the faces of one device. A site links at most 512.
@@ -35,9 +36,11 @@ const MAX_ANCHORS: usize = 8 * MAX_FACES;
 /// Length limit of a device's id or address.
 const MAX_ID_BYTES: usize = 255;
 /// The reading with key `$3`, and the time of the first one of device `$1` of site `$2`.
-const LATEST_READING_SQL: &str = "SELECT id, unit, address, at_ms, node, epoch, reading,
-            (SELECT min(at_ms) FROM readings WHERE device = $1 AND site = $2) AS first_ms
-     FROM packed_readings WHERE key = $3";
+const LATEST_READING_SQL: &str = concat!(
+    "SELECT id, unit, address, at_ms, node, epoch, reading, (SELECT min(at_ms) FROM readings WHERE ",
+    of_device_sql!("$2", "$1"),
+    ") AS first_ms FROM packed_readings WHERE key = $3"
+);
 
 /// Rejects an update that no honest site sends. A face's length is not limited: it comes from the device.
 pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
@@ -138,9 +141,7 @@ pub(super) async fn reassign_faces(
     let all: Vec<&str> = others.iter().map(String::as_str).chain([device]).collect();
     let (billed, first_seen) = (marks::take(tx, site, &all).await?, first_seen(tx, site, &all).await?);
     // All faces first, because what is left to a device is counted again.
-    for face in &news.faces {
-        sqlx::query(REASSIGN_FACE_SQL).bind(device).bind(site).bind(face).execute(&mut **tx).await?;
-    }
+    move_faces(tx, site, &news.faces, device).await?;
     let mut more = 0;
     for (other, other_seen) in others.iter().zip(&first_seen) {
         let known = listed_count(tx, site, other).await?;
@@ -355,15 +356,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
-        for statement in [
-            "UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1",
-            "INSERT INTO readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
-                                   received_at_ms, face, tally)
-             SELECT x'01', column1, key, 1, column1, '', '', 1, 1, 1, 0, x'', 1, column1, x''
-             FROM sites, (VALUES ('a'), ('b'))",
-        ] {
-            store.execute(sqlx::query(statement)).await.unwrap();
-        }
+        store.execute(sqlx::query("UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1")).await.unwrap();
+        store.insert_test_readings("SELECT key AS site, column1 AS device FROM sites, (VALUES ('a'), ('b'))").await;
         let site = store.site_key("acme").await.unwrap().unwrap();
         for (device, faces, leads) in [("a", vec!["a", "b"], Some("a")), ("b", vec!["b"], None)] {
             let faces = faces.into_iter().map(str::to_owned).collect();
@@ -381,11 +375,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (statement, index) in [
-            (OTHER_OWNERS_SQL, "(site=? AND face=? AND device<?)"),
-            (OTHER_OWNERS_SQL, "(site=? AND face=? AND device>?)"),
-            (REASSIGN_FACE_SQL, "(site=? AND face=?)"),
+            (OTHER_OWNERS_SQL, "(site=? AND face=?)"),
+            (crate::store::faces::MOVE_READINGS_SQL, "readings_by_device (series=?)"),
             (FACE_OWNER_SQL, "(site=? AND face=?)"),
-            (LATEST_READING_SQL, "(site=? AND device=?)"),
+            (LATEST_READING_SQL, "readings_by_device (series=?)"),
         ] {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =

@@ -7,6 +7,7 @@ use quire_proto::id::Millis;
 use quire_proto::store::DeviceNews;
 use quire_proto::upstream::ReportedDecision;
 
+use crate::store::reading_origins::of_device_sql;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::typed_meters::{MeteredDevice, metered_device};
 use crate::database::uint;
@@ -35,15 +36,15 @@ pub(crate) enum DecisionEffect {
 struct StoredFace {
     face: String,
     first_ms: i64,
-    /// See the column `readings.former_devices`.
+    /// See the column `reading_origins.former_devices`.
     former_devices: String,
 }
 
 /// The faces of a device, the oldest first.
 async fn faces_of(store: &AdminStore, device: &MeteredDevice) -> Result<Vec<StoredFace>, sqlx::Error> {
     let rows = sqlx::query_as::<_, StoredFace>(
-        "SELECT face, min(at_ms) AS first_ms, coalesce(former_devices, '') AS former_devices FROM readings
-         WHERE device = $1 AND face <> '' AND site = $2 GROUP BY 1, 3 ORDER BY 2, 1",
+        concat!("SELECT face, min(at_ms) AS first_ms, coalesce(former_devices, '') AS former_devices FROM packed_readings WHERE ",
+        of_device_sql!("$2", "$1"), " AND face <> '' GROUP BY 1, 3 ORDER BY 2, 1"),
     );
     let mut faces: Vec<StoredFace> = Vec::new();
     for row in rows.bind(&device.id).bind(device.site.key).fetch_all(&store.read).await? {

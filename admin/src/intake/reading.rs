@@ -2,8 +2,10 @@
 
 use quire_proto::id::Millis;
 use quire_proto::store::{ReadingRow, Tally};
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AssertSqlSafe, Transaction};
 
+use crate::model::reading_id::SplitReadingId;
+use crate::store::reading_origins::id_number_sql;
 use crate::database::{int, uint};
 use crate::intake::bulk::{self, IntakeTarget, StoredDevice};
 use crate::intake::device::{SiteReading, put_device};
@@ -45,7 +47,7 @@ pub(super) async fn put_reading(
         None => tallies::advance_from_stored(tx, site, &mut meters, (fact, at_ms)).await?,
     };
     if !bulk::add_readings(tx, target, &[(entry.seq, row, &tally)]).await? {
-        let (put, same_device) = resolve_id_clash(tx, site, (entry, row), now).await?;
+        let (put, same_device) = resolve_id_clash(tx, target, (entry, row)).await?;
         let is_latest = same_device && latest_ms <= row.at_ms;
         if is_latest {
             // News that came again before it may have taken the device out of the reports. It is not counted twice.
@@ -73,18 +75,17 @@ pub(super) async fn put_reading(
 /// Classifies a reading whose id is taken. Also returns whether it is a duplicate from the same device.
 async fn resolve_id_clash(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    target: IntakeTarget<'_>,
     (entry, row): (&BatchEntry, &ReadingRow),
-    now: Millis,
 ) -> Result<(Inserted, bool), LinkError> {
-    let (device, face, at_ms, reading): (String, String, i64, Vec<u8>) = sqlx::query_as(
-        "SELECT device, face, at_ms, reading FROM packed_readings
-         WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1) AND id = $2",
-    )
-    .bind(site)
-    .bind(&row.id)
-    .fetch_one(&mut **tx)
-    .await?;
+    let IntakeTarget { site, cluster_id, now, .. } = target;
+    let stored = sqlx::query_as(AssertSqlSafe(format!(
+        "SELECT device, face, at_ms, reading FROM packed_readings WHERE {} AND id = $2 AND cluster_id = $3",
+        id_number_sql("$1")
+    )));
+    let stored = stored.bind(SplitReadingId::new(cluster_id, &row.id).number).bind(&row.id).bind(cluster_id);
+    let (device, face, at_ms, reading): (String, String, i64, Vec<u8>) = stored.fetch_one(&mut **tx).await?;
+
     let (same_device, reading) = (device == row.device, unpack(reading));
     // What is stored is no later than it came.
     let same_reading = at_ms <= int(row.at_ms)?

@@ -7,6 +7,7 @@ use quire_proto::convert;
 use quire_proto::store::{Meter, Tally};
 use sqlx::{Any, Transaction};
 
+use crate::store::reading_origins::of_device_sql;
 use crate::database::{int, strip_nul, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::month_ends;
@@ -20,15 +21,17 @@ const RECOUNT_BATCH: i64 = 500;
 
 /// The next `$5` readings of device `$1` of site `$2`, in time order, after the one with time
 /// `$3` and key `$4`. Only the keys are sorted, not whole readings.
-pub(crate) const RECOUNT_BATCH_SQL: &str =
-    "SELECT key, at_ms, late, address, reading, tally FROM packed_readings WHERE key IN
-        (SELECT key FROM readings WHERE device = $1 AND site = $2 AND at_ms >= $3 AND (at_ms > $3 OR key > $4)
-         ORDER BY at_ms, key LIMIT $5)
-     ORDER BY at_ms, key";
+pub(crate) const RECOUNT_BATCH_SQL: &str = concat!(
+    "SELECT key, at_ms, late, address, reading, tally FROM packed_readings WHERE key IN (SELECT key FROM readings WHERE ",
+    of_device_sql!("$2", "$1"),
+    " AND at_ms >= $3 AND (at_ms > $3 OR key > $4) ORDER BY at_ms, key LIMIT $5) ORDER BY at_ms, key"
+);
 
-/// Moves the later readings of device `$1` of site `$2` back to time `$3`.
-pub(crate) const BACKDATE_SQL: &str =
-    "UPDATE readings SET at_ms = $3 WHERE device = $1 AND at_ms > $3 AND site = $2";
+/// Moves the later readings of device `$1` of site `$2` back to time `$3`. Their ids no longer follow from their times.
+pub(crate) const BACKDATE_SQL: &str = concat!(
+    "UPDATE readings SET at_ms = $3, id = (SELECT p.id FROM packed_readings p WHERE p.key = readings.key) WHERE at_ms > $3 AND ",
+    of_device_sql!("$2", "$1")
+);
 
 /// Like [`advance`], for a device whose row has no tally: that of its last stored reading is looked up.
 pub(crate) async fn advance_from_stored(
@@ -139,7 +142,7 @@ mod tests {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =
                 sqlx::query_as(sql).fetch_all(&store.write).await.unwrap();
-            assert!(plan.iter().any(|step| step.3.contains("(site=? AND device=? AND at_ms")), "{plan:?}");
+            assert!(plan.iter().any(|step| step.3.contains("(series=? AND at_ms")), "{plan:?}");
             assert!(!plan.iter().any(|step| step.3.contains("SCAN readings")), "{plan:?}");
         }
         store.close().await;

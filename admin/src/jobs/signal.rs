@@ -15,6 +15,7 @@ use sqlx::postgres::{PgConnectOptions, PgListener, PgPool, PgPoolOptions};
 use sqlx::{Any, ConnectOptions as _, Transaction};
 use tokio_util::sync::CancellationToken;
 
+use crate::database::PostgresRole;
 use crate::database::{DatabaseKind, connect_postgres};
 use crate::store::AdminStore;
 
@@ -94,9 +95,7 @@ async fn listen_for_datagrams(store: &AdminStore, handle: &(impl Fn(&str) + Sync
 
 async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + Sync)) -> anyhow::Result<()> {
     let url = store.read.connect_options().database_url.clone();
-    // PgBouncer refuses `extra_float_digits` as a startup parameter.
-    let options = PgConnectOptions::from_url(&url)?.extra_float_digits(None);
-    let pool = connect_postgres(&url, options, open_pool).await?;
+    let pool = connect_postgres(&url, open_pool).await?;
     let mut listener = PgListener::connect_with(&pool).await?;
     // The pool's options serve one connection, so the caller reconnects.
     listener.eager_reconnect(false);
@@ -107,7 +106,11 @@ async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + 
     Ok(())
 }
 
-fn open_pool(options: PgConnectOptions) -> BoxFuture<'static, Result<PgPool, sqlx::Error>> {
-    // After a failed test the pool would connect again, to a relay's socket whose name any local process can take by then.
-    Box::pin(PgPoolOptions::new().max_connections(1).test_before_acquire(false).connect_with(options))
+fn open_pool(options: PgConnectOptions) -> BoxFuture<'static, Result<(PgPool, PostgresRole), sqlx::Error>> {
+    Box::pin(async move {
+        // After a failed test the pool would connect again, to a relay's socket whose name any local process can take by then.
+        let pool = PgPoolOptions::new().max_connections(1).test_before_acquire(false).connect_with(options).await?;
+        let role = PostgresRole::of(&mut *pool.acquire().await?).await?;
+        Ok((pool, role))
+    })
 }

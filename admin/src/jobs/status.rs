@@ -8,6 +8,7 @@ use serde::Serialize;
 use sqlx::{Any, AnyPool, Transaction};
 use utoipa::ToSchema;
 
+use crate::store::reading_origins::of_device_sql;
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::JobKind;
 use crate::model::error::malformed;
@@ -269,11 +270,12 @@ pub async fn device_parts(
     site: i64,
     device: &str,
 ) -> Result<Vec<DevicePart>, AdminStoreError> {
-    let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(store.scoped(
+    let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(store.scoped(concat!(
         "SELECT r.face, r.address, r.at_ms, r.reading FROM packed_readings r JOIN sites s ON s.key = r.site
-         WHERE r.key IN (SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND face <> '' GROUP BY face)
-         ORDER BY r.at_ms DESC LIMIT $3",
-    ))
+         WHERE r.key IN (SELECT max(key) FROM packed_readings WHERE ",
+        of_device_sql!("$1", "$2"),
+        " AND face <> '' GROUP BY face) ORDER BY r.at_ms DESC LIMIT $3",
+    )))
     .bind(site)
     .bind(strip_nul(device))
     .bind(MAX_DEVICE_PARTS)

@@ -11,6 +11,7 @@ pub(crate) mod href;
 pub(crate) mod legacy_messages;
 pub(crate) mod packed_reading;
 pub mod period;
+pub(crate) mod reading_id;
 mod restored_count;
 pub(crate) mod serial;
 pub mod site;

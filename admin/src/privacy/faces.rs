@@ -6,15 +6,17 @@
 use quire_coordinator::privacy::entry::FACE_PSEUDONYM_PREFIX;
 use quire_proto::convert;
 use quire_proto::store::{DeviceNews, ReadingRow};
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AssertSqlSafe, Transaction};
 
+use crate::model::reading_id::SplitReadingId;
+use crate::store::reading_origins::id_number_sql;
 use crate::database::strip_nul;
 use crate::store::faces::RENAME_FACE_SQL;
 
 /// Begins the local name of a face whose pseudonym is not known.
 const LOCAL_PREFIX: &str = "forgotten:";
 
-/// Gives the readings of one face of the site's cluster another face name, and returns their number.
+/// Gives the readings of one face of the site's cluster another face name, and returns the number of their origins.
 async fn rename(tx: &mut Transaction<'_, Any>, site: i64, from: &str, to: &str) -> Result<u64, sqlx::Error> {
     if from == to || to.is_empty() {
         return Ok(0);
@@ -24,7 +26,7 @@ async fn rename(tx: &mut Transaction<'_, Any>, site: i64, from: &str, to: &str) 
 }
 
 /// Replaces a face's own name with a local one made from the key of one of its readings. Returns the number
-/// of readings changed.
+/// of origins changed.
 pub(super) async fn forget(
     tx: &mut Transaction<'_, Any>,
     site: i64,
@@ -45,14 +47,20 @@ pub(crate) async fn apply_anchors(
     site: i64,
     news: &DeviceNews,
 ) -> Result<(), sqlx::Error> {
+    if news.anchors.is_empty() {
+        return Ok(());
+    }
+    let cluster_id = sqlx::query_scalar("SELECT cluster_id FROM sites WHERE key = $1");
+    let cluster_id: Vec<u8> = cluster_id.bind(site).fetch_one(&mut **tx).await?;
+
     for anchor in &news.anchors {
-        let stored: Option<String> = sqlx::query_scalar(
-            "SELECT face FROM readings WHERE cluster_id = (SELECT cluster_id FROM sites WHERE key = $1) AND id = $2",
-        )
-        .bind(site)
-        .bind(strip_nul(&anchor.reading))
-        .fetch_optional(&mut **tx)
-        .await?;
+        let id = strip_nul(&anchor.reading);
+        let stored = sqlx::query_scalar(AssertSqlSafe(format!(
+            "SELECT face FROM packed_readings WHERE {} AND id = $2 AND cluster_id = $3",
+            id_number_sql("$1")
+        )));
+        let stored = stored.bind(SplitReadingId::new(&cluster_id, &id).number).bind(&id).bind(&cluster_id);
+        let stored: Option<String> = stored.fetch_optional(&mut **tx).await?;
         if let Some(stored) = stored {
             rename(tx, site, &stored, &anchor.face).await?;
         }

@@ -16,13 +16,13 @@ use crate::database::{AdminStoreError, search_text, strip_nul};
 use crate::model::device::{device_search_text, host_and_sort_key};
 use crate::model::packed_reading::unpack;
 use crate::privacy::{faces, jobs};
-use crate::store::reading_bases::{delete_unused_bases, rewrite_reading};
+use crate::store::reading_origins::{delete_unused_origins, of_device_sql, rewrite_reading, site_after_key_sql};
 use crate::{alerts, supplies};
 
 /// Rows that one transaction examines.
 const BATCH_ROWS: i64 = 200;
 /// Readings after which a transaction renames no further face.
-const MAX_RENAMED_READINGS: u64 = 2_000;
+const MAX_RENAMED_ORIGINS: u64 = 2_000;
 /// Replaces the result of a job that ended before the mask was set.
 pub(crate) const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
 
@@ -166,8 +166,7 @@ impl Forgetting<'_> {
     /// The masked values of a device, by its last reading from before the mask.
     async fn values_of(&mut self, device: &str) -> Result<MaskedValues, sqlx::Error> {
         let last: Option<(String, Vec<u8>)> = sqlx::query_as(
-            "SELECT address, reading FROM packed_readings WHERE site = $1 AND device = $2 AND received_at_ms < $3
-             ORDER BY at_ms DESC LIMIT 1",
+            concat!("SELECT address, reading FROM packed_readings WHERE ", of_device_sql!("$1", "$2"), " AND received_at_ms < $3 ORDER BY at_ms DESC LIMIT 1"),
         )
         .bind(self.site)
         .bind(device)
@@ -362,12 +361,12 @@ impl Forgetting<'_> {
 
     async fn faces(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String)> = self
-            .by_key("SELECT key, face FROM readings WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3")
+            .by_key(concat!("SELECT key, face FROM packed_readings WHERE ", site_after_key_sql!(), " LIMIT $3"))
             .await?;
         let mut renamed = 0;
         for (key, face) in &rows {
             renamed += faces::forget(self.tx, self.site, face, *key).await?;
-            if renamed >= MAX_RENAMED_READINGS {
+            if renamed >= MAX_RENAMED_ORIGINS {
                 return Ok(Some(after_key(*key)));
             }
         }
@@ -377,18 +376,16 @@ impl Forgetting<'_> {
     async fn readings(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String, String, Vec<u8>)> = self
             .by_key(
-                "SELECT key, unit, address, reading FROM packed_readings WHERE site = $1 AND key > $2 ORDER BY key LIMIT $3",
+                concat!("SELECT key, unit, address, reading FROM packed_readings WHERE ", site_after_key_sql!(), " LIMIT $3"),
             )
             .await?;
         let last = last_if_full(&rows).map(|row| after_key(row.0));
         for (key, unit, address, reading) in rows {
             let Some(row) = self.masked_row(unit, address, unpack(reading)) else { continue };
-            let update = sqlx::query("UPDATE readings SET unit = $1, address = $2 WHERE key = $3");
-            update.bind(row.unit).bind(row.address).bind(key).execute(&mut **self.tx).await?;
-            rewrite_reading(self.tx, self.site, key, &row.reading).await?;
+            rewrite_reading(self.tx, self.site, key, &row).await?;
         }
         if last.is_none() {
-            delete_unused_bases(self.tx, self.site).await?;
+            delete_unused_origins(self.tx, self.site).await?;
         }
         Ok(last)
     }

@@ -119,7 +119,7 @@ async fn retire_former_cluster(
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let former = sqlx::query_scalar(
-        "SELECT cluster_id FROM readings WHERE key = (SELECT max(key) FROM readings WHERE site = $1)",
+        "SELECT cluster_id FROM packed_readings WHERE key = (SELECT key FROM readings WHERE site = $1 ORDER BY key >> 13 DESC, key DESC LIMIT 1)",
     );
     let former: Option<Vec<u8>> = former.bind(site).fetch_optional(&mut **tx).await?;
     if former.as_deref() == Some(cluster_id) {

@@ -26,7 +26,7 @@ use crate::store::accounts::grantor::end_grants_of_moved_site;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::{CustomerLine, checked_name};
 use crate::store::scope::CustomerScope;
-use crate::store::sites::end_enrolment;
+use crate::store::sites::end_site;
 
 pub use self::billing_hold::check_billing_hold;
 pub(crate) use self::enrolment::register;
@@ -278,7 +278,7 @@ pub async fn change_site_on(
 pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<bool, AdminStoreError> {
     let Some(key) = store.site_key(name).await? else { return Ok(false) };
     let mut tx = store.begin().await?;
-    end_enrolment(&mut tx, key, now).await?;
+    end_site(&mut tx, key, now).await?;
     store.audit_site_in(&mut tx, key, "site.revoke", "").await?;
     tx.commit().await?;
     store.notify_changed();

@@ -169,7 +169,7 @@ impl<'q> DeviceSql<'q> {
             conditions.and(address_condition(spans));
         }
         query.managed.narrow(conditions, "x.managed");
-        conditions.and_if("x.heard_ms < ?", query.silent.then(|| silent_before(now)));
+        conditions.and_if(&store.kind.heard_before_sql("x", "?"), query.silent.then(|| silent_before(now)));
         conditions.and_if("x.first_seen_ms > ?", query.new.then(|| new_after(now)));
         sql.choose_sites(store.is_unrestricted());
         sql
@@ -205,8 +205,14 @@ impl<'q> DeviceSql<'q> {
     fn search(&mut self, term: &str, now: Millis) {
         let conditions = &mut self.conditions;
         let names = conditions.contains("' ' || s.folded || ' ' || c.folded", term);
-        let mut any =
-            vec![conditions.contains("x.search", term), format!("x.site IN ({SITE_KEYS_SQL} WHERE {names})")];
+        let sites = format!("{SITE_KEYS_SQL} WHERE {names}");
+        // An index can answer each part of an `OR` only in these forms.
+        let of_sites = match self.kind {
+            DatabaseKind::Sqlite => format!("x.site IN ({sites})"),
+            DatabaseKind::Postgres => format!("x.site = ANY (ARRAY({sites}))"),
+        };
+
+        let mut any = vec![conditions.contains_indexed("x", term), of_sites];
         let statuses = Status::ALL.iter().map(|status| status.word()).filter(|word| word.contains(term));
         any.extend(statuses.map(|word| format!("x.status = '{word}'")));
         match term {
@@ -216,7 +222,7 @@ impl<'q> DeviceSql<'q> {
             search::NOT_REPORTED => any.push("x.status IS NULL".to_owned()),
             _ => {}
         }
-        any.extend(search::as_mac(term).map(|mac| conditions.contains("x.search", &mac)));
+        any.extend(search::as_mac(term).map(|mac| conditions.contains_indexed("x", &mac)));
         conditions.and(format!("({})", any.join(" OR ")));
     }
 

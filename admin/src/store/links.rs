@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
-use crate::database::{AdminStoreError, fold_case, int, uint};
+use crate::database::{AdminStoreError, DatabaseKind, fold_case, int, uint};
 use crate::model::{LinkError, LinkLine, LinkRefusal, format_time};
 use crate::store::AdminStore;
 
@@ -32,7 +32,30 @@ pub(crate) struct LinkFence {
     pub(crate) last_through: Option<i64>,
     pub(crate) replay_from_ms: Option<i64>,
     pub(crate) may_skip: i64,
+    /// 1 if the site has not caught up with the latest restore.
+    pub(crate) is_behind: i64,
 }
+
+/// The columns of a [`LinkFence`] and its tables, for the enrolment `$2` of site `$1`.
+macro_rules! fence_sql {
+    () => {
+        "c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through, c.last_through, c.replay_from_ms, c.may_skip,
+             (SELECT count(*) FROM recovery WHERE s.caught_up < number) AS is_behind
+         FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
+         WHERE s.key = $1 AND s.enrolment = $2"
+    };
+}
+
+/// Records the time `$1` of a message of site `$2`.
+macro_rules! message_sql {
+    ($more:literal) => {
+        concat!("UPDATE sites SET last_message_ms = $1, refusal = NULL, refused_since_ms = NULL, empty_streams = 0", $more, " WHERE key = $2")
+    };
+}
+
+const FENCE_SQL: &str = concat!("SELECT ", fence_sql!());
+/// The same with the lock for which [`AdminStore::last_stable_key`] waits.
+const POSTGRES_BATCH_FENCE_SQL: &str = concat!("SELECT CAST(pg_advisory_xact_lock_shared(1) AS TEXT) AS locked, ", fence_sql!());
 
 /// Fails if the site's enrolment of this number has ended.
 pub(crate) async fn load_fence(
@@ -40,24 +63,25 @@ pub(crate) async fn load_fence(
     site: i64,
     enrolment: i64,
 ) -> Result<LinkFence, LinkError> {
-    let fence: Option<LinkFence> = sqlx::query_as(
-        "SELECT c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through,
-                c.last_through, c.replay_from_ms, c.may_skip
-         FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
-         WHERE s.key = $1 AND s.enrolment = $2",
-    )
-    .bind(site)
-    .bind(enrolment)
-    .fetch_optional(&mut **tx)
-    .await?;
+    query_fence(tx, FENCE_SQL, site, enrolment).await
+}
+
+async fn query_fence(
+    tx: &mut Transaction<'_, Any>,
+    sql: &'static str,
+    site: i64,
+    enrolment: i64,
+) -> Result<LinkFence, LinkError> {
+    let fence: Option<LinkFence> = sqlx::query_as(sql).bind(site).bind(enrolment).fetch_optional(&mut **tx).await?;
+
     match fence {
         Some(fence) if fence.revoked_at_ms.is_none() => Ok(fence),
         _ => Err(LinkRefusal::Revoked.into()),
     }
 }
 
-async fn check_fence(tx: &mut Transaction<'_, Any>, holder: AdmittedLink) -> Result<LinkFence, LinkError> {
-    let fence = load_fence(tx, holder.site, holder.enrolment).await?;
+async fn check_fence(tx: &mut Transaction<'_, Any>, sql: &'static str, holder: AdmittedLink) -> Result<LinkFence, LinkError> {
+    let fence = query_fence(tx, sql, holder.site, holder.enrolment).await?;
     let highest = uint(fence.epoch);
     if highest != holder.epoch || fence.connection != Some(holder.connection) {
         return Err(LinkRefusal::Replaced { highest }.into());
@@ -72,7 +96,8 @@ impl AdminStore {
     /// [`AdminStoreError`] when the store fails.
     pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
         let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(
-            self.scoped("SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms, l.last_message_ms
+            self.scoped("SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms,
+                 CASE WHEN s.last_message_ms > l.since_ms THEN s.last_message_ms ELSE l.since_ms END
              FROM live_links l JOIN sites s ON s.key = l.site
              LEFT JOIN nodes n ON n.site = l.site AND n.node = l.node
              WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded"),
@@ -99,20 +124,34 @@ impl AdminStore {
         now: Millis,
     ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
         let mut tx = self.begin().await?;
-        for sql in [
-            "UPDATE sites SET last_message_ms = $1, refusal = NULL, refused_since_ms = NULL, empty_streams = 0 WHERE key = $2",
-            "UPDATE links SET last_message_ms = $1 WHERE site = $2",
-        ] {
-            sqlx::query(sql).bind(int(now.0)?).bind(holder.site).execute(&mut *tx).await?;
-        }
-        let fence = check_fence(&mut tx, holder).await?;
+        sqlx::query(message_sql!("")).bind(int(now.0)?).bind(holder.site).execute(&mut *tx).await?;
+
+        let fence = check_fence(&mut tx, FENCE_SQL, holder).await?;
+        Ok((tx, fence))
+    }
+
+    /// The same for a batch. It counts the batch's `readings` as stored, which nearly all are.
+    pub(crate) async fn begin_batch(
+        &self,
+        holder: AdmittedLink,
+        readings: i64,
+        now: Millis,
+    ) -> Result<(Transaction<'static, Any>, LinkFence), LinkError> {
+        let mut tx = self.begin().await?;
+        let count = sqlx::query(message_sql!(
+            ", reading_count = reading_count + $3, intake_revision = intake_revision + 1, waiting_since_ms = NULL, stuck = 0"
+        ));
+        count.bind(int(now.0)?).bind(holder.site).bind(readings).execute(&mut *tx).await?;
+
+        let sql = if self.kind == DatabaseKind::Postgres { POSTGRES_BATCH_FENCE_SQL } else { FENCE_SQL };
+        let fence = check_fence(&mut tx, sql, holder).await?;
         Ok((tx, fence))
     }
 
     /// Checks, without a message, that a stream may continue.
     pub(crate) async fn check_link(&self, holder: AdmittedLink) -> Result<(), LinkError> {
         let mut tx = self.streams.begin().await?;
-        check_fence(&mut tx, holder).await.map(|_| ())
+        check_fence(&mut tx, FENCE_SQL, holder).await.map(|_| ())
     }
 
     /// Deletes the row of a stream that ended, unless a newer stream has replaced it.

@@ -20,7 +20,7 @@ pub(crate) mod faces;
 pub(crate) mod links;
 mod list_scope;
 pub(crate) mod machine_sources;
-pub mod reading_bases;
+pub(crate) mod reading_origins;
 pub mod readings;
 pub(crate) mod recovery;
 pub(crate) mod removals;
@@ -66,6 +66,8 @@ pub struct AdminStore {
     /// By whose midnight months begin.
     zone: watch::Sender<TimeZone>,
     changes: watch::Sender<u64>,
+    /// Rises with each batch that this process stores.
+    batches: watch::Sender<u64>,
     /// The customers that this handle sees.
     scope: Arc<CustomerScope>,
     /// The customers whose time at a sold site it sees. A list's filter narrows only `scope`.
@@ -108,8 +110,10 @@ impl AdminStore {
             zone: watch::Sender::new(TimeZone::UTC),
             customer_view: None,
             changes: watch::Sender::new(0),
+            batches: watch::Sender::new(0),
         };
         store.reload_zone().await?;
+        store.move_former_readings().await?;
         store.refold_site_names().await?;
         store.backfill_search().await?;
         Ok(store)
@@ -140,9 +144,32 @@ impl AdminStore {
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// True when a writer gets its turn in time, which also needs a disk that takes the lock.
-    pub(crate) async fn is_ready(&self) -> bool {
-        let turn = async { self.begin().await?.rollback().await };
-        matches!(tokio::time::timeout(READY_TIMEOUT, turn).await, Ok(Ok(())))
+    pub(crate) fn subscribe_readings(&self) -> watch::Receiver<u64> {
+        self.batches.subscribe()
+    }
+
+    /// Wakes the subscribers of [`Self::subscribe_readings`], and those of all changes.
+    pub(crate) fn notify_readings(&self) {
+        self.batches.send_modify(|count| *count = count.wrapping_add(1));
+        self.notify_changed();
+    }
+
+    /// Why the database takes no writes, if it does not. A writer must get its turn in time, which also needs a disk that takes the lock.
+    pub(crate) async fn unready_reason(&self) -> Option<&'static str> {
+        let turn = async {
+            let mut tx = self.begin().await?;
+            let mut read_only = String::new();
+            if self.kind == DatabaseKind::Postgres {
+                let setting = sqlx::query_scalar("SELECT current_setting('transaction_read_only')");
+                read_only = setting.fetch_one(&mut *tx).await?;
+            }
+            tx.rollback().await.map(|()| read_only == "on")
+        };
+
+        match tokio::time::timeout(READY_TIMEOUT, turn).await {
+            Ok(Ok(false)) => None,
+            Ok(Ok(true)) => Some("the database is read-only, as a standby is"),
+            Ok(Err(_)) | Err(_) => Some("the database does not answer"),
+        }
     }
 }

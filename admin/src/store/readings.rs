@@ -41,12 +41,13 @@ const MANAGED_SQL: &str =
 
 /// The first key of a reading from the time `?` on. No index begins with the time, so each device is looked up.
 const FIRST_KEY_SQL: &str =
-    "(SELECT min(n.key + 0) FROM sites o CROSS JOIN device_list l CROSS JOIN readings n
-     WHERE l.site = o.key AND n.site = o.key AND n.device = l.id AND n.at_ms >= ?)";
+    "(SELECT min(n.key + 0) FROM sites o CROSS JOIN reading_series l CROSS JOIN readings n
+     WHERE l.site = o.key AND n.series = l.key AND n.at_ms >= ?)";
 
 /// `$3` readings of device `$2` of the site named `$1`, after its latest `$4`. Only the keys are sorted, not whole readings.
 const HISTORY_FILTER_SQL: &str = "WHERE r.key IN
-        (SELECT key FROM readings WHERE device = $2 AND site IN (SELECT key FROM sites WHERE folded = $1)
+        (SELECT key FROM readings WHERE series IN
+             (SELECT key FROM reading_series WHERE device = $2 AND site IN (SELECT key FROM sites WHERE folded = $1))
          ORDER BY at_ms DESC, key DESC LIMIT $3 OFFSET $4)
      ORDER BY r.at_ms DESC, r.key DESC";
 
@@ -152,12 +153,16 @@ impl ReadingFilter {
         let since = since.map(|since| int(since.start(&scope.store.zone(), clock::now()).0)).transpose()?;
         let mut conditions = SqlConditions::new(scope.store.kind);
         conditions.and_if("r.site = ?", site);
-        conditions.and_if("r.key > ?", Some(after));
-        conditions.and_if("r.key <= ?", Some(last));
+        // The index of a site's readings has blocks of keys. The sum keeps the database from using the keys instead.
+        let (key, order) = if site.is_some() { ("r.key + 0", "r.block, r.key") } else { ("r.key", "r.key") };
+        conditions.and_if("r.block >= ? >> 13", site.and(Some(after)));
+        conditions.and_if(&format!("{key} > ?"), Some(after));
+        conditions.and_if(&format!("{key} <= ?"), Some(last));
         conditions.and_if("r.at_ms >= ?", since);
         // Subqueries, because the order by key would make the database scan all readings.
         let of_device =
-            "r.key IN (SELECT key FROM readings WHERE site IN (SELECT key FROM sites) AND device = ?)";
+            "r.key IN (SELECT key FROM readings WHERE series IN
+            (SELECT key FROM reading_series WHERE site IN (SELECT key FROM sites) AND device = ?))";
         conditions.and_if(of_device, self.device.as_deref());
         conditions.and_if(
             &format!("r.key >= {FIRST_KEY_SQL}"),
@@ -165,7 +170,7 @@ impl ReadingFilter {
         );
         scope.managed.unwrap_or_default().narrow(&mut conditions, MANAGED_SQL);
         let sql = format!(
-            "{READINGS_SQL} WHERE {} ORDER BY r.key {}",
+            "{READINGS_SQL} WHERE {} ORDER BY {order} {}",
             conditions.sql(),
             limit_sql(page, &mut conditions)
         );
@@ -243,23 +248,23 @@ mod tests {
         let steps =
             steps(|scope| ReadingFilter::default().select(scope, Some(1), (0, 9), ListPage::ALL).unwrap().0)
                 .await;
-        assert!(steps.iter().any(|step| step.contains("(site=? AND rowid>? AND rowid<?)")), "{steps:?}");
+        assert!(steps.iter().any(|step| step.contains("readings_by_site (site=? AND <expr>>?)")), "{steps:?}");
         assert!(!steps.iter().any(|step| step.contains("ORDER BY")), "{steps:?}");
     }
 
     #[tokio::test]
     async fn a_devices_history_is_looked_up_by_it() {
         let steps = steps(|_| format!("{READINGS_SQL} {HISTORY_FILTER_SQL}")).await;
-        assert!(steps.iter().any(|step| step.contains("(site=? AND device=?)")), "{steps:?}");
-        assert!(!steps.iter().any(|step| step.starts_with("SCAN r")), "{steps:?}");
+        assert!(steps.iter().any(|step| step.contains("readings_by_device (series=?)")), "{steps:?}");
+        assert!(!steps.iter().any(|step| step.starts_with("SCAN r ")), "{steps:?}");
     }
 
     #[tokio::test]
     async fn readings_of_a_device_or_since_a_time_are_looked_up() {
         let (device, since) = (Some("d".to_owned()), Some("2026-12-01".to_owned()));
         for (filter, index) in [
-            (ReadingFilter { device, since: None }, "(site=? AND device=?)"),
-            (ReadingFilter { device: None, since }, "(site=? AND device=? AND at_ms>?)"),
+            (ReadingFilter { device, since: None }, "readings_by_device (series=?)"),
+            (ReadingFilter { device: None, since }, "(series=? AND at_ms>?)"),
         ] {
             let steps = steps(|scope| filter.select(scope, None, (0, 9), ListPage::ALL).unwrap().0).await;
             assert!(steps.iter().any(|step| step.contains(index)), "{steps:?}");

@@ -80,8 +80,8 @@ pub(crate) async fn notice_restore(
     }
 }
 
-/// Ends invitations, reset links, meter links and install links: each may have been used or cancelled after the backup.
-/// The first admin's link is left alone, because every start of a server replaces it. A connection string keeps its 24 hours.
+/// Ends invitations, reset links, meter links and enrolment codes: each may have been used or cancelled after the backup.
+/// The first admin's link is left alone, because every start of a server replaces it.
 pub(crate) async fn end_restored_links(
     tx: &mut Transaction<'_, Any>,
     now: Millis,
@@ -91,8 +91,7 @@ pub(crate) async fn end_restored_links(
     for statement in [
         "UPDATE password_links SET expires_at_ms = $1 WHERE expires_at_ms > $1 AND owner IS NOT NULL",
         "UPDATE meter_requests SET expires_at_ms = $1, due_ms = NULL, code = NULL WHERE expires_at_ms > $1",
-        "UPDATE sites SET code_expires_ms = $1 WHERE code_expires_ms > $1 AND request_sha256 IS NULL
-             AND code_sha256 IN (SELECT code_sha256 FROM install_links WHERE site = sites.key)",
+        "UPDATE sites SET code_expires_ms = $1 WHERE code_expires_ms > $1 AND request_sha256 IS NULL",
     ] {
         sqlx::query(statement).bind(past_ms).execute(&mut **tx).await?;
     }

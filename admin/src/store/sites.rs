@@ -225,6 +225,7 @@ impl AdminStore {
         let is_all = name.is_none() && self.is_unrestricted();
         let of_sites =
             if is_all { "" } else { "AND site IN (SELECT key FROM sites WHERE $1 IS NULL OR folded = $1)" };
+        let is_silent = self.kind.heard_before_sql("x", "$2");
         let sql = format!(
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.cluster_name, s.enrolled_at_ms,
                     CASE WHEN length(s.code_sha256) > 0 THEN s.code_expires_ms END AS code_expires_ms,
@@ -239,8 +240,8 @@ impl AdminStore {
              LEFT JOIN clusters c ON c.cluster_id = s.cluster_id AND s.revoked_at_ms IS NULL
              LEFT JOIN live_links l ON l.site = s.key
              LEFT JOIN site_reports r ON r.site = s.key
-             LEFT JOIN (SELECT site, count(*) AS silent FROM device_list
-                        WHERE heard_ms < $2 AND expired_at_ms = 0 AND managed = 1 {of_sites} GROUP BY site) q
+             LEFT JOIN (SELECT site, count(*) AS silent FROM device_list x
+                        WHERE {is_silent} AND expired_at_ms = 0 AND managed = 1 {of_sites} GROUP BY site) q
                  ON q.site = s.key
              WHERE $1 IS NULL OR s.folded = $1
              ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
@@ -375,6 +376,15 @@ impl AdminStore {
             .max_by_key(|site| (site.state != "revoked", site.key))
             .ok_or_else(|| ActionError::no_site(name))
     }
+}
+
+/// Like [`end_enrolment`], for a site that no other collector continues. Its meter links end too, and stay so if it is added again.
+pub(crate) async fn end_site(tx: &mut Transaction<'_, Any>, key: i64, now: Millis) -> Result<(), AdminStoreError> {
+    end_enrolment(tx, key, now).await?;
+
+    let links = sqlx::query("UPDATE meter_requests SET expires_at_ms = created_at_ms, due_ms = NULL, code = NULL WHERE site = $1");
+    links.bind(key).execute(&mut **tx).await?;
+    Ok(())
 }
 
 /// Marks a site as revoked, and closes its jobs and alerts.

@@ -127,7 +127,8 @@ impl PastFilter {
              coalesce((SELECT max({sold}) {sales}), first_seen_ms) AS first_seen_ms"
         );
         if table == "device_list" {
-            return format!("{common}, managed, heard_ms, make, title, equipment_id");
+            let indexed = if self.kind == DatabaseKind::Postgres { ", heard_day, has_accents" } else { "" };
+            return format!("{common}, managed, heard_ms, make, title, equipment_id{indexed}");
         }
         let empty = if self.kind == DatabaseKind::Sqlite { "x''" } else { "BYTEA ''" };
         format!(

@@ -25,12 +25,10 @@ pub(crate) use kept_sql;
 
 /// Selects a tally of device `$device` of site `$site`: of the first reading in `$order` of those whose time is `$at`.
 macro_rules! tally_sql {
-    ($at:literal, $order:literal, $device:literal, $site:literal) => {
+    ($at:expr, $order:literal, $device:literal, $site:literal) => {
         concat!(
-            "(SELECT tally FROM readings WHERE site = ",
-            $site,
-            " AND device = ",
-            $device,
+            "(SELECT tally FROM readings WHERE ",
+            $crate::store::reading_origins::of_device_sql!($site, $device),
             " AND at_ms ",
             $at,
             " ORDER BY at_ms ",

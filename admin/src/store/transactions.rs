@@ -42,16 +42,6 @@ impl AdminStore {
         Ok(done)
     }
 
-    /// Called before a transaction inserts readings, so that [`Self::last_stable_key`] waits for its end.
-    pub(crate) async fn lock_for_reading_insert(
-        &self,
-        tx: &mut Transaction<'_, Any>,
-    ) -> Result<(), sqlx::Error> {
-        if self.kind == DatabaseKind::Postgres {
-            tx.execute("SELECT pg_advisory_xact_lock_shared(1)").await?;
-        }
-        Ok(())
-    }
 
     /// The highest reading key below which no reading can still appear: with several writers, a reading can
     /// get its key before another and commit after it. Writers wait for this query only, not for the

@@ -184,7 +184,8 @@ struct SupplyRow {
 
 impl SupplyRow {
     const COLUMNS: &str =
-        "p.percent, p.fills, p.state, p.empty_at_ms, p.earliest_ms, p.latest_ms, p.read_at_ms,
+        "p.percent, p.fills, p.state, p.empty_at_ms, p.earliest_ms, p.latest_ms,
+        coalesce((SELECT h.read_at_ms FROM supply_histories h WHERE h.site = p.site AND h.device = p.device), p.read_at_ms) AS read_at_ms,
         o.ordered_at_ms, o.ordered_by";
 
     fn line(self, store: &AdminStore, now: Millis) -> SupplyLine {

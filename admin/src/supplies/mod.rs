@@ -1,7 +1,7 @@
 //! Supplies: forecasts, orders and replaced cartridges.
 //!
 //! `refresh` follows the readings in the background. It keeps a thinned `history` of each device, runs the pure `forecast` on
-//! it, and stores one row for each supply and each replaced cartridge. `list` and `selection` query those rows by a `filter`, and `orders`
+//! it, and stores the `rows` of each supply and each replaced cartridge. `list` and `selection` query those rows by a `filter`, and `orders`
 //! marks supplies as ordered. `packing` groups them by address, and `model_parts` has the dealer's part numbers.
 //!
 //! Invariant: all but the orders and those numbers can be computed again from the readings, and storing a reading costs nothing here.
@@ -15,6 +15,7 @@ mod orders;
 pub(crate) mod packing;
 mod part_number;
 mod refresh;
+mod rows;
 mod selection;
 
 pub(crate) use self::filter::SupplyFilter;

@@ -10,106 +10,81 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::reading::{Reading, Supply, SupplyKind, SupplyState, percent};
-use sqlx::any::AnyArguments;
-use sqlx::query::Query;
-use sqlx::{Any, AssertSqlSafe, Transaction};
+use quire_proto::reading::Reading;
+use sqlx::{Any, Transaction};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::database::{AdminStoreError, fold_case, strip_nul, uint, value_rows};
+use crate::database::{AdminStoreError, uint};
 use crate::model::packed_reading::unpack;
 use crate::store::AdminStore;
+use crate::store::reading_origins::{of_device_sql, site_after_key_sql};
 use crate::store::sites::lock_site_keeping_sums;
-use crate::supplies::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartridge, forecast};
+use crate::supplies::forecast::DAY_MS;
 use crate::supplies::history::SupplyHistory;
-use crate::supplies::part_number::part_number;
+use crate::supplies::rows::{ComputedDevice, ComputedSupply, SETTLED_MS, signed, store_devices};
 
 /// Readings that one step applies, and devices that one step loads anew.
 const STEP_READINGS: i64 = 1_000;
 const STEP_DEVICES: i64 = 200;
+/// Steps are committed together until they have so many devices.
+const DEVICES_PER_TRANSACTION: usize = 64;
 /// Devices that are loaded at the same time. It leaves half of the reading connections to pages.
 const CONCURRENT_DEVICES: usize = 2;
-/// Rows in one statement.
-const GROUP_ROWS: usize = 16;
 /// How much history is loaded for a device.
 const LOADED_MS: u64 = 400 * DAY_MS;
-/// A replacement that is older is never withdrawn.
-const SETTLED_MS: u64 = 30 * DAY_MS;
-/// The pause after a round is three times its length, within these bounds. Under load the task so leaves most of the
+/// The pause after a round is nine times its length, within these bounds. Under load the task so leaves most of the
 /// time to intake.
 const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
-/// The `urgency` of a supply that has no forecast and is not low, before its level is added.
-const NOT_URGENT: i64 = 1 << 60;
+/// How soon the work is seen that no batch of this process has caused.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Sites with work to do, and the key of their latest reading.
-const STALE_SITES_SQL: &str = "SELECT key, latest FROM (
-        SELECT s.key, p.through_key, coalesce((SELECT r.key FROM readings r WHERE r.site >= s.key AND r.site <= s.key
-                                               ORDER BY r.site DESC, r.key DESC LIMIT 1), 0) AS latest
-        FROM sites s LEFT JOIN supply_progress p ON p.site = s.key
-        WHERE s.revoked_at_ms IS NULL AND s.cluster_id IS NOT NULL) known
-    WHERE through_key IS NULL OR through_key < latest OR key IN (SELECT site FROM supply_rebuilds) ORDER BY key";
+/// The sites with work to do; all of them if `$1` is 0.
+const STALE_SITES_SQL: &str = "SELECT s.key AS site, s.intake_revision, p.through_key, p.version,
+        (SELECT count(*) FROM (SELECT 1 FROM supply_rebuilds q WHERE q.site = s.key LIMIT 1) one) AS has_queue
+    FROM sites s LEFT JOIN supply_progress p ON p.site = s.key
+    WHERE s.revoked_at_ms IS NULL AND s.cluster_id IS NOT NULL AND $1 IN (0, s.key)
+        AND (p.site IS NULL OR p.intake_revision <> s.intake_revision OR s.key IN (SELECT site FROM supply_rebuilds)) ORDER BY s.key";
+
+/// The next `$3` readings of site `$1` after the key `$2`.
+const NEW_READINGS_SQL: &str = concat!(
+    "SELECT key, device, at_ms, reading, tally FROM packed_readings WHERE ",
+    site_after_key_sql!(),
+    " LIMIT $3"
+);
 
 /// The readings of device `$2` of site `$1` after time `$3`: all after time `$4`, and the last of each day before.
-const HISTORY_SQL: &str = "SELECT at_ms, reading, tally FROM packed_readings WHERE key IN (
-    SELECT max(key) FROM readings WHERE site = $1 AND device = $2 AND at_ms > $3
-    GROUP BY CASE WHEN at_ms > $4 THEN at_ms ELSE at_ms / 86400000 END)";
+const HISTORY_SQL: &str = concat!(
+    "SELECT at_ms, reading, tally FROM packed_readings WHERE key IN (SELECT max(key) FROM readings WHERE ",
+    of_device_sql!("$1", "$2"),
+    " AND at_ms > $3 GROUP BY CASE WHEN at_ms > $4 THEN at_ms ELSE at_ms / 86400000 END)"
+);
 
 /// A reading's time, its encoded form and its tally.
 type EncodedReading = (i64, Vec<u8>, Vec<u8>);
 /// The same, after the reading's key and device.
 type NewReading = (i64, String, i64, Vec<u8>, Vec<u8>);
-type Statement<'q> = Query<'q, Any, AnyArguments>;
 
-/// A supply with what its history shows.
-struct ComputedSupply {
-    supply: Supply,
-    fills: bool,
-    forecast: Option<SupplyForecast>,
-    cartridges: Vec<UsedCartridge>,
+/// A row of [`STALE_SITES_SQL`].
+#[derive(Clone, Copy, sqlx::FromRow)]
+struct StaleSite {
+    site: i64,
+    intake_revision: i64,
+    /// `None` before the site's first step.
+    through_key: Option<i64>,
+    version: Option<i64>,
+    has_queue: i64,
 }
 
-impl ComputedSupply {
-    fn new(mut supply: Supply, history: &SupplyHistory, counts_pages: bool) -> Self {
-        supply.percent = supply.percent.or_else(|| percent(supply.level?, supply.max?));
-        let is_color = matches!(supply.color.as_deref(), Some("cyan" | "magenta" | "yellow"));
-        let levels =
-            CleanLevels::new(&history.samples(supply.index, is_color), supply.kind == SupplyKind::WasteToner);
-        let mut cartridges = levels.replaced();
-        cartridges.iter_mut().for_each(|used| used.pages = used.pages.filter(|_| counts_pages));
-        ComputedSupply { fills: levels.fills, forecast: forecast(&levels), cartridges, supply }
-    }
-
-    /// Without a forecast, a low supply is listed as if each point lasted half a day.
-    fn urgency(&self, read_at_ms: u64) -> i64 {
-        let left = self.supply.percent.map(|level| if self.fills { 100 - level.min(100) } else { level });
-        let is_low = match self.fills {
-            true => left.is_some_and(|left| left <= 10),
-            false => matches!(self.supply.state, SupplyState::Low | SupplyState::Empty),
-        };
-        match self.forecast {
-            Some(forecast) => signed(forecast.empty_at_ms),
-            None if is_low => signed(read_at_ms + u64::from(left.unwrap_or(10).min(20)) * DAY_MS / 2),
-            None => NOT_URGENT + i64::from(left.unwrap_or(101)),
-        }
-    }
-}
-
-/// The new rows of a device.
-#[derive(Default)]
-struct ComputedDevice {
-    id: String,
-    /// `None` for a deleted device.
-    history: Option<Vec<u8>>,
-    read_at_ms: u64,
-    /// `None` keeps the stored rows: the latest reading lacks supplies that earlier ones had.
-    supplies: Option<Vec<ComputedSupply>>,
-    /// Stored cartridges from this time on are replaced.
-    changed_from_ms: u64,
-}
-
-fn signed(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
+/// A step that is computed and not yet stored.
+struct RefreshStep {
+    of: StaleSite,
+    through_key: i64,
+    /// The last device that it took from the queue.
+    dequeued: Option<String>,
+    /// It has all readings that the site had when it was found stale.
+    is_complete: bool,
+    devices: Vec<ComputedDevice>,
 }
 
 /// Brings the stored supplies of all sites up to date with the readings that are stored when it is called.
@@ -121,66 +96,94 @@ pub async fn refresh_supplies(store: &AdminStore, _now: Millis) -> Result<(), Ad
 }
 
 /// The same for the site with this key, or for all.
-pub(crate) async fn refresh_supplies_of(
-    store: &AdminStore,
-    only: Option<i64>,
-) -> Result<(), AdminStoreError> {
-    let stale: Vec<(i64, i64)> = sqlx::query_as(STALE_SITES_SQL).fetch_all(&store.read).await?;
-    for (site, latest) in stale.into_iter().filter(|(site, _)| only.is_none_or(|only| only == *site)) {
+pub(crate) async fn refresh_supplies_of(store: &AdminStore, only: Option<i64>) -> Result<(), AdminStoreError> {
+    let stale_sites = |only: i64| sqlx::query_as::<_, StaleSite>(STALE_SITES_SQL).bind(only).fetch_all(&store.read);
+
+    for site in refresh_once(store, stale_sites(only.unwrap_or(0)).await?).await? {
         // Each step makes progress, or fails because another process has made some.
-        while refresh_step(store, site, latest).await? {}
+        while !refresh_once(store, stale_sites(site).await?).await?.is_empty() {}
     }
     Ok(())
 }
 
-/// False if the site's queue is empty and its cursor has reached the key `latest`.
-async fn refresh_step(store: &AdminStore, site: i64, latest: i64) -> Result<bool, AdminStoreError> {
-    let progress = sqlx::query_as("SELECT through_key, version FROM supply_progress WHERE site = $1");
-    let progress: Option<(i64, i64)> = progress.bind(site).fetch_optional(&store.read).await?;
-    let Some((mut through, version)) = progress else {
-        return queue_all_devices(store, site).await.map(|()| true);
-    };
-    let queued =
-        sqlx::query_scalar("SELECT device FROM supply_rebuilds WHERE site = $1 ORDER BY device LIMIT $2");
-    let queued: Vec<String> = queued.bind(site).bind(STEP_DEVICES).fetch_all(&store.read).await?;
-    let mut work: BTreeMap<String, Vec<EncodedReading>> =
-        queued.iter().map(|device| (device.clone(), Vec::new())).collect();
-    if queued.is_empty() {
-        if through >= latest {
-            return Ok(false);
+/// Makes one step for each site. Returns those that need more.
+async fn refresh_once(store: &AdminStore, sites: Vec<StaleSite>) -> Result<Vec<i64>, AdminStoreError> {
+    let mut unfinished = Vec::new();
+    let mut steps = Vec::new();
+
+    for of in sites {
+        let Some(through_key) = of.through_key else {
+            queue_all_devices(store, of.site).await?;
+            unfinished.push(of.site);
+            continue;
+        };
+
+        steps.push(compute_step(store, of, through_key).await?);
+        if steps.iter().map(|step| step.devices.len().max(1)).sum::<usize>() >= DEVICES_PER_TRANSACTION {
+            unfinished.extend(store_steps(store, std::mem::take(&mut steps)).await?);
         }
-        let readings: Vec<NewReading> = sqlx::query_as(
-            "SELECT key, device, at_ms, reading, tally FROM packed_readings WHERE site = $1 AND key > $2 AND key <= $3
-             ORDER BY key LIMIT $4",
-        )
-        .bind(site)
-        .bind(through)
-        .bind(latest)
-        .bind(STEP_READINGS)
-        .fetch_all(&store.read)
-        .await?;
-        through = readings.last().map_or(latest, |last| last.0);
-        for (_, device, at_ms, reading, tally) in readings {
+    }
+
+    unfinished.extend(store_steps(store, steps).await?);
+    Ok(unfinished)
+}
+
+/// Computes the next devices of a site's queue, or else those of its next readings.
+async fn compute_step(store: &AdminStore, of: StaleSite, mut through_key: i64) -> Result<RefreshStep, AdminStoreError> {
+    let mut work = BTreeMap::<String, Vec<EncodedReading>>::new();
+    let mut dequeued = None;
+    let mut is_complete = false;
+
+    if of.has_queue > 0 {
+        let queued = sqlx::query_scalar("SELECT device FROM supply_rebuilds WHERE site = $1 ORDER BY device LIMIT $2");
+        let queued: Vec<String> = queued.bind(of.site).bind(STEP_DEVICES).fetch_all(&store.read).await?;
+        dequeued = queued.last().cloned();
+        work.extend(queued.into_iter().map(|device| (device, Vec::new())));
+    } else {
+        let readings = sqlx::query_as(NEW_READINGS_SQL).bind(of.site).bind(through_key).bind(STEP_READINGS);
+        let readings: Vec<NewReading> = readings.fetch_all(&store.read).await?;
+        is_complete = signed(readings.len() as u64) < STEP_READINGS;
+        for (key, device, at_ms, reading, tally) in readings {
+            through_key = key;
             work.entry(device).or_default().push((at_ms, reading, tally));
         }
     }
-    let devices = compute_devices(store, site, work).await?;
+
+    let computing: Vec<_> = work.into_iter().map(|(id, new)| compute_device(store, of.site, id, new)).collect();
+    let devices = futures::stream::iter(computing).buffered(CONCURRENT_DEVICES).try_collect().await?;
+    Ok(RefreshStep { of, through_key, dequeued, is_complete, devices })
+}
+
+/// Stores the steps whose sites have not changed meanwhile. Returns the sites that need more.
+async fn store_steps(store: &AdminStore, steps: Vec<RefreshStep>) -> Result<Vec<i64>, AdminStoreError> {
+    let mut unfinished = Vec::new();
+    if steps.is_empty() {
+        return Ok(unfinished);
+    }
+
     let mut tx = store.begin().await?;
-    let advance =
-        "UPDATE supply_progress SET through_key = $1, version = version + 1 WHERE site = $2 AND version = $3";
-    if sqlx::query(advance).bind(through).bind(site).bind(version).execute(&mut *tx).await?.rows_affected()
-        == 0
-    {
-        return Ok(tx.rollback().await.map(|()| true)?);
+    for RefreshStep { of, through_key, dequeued, is_complete, devices } in steps {
+        let advance = sqlx::query(
+            "UPDATE supply_progress SET through_key = $1, version = version + 1, intake_revision = $4 WHERE site = $2 AND version = $3",
+        );
+        let advance = advance.bind(through_key).bind(of.site).bind(of.version);
+        let advance = advance.bind(if is_complete { of.intake_revision } else { -1 });
+        let is_current = advance.execute(&mut *tx).await?.rows_affected() > 0;
+        unfinished.extend((!is_current || !is_complete).then_some(of.site));
+        if !is_current {
+            continue;
+        }
+
+        if let Some(last) = dequeued {
+            let done = sqlx::query("DELETE FROM supply_rebuilds WHERE site = $1 AND device <= $2");
+            done.bind(of.site).bind(last).execute(&mut *tx).await?;
+        }
+        store_devices(&mut tx, of.site, &devices).await?;
     }
-    if let Some(last) = queued.last() {
-        let done = sqlx::query("DELETE FROM supply_rebuilds WHERE site = $1 AND device <= $2");
-        done.bind(site).bind(last).execute(&mut *tx).await?;
-    }
-    store_devices(&mut tx, site, &devices).await?;
     tx.commit().await?;
+
     store.notify_changed();
-    Ok(true)
+    Ok(unfinished)
 }
 
 /// Begins a site: its devices are queued, and its cursor is put behind its readings.
@@ -199,32 +202,22 @@ async fn queue_all_devices(store: &AdminStore, site: i64) -> Result<(), AdminSto
     Ok(tx.commit().await?)
 }
 
-async fn compute_devices(
-    store: &AdminStore,
-    site: i64,
-    work: BTreeMap<String, Vec<EncodedReading>>,
-) -> Result<Vec<ComputedDevice>, AdminStoreError> {
-    let computing: Vec<_> = work.into_iter().map(|(id, new)| compute_device(store, site, id, new)).collect();
-    futures::stream::iter(computing).buffered(CONCURRENT_DEVICES).try_collect().await
-}
-
 /// Applies new readings to a device's history. Without any, or without a history, that is loaded from its readings.
 async fn compute_device(
     store: &AdminStore,
     site: i64,
-
     id: String,
     mut new: Vec<EncodedReading>,
 ) -> Result<ComputedDevice, AdminStoreError> {
-    let row: Option<(i64, Vec<u8>, Option<Vec<u8>>)> = sqlx::query_as(
-        "SELECT d.metered_at_ms, d.reading, h.history FROM devices d
+    let row: Option<(i64, Vec<u8>, Option<Vec<u8>>, Option<i64>)> = sqlx::query_as(
+        "SELECT d.metered_at_ms, d.reading, h.history, h.rows_hash FROM devices d
          LEFT JOIN supply_histories h ON h.site = d.site AND h.device = d.id WHERE d.site = $1 AND d.id = $2",
     )
     .bind(site)
     .bind(&id)
     .fetch_optional(&store.read)
     .await?;
-    let Some((latest_ms, reading, stored)) = row else {
+    let Some((latest_ms, reading, stored, stored_hash)) = row else {
         return Ok(ComputedDevice { id, supplies: Some(Vec::new()), ..ComputedDevice::default() });
     };
     let latest_ms = uint(latest_ms);
@@ -250,6 +243,7 @@ async fn compute_device(
     Ok(ComputedDevice {
         id,
         history: Some(history.encode()),
+        stored_hash: stored_hash.filter(|_| !is_rebuild),
         read_at_ms: history.latest_ms().unwrap_or(latest_ms),
         supplies: has_rows.then(|| supplies.into_iter().map(compute).collect()),
         changed_from_ms: match is_rebuild {
@@ -257,119 +251,6 @@ async fn compute_device(
             false => earliest_ms.min(history.latest_ms().unwrap_or(0)).saturating_sub(SETTLED_MS),
         },
     })
-}
-
-/// Runs a statement for full groups of rows, and for each remaining row. `sql` gets the number of rows; `$1` is the site.
-async fn for_groups<T: Sync>(
-    (tx, site): (&mut Transaction<'_, Any>, i64),
-    rows: &[T],
-    sql: impl Fn(usize) -> String,
-    bind: impl for<'q> Fn(Statement<'q>, &T) -> Statement<'q>,
-) -> Result<(), sqlx::Error> {
-    let (full, rest) = rows.split_at(rows.len() / GROUP_ROWS * GROUP_ROWS);
-    for group in full.chunks(GROUP_ROWS).chain(rest.chunks(1)) {
-        let statement = sqlx::query(AssertSqlSafe(sql(group.len()))).bind(site);
-        group.iter().fold(statement, &bind).execute(&mut **tx).await?;
-    }
-    Ok(())
-}
-
-async fn store_devices(
-    tx: &mut Transaction<'_, Any>,
-    site: i64,
-    devices: &[ComputedDevice],
-) -> Result<(), sqlx::Error> {
-    let delete = |table: &'static str| {
-        move |rows| {
-            let ids: Vec<String> = (2..rows + 2).map(|parameter| format!("${parameter}")).collect();
-            format!("DELETE FROM {table} WHERE site = $1 AND device IN ({})", ids.join(", "))
-        }
-    };
-    for_groups((tx, site), devices, delete("supply_histories"), |sql, device| sql.bind(&device.id)).await?;
-    let existing: Vec<&ComputedDevice> = devices.iter().filter(|device| device.history.is_some()).collect();
-    let insert = |rows| {
-        format!("INSERT INTO supply_histories (site, device, history) VALUES {}", value_rows(rows, 1, 2))
-    };
-    for_groups((tx, site), &existing, insert, |sql, device| sql.bind(&device.id).bind(&device.history))
-        .await?;
-
-    let changed: Vec<&ComputedDevice> = devices.iter().filter(|device| device.supplies.is_some()).collect();
-    for_groups((tx, site), &changed, delete("supplies"), |sql, device| sql.bind(&device.id)).await?;
-    let mut supplies = Vec::new();
-    let mut cartridges = Vec::new();
-    for device in &changed {
-        for computed in device.supplies.iter().flatten() {
-            supplies.push((*device, computed));
-            let recent =
-                computed.cartridges.iter().filter(|used| used.replaced_at_ms >= device.changed_from_ms);
-            cartridges.extend(recent.map(|used| (&device.id, computed.supply.index, used)));
-        }
-    }
-    let insert = |rows| {
-        format!(
-            "INSERT INTO supplies (site, device, slot, urgency, empty_at_ms, earliest_ms, latest_ms, replaced_at_ms,
-                 read_at_ms, percent, fills, state, kind, color, part, name, search) VALUES {}",
-            value_rows(rows, 1, 16)
-        )
-    };
-    for_groups((tx, site), &supplies, insert, |sql, (device, computed)| bind_supply(sql, device, computed))
-        .await?;
-
-    let delete_recent = |rows| {
-        let times: String =
-            (1..=rows).map(|row| format!(" WHEN ${} THEN ${}", 2 * row, 2 * row + 1)).collect();
-        let ids: Vec<String> = (1..=rows).map(|row| format!("${}", 2 * row)).collect();
-        let ids = ids.join(", ");
-        format!(
-            "DELETE FROM cartridges WHERE site = $1 AND device IN ({ids}) AND replaced_at_ms >= CASE device{times} END"
-        )
-    };
-    for_groups((tx, site), &changed, delete_recent, |sql, device| {
-        sql.bind(&device.id).bind(signed(device.changed_from_ms))
-    })
-    .await?;
-    let insert = |rows| {
-        format!(
-            "INSERT INTO cartridges (site, device, slot, replaced_at_ms, first_read_ms, complete, pages, percent_left)
-             VALUES {}",
-            value_rows(rows, 1, 7)
-        )
-    };
-    for_groups((tx, site), &cartridges, insert, |sql, (device, slot, used)| {
-        let sql = sql.bind(device.as_str()).bind(i64::from(*slot)).bind(signed(used.replaced_at_ms));
-        let sql = sql.bind(signed(used.first_read_ms)).bind(i64::from(used.complete));
-        sql.bind(used.pages.map(signed)).bind(used.percent_left.map(i64::from))
-    })
-    .await?;
-
-    // An order would open again when its replacement leaves the history.
-    let fulfilled = "DELETE FROM supply_orders WHERE site = $1 AND EXISTS (
-        SELECT 1 FROM supplies p WHERE p.site = $1 AND p.device = supply_orders.device AND p.slot = supply_orders.slot
-            AND p.replaced_at_ms > supply_orders.read_at_ms AND p.read_at_ms - p.replaced_at_ms > $2)";
-    sqlx::query(fulfilled).bind(site).bind(signed(SETTLED_MS)).execute(&mut **tx).await.map(drop)
-}
-
-fn bind_supply<'q>(sql: Statement<'q>, device: &ComputedDevice, computed: &ComputedSupply) -> Statement<'q> {
-    let (supply, forecast) = (&computed.supply, computed.forecast);
-    let (name, color) = (strip_nul(&supply.name), supply.color.as_deref().map(strip_nul));
-    let (state, kind) = (supply.state.word(), supply.kind.word());
-    let search = format!(" {state} {kind} {} {}", color.as_deref().unwrap_or_default(), fold_case(&name));
-    sql.bind(&device.id)
-        .bind(i64::from(supply.index))
-        .bind(computed.urgency(device.read_at_ms))
-        .bind(forecast.map(|forecast| signed(forecast.empty_at_ms)))
-        .bind(forecast.map(|forecast| signed(forecast.earliest_ms)))
-        .bind(forecast.map(|forecast| signed(forecast.latest_ms)))
-        .bind(computed.cartridges.last().map_or(0, |used| signed(used.replaced_at_ms)))
-        .bind(signed(device.read_at_ms))
-        .bind(supply.percent.map(i64::from))
-        .bind(i64::from(computed.fills))
-        .bind(state)
-        .bind(kind)
-        .bind(color)
-        .bind(part_number(&name))
-        .bind(name)
-        .bind(search)
 }
 
 /// Has a device's history loaded anew, because it gained or lost readings. The caller holds the site's row.
@@ -396,18 +277,18 @@ pub(crate) async fn forget_names(
     delete.bind(site).bind(device).execute(&mut **tx).await.map(drop)
 }
 
-/// Refreshes the supplies after every change of the database. It can be cancelled at any point: each step is a transaction.
+/// Refreshes the supplies after every batch. It can be cancelled at any point: each step is a transaction.
 pub(crate) async fn run_refresh(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    let mut changes = store.subscribe_changes();
+    let mut changes = store.subscribe_readings();
     let refreshing = async {
         loop {
             let started = Instant::now();
             match refresh_supplies_of(&store, None).await {
                 Ok(()) => {
-                    tokio::time::sleep((3 * started.elapsed()).clamp(PAUSE_BOUNDS.0, PAUSE_BOUNDS.1)).await
+                    tokio::time::sleep((9 * started.elapsed()).clamp(PAUSE_BOUNDS.0, PAUSE_BOUNDS.1)).await
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the forecasts of supplies: trying again");
@@ -415,9 +296,7 @@ pub(crate) async fn run_refresh(
                     continue;
                 }
             }
-            if changes.changed().await.is_err() {
-                return;
-            }
+            drop(tokio::time::timeout(POLL_INTERVAL, changes.changed()).await);
         }
     };
     stop.run_until_cancelled(refreshing).await;
@@ -426,13 +305,15 @@ pub(crate) async fn run_refresh(
 
 #[cfg(test)]
 mod tests {
+    use sqlx::AssertSqlSafe;
+
     use super::*;
 
     #[tokio::test]
     async fn no_query_scans_the_readings() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        for (statement, index) in [(STALE_SITES_SQL, "readings_by_site"), (HISTORY_SQL, "readings_by_device")]
+        for (statement, index) in [(NEW_READINGS_SQL, "readings_by_site"), (HISTORY_SQL, "readings_by_device")]
         {
             let sql = AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =

@@ -289,11 +289,10 @@ impl SupplySelection<'_> {
             ListPlan::Index | ListPlan::Devices => table.to_owned(),
         };
         let same_device = "p.site = l.site AND p.device = l.id";
-        let inner = |table: &str, alias: &str| match self.kind {
-            DatabaseKind::Postgres if self.device_conditions.has_parameters() => {
-                format!(", LATERAL (SELECT * FROM {table} {alias} WHERE {same_device} OFFSET 0) {alias}")
-            }
-            DatabaseKind::Postgres | DatabaseKind::Sqlite => format!(", {table} {alias}"),
+        let is_lateral = self.kind == DatabaseKind::Postgres && self.device_conditions.has_parameters();
+        let inner = |table: &str, alias: &str| match is_lateral {
+            true => format!(", LATERAL (SELECT * FROM {table} {alias} WHERE {same_device} OFFSET 0) {alias}"),
+            false => format!(", {table} {alias}"),
         };
         let of_cartridge = "c.site = p.site AND c.device = p.device AND c.slot = p.slot";
         let (tables, joined) = match (self.table, plan) {
@@ -310,7 +309,11 @@ impl SupplySelection<'_> {
         };
         // The sum keeps SQLite from using the primary key in place of the index.
         let site = if plan == ListPlan::Devices && !of_orders { "l.site" } else { "p.site + 0" };
-        let sites = format!("{site} IN ({}) AND {same_device}", self.sites);
+        let mut sites = format!("{site} IN ({})", self.sites);
+        // With the subquery's condition repeated, PostgreSQL expects one row, and scans whole tables for each.
+        if !is_lateral || joined.is_some() {
+            sites += &format!(" AND {same_device}");
+        }
         let of_devices = self.device_conditions.sql();
         let conditions = self.row_conditions.iter().chain([&of_devices]).map(String::as_str);
         let conditions: Vec<&str> = [sites.as_str()].into_iter().chain(joined).chain(conditions).collect();

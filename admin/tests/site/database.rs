@@ -96,14 +96,14 @@ pub async fn connect(data_dir: &Path) -> PgConnection {
 }
 
 /// Carries out statements on the database of a data directory, beside its server.
-pub async fn execute(data_dir: &Path, statements: &'static str) {
+pub async fn execute(data_dir: &Path, statements: &str) {
     if url_for(data_dir).await.is_some() {
-        connect(data_dir).await.execute(statements).await.unwrap();
+        connect(data_dir).await.execute(AssertSqlSafe(statements)).await.unwrap();
         return;
     }
     let file = SqliteConnectOptions::new().filename(data_dir.join("admin.db"));
     let mut connection = SqliteConnection::connect_with(&file).await.unwrap();
-    connection.execute(statements).await.unwrap();
+    connection.execute(AssertSqlSafe(statements)).await.unwrap();
 }
 
 /// The URL of the PostgreSQL database of a data directory, which is created where it is missing.

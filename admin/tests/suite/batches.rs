@@ -131,27 +131,39 @@ async fn a_taken_id_among_many_readings_costs_only_that_reading() {
     admin.stop().await;
 }
 
+/// As after a migration that was killed: the later readings are still whole, and in the table of earlier releases.
+const HALF_MOVED_SQL: &str = "INSERT INTO former_readings
+        (key, cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading, received_at_ms, face, tally)
+    OVERRIDING SYSTEM VALUE SELECT key, cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late,
+        (SELECT d.reading FROM devices d WHERE d.id = p.device), received_at_ms, face, tally FROM packed_readings p WHERE key > 3;
+    DELETE FROM readings WHERE key > 3;
+    DELETE FROM reading_origins WHERE key NOT IN (SELECT origin FROM readings)";
+
 #[apply(test_on_both)]
-async fn whole_readings_are_packed_and_listed_as_before() {
+async fn an_interrupted_move_of_readings_continues_and_keeps_ids_and_cursors() {
     let (dir, admin, cluster) = enrolled().await;
     let start_ms = now().0 - ROUNDS * ROUND_MS;
+    let rows = || {
+        (1..=DEVICES).map(|seq| {
+            let own = row(start_ms, seq);
+            let id = quire_proto::id::reading_id(&[7; 16], quire_proto::id::NodeId(1), seq, own.at_ms + seq % 2);
+            if seq % 3 == 0 { own } else { ReadingRow { id, ..own } }
+        })
+    };
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let rows = (1..=DEVICES).map(|seq| row(start_ms, seq));
-    assert_eq!(received(send(&mut link, from_site::What::Batch(batch(1, rows))).await), DEVICES);
+    assert_eq!(received(send(&mut link, from_site::What::Batch(batch(1, rows()))).await), DEVICES);
     let listing = async || admin.get("/api/v1/readings").await.split_once("\r\n\r\n").unwrap().1.to_owned();
-    let (packed, listed) = (stored(dir.path(), "acme-berlin").await, listing().await);
-    let as_earlier_releases =
-        "UPDATE readings SET base = NULL, reading = (SELECT reading FROM devices WHERE id = device);
-        DELETE FROM reading_bases";
-    database::execute(dir.path(), as_earlier_releases).await;
-    assert_ne!(stored(dir.path(), "acme-berlin").await, packed);
-    assert_eq!(listing().await, listed);
+    let before = (stored(dir.path(), "acme-berlin").await, listing().await);
+    assert!(rows().all(|row| before.1.contains(&format!("\"{}\"", row.id))), "{}", before.1);
 
-    database::execute(dir.path(), "UPDATE history SET unpacked_through = (SELECT max(key) FROM readings)")
-        .await;
-    admin.store.pack_old_readings().await.unwrap();
-    assert!(!admin.store.pack_old_readings().await.unwrap());
-    assert_eq!(stored(dir.path(), "acme-berlin").await, packed);
-    assert_eq!(listing().await, listed);
+    let is_postgres = database::url_for(dir.path()).await.is_some();
+    let half_moved = HALF_MOVED_SQL.replace(if is_postgres { "\0" } else { "OVERRIDING SYSTEM VALUE" }, "");
+    database::execute(dir.path(), &half_moved).await;
+    assert_eq!(admin.store.count_readings(None).await.unwrap(), 3);
+    crate::site::open(dir.path()).await.close().await;
+
+    assert_eq!((stored(dir.path(), "acme-berlin").await, listing().await), before);
+    assert_eq!(received(send(&mut link, from_site::What::Batch(batch(DEVICES + 1, rows()))).await), 2 * DEVICES);
+    assert_eq!(admin.store.count_readings(None).await.unwrap(), DEVICES, "each id is recognised");
     admin.stop().await;
 }

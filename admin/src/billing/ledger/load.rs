@@ -6,6 +6,7 @@ use futures::TryStreamExt as _;
 use quire_proto::store::Tally;
 use sqlx::AnyConnection;
 
+use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::history::MeterHistory;
 use crate::billing::ledger::typed_chain::TypedMeterFacts;
 use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
@@ -34,9 +35,13 @@ const TERMS_SQL: &str = concat!(
 );
 
 /// The readings of device `$2` of site `$1` from its last three up to time `$3`, until time `$4`.
-const READINGS_SQL: &str = "SELECT at_ms, reading FROM packed_readings WHERE site = $1 AND device = $2 AND at_ms <= $4
-    AND at_ms >= coalesce((SELECT at_ms FROM readings WHERE site = $1 AND device = $2 AND at_ms <= $3 ORDER BY at_ms DESC LIMIT 1 OFFSET 2), 0)
-    ORDER BY at_ms, key";
+const READINGS_SQL: &str = concat!(
+    "SELECT at_ms, reading FROM packed_readings WHERE ",
+    of_device_sql!("$1", "$2"),
+    " AND at_ms <= $4 AND at_ms >= coalesce((SELECT at_ms FROM readings WHERE ",
+    of_device_sql!("$1", "$2"),
+    " AND at_ms <= $3 ORDER BY at_ms DESC LIMIT 1 OFFSET 2), 0) ORDER BY at_ms, key"
+);
 
 /// The typed meters of site `$1`, of device `$2` or of all if that is empty. Each has the tally of the reading
 /// before it, and of the two after it: the second one confirms a reset.
@@ -47,7 +52,7 @@ const TYPED_SQL: &str = concat!(
     tally_sql!("> m.at_ms", "ASC", "m.device", "$1"),
     " AS later, ",
     tally_sql!(
-        "> (SELECT min(n.at_ms) FROM readings n WHERE n.site = $1 AND n.device = m.device AND n.at_ms > m.at_ms)",
+        concat!("> (SELECT min(n.at_ms) FROM readings n WHERE ", of_device_sql!("$1", "m.device"), " AND n.at_ms > m.at_ms)"),
         "ASC",
         "m.device",
         "$1"

@@ -6,6 +6,7 @@ use futures::TryStreamExt as _;
 use quire_proto::id::Millis;
 use sqlx::AnyConnection;
 
+use crate::store::reading_origins::of_device_sql;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::entries::{ClosedPeriod, EntryTiming, LedgerEntry, LedgerPeriod, LedgerSource};
 use crate::billing::ledger::load;
@@ -114,8 +115,9 @@ const LATE_SQL: &str = concat!(
     tally_sql!("<= p.until_ms", "DESC", "d.id", "$1"),
     " FROM device_list d LEFT JOIN billed b ON b.site = $1 AND b.device = d.id
      JOIN bill_periods p ON p.site = $1 AND p.until_ms > coalesce(b.through_ms, $2)
-     WHERE d.site = $1 AND p.customer IS NOT NULL AND EXISTS (SELECT 1 FROM readings WHERE site = $1 AND device = d.id
-         AND at_ms > coalesce(b.through_ms, $2) AND at_ms > p.from_ms AND at_ms <= p.until_ms) ORDER BY p.until_ms"
+     WHERE d.site = $1 AND p.customer IS NOT NULL AND EXISTS (SELECT 1 FROM readings WHERE ",
+    of_device_sql!("$1", "d.id"),
+    " AND at_ms > coalesce(b.through_ms, $2) AND at_ms > p.from_ms AND at_ms <= p.until_ms) ORDER BY p.until_ms"
 );
 
 /// The devices of site `$1` that have expired since its last bill, which ended at `$2`, or had a price on it.
@@ -425,11 +427,13 @@ pub(crate) async fn all_rows(
 
 /// The sold sites, with their sellers, that may have readings from before the sale which are on no bill.
 pub(crate) async fn late_candidates(db: &mut AnyConnection) -> Result<Vec<(i64, i64)>, sqlx::Error> {
-    let candidates = sqlx::query_as(
+    let candidates = sqlx::query_as(concat!(
         "SELECT DISTINCT m.site, m.customer FROM site_moves m JOIN sites s ON s.key = m.site WHERE m.until_ms <= s.ended_ms AND EXISTS
             (SELECT 1 FROM device_list d LEFT JOIN billed b ON b.site = d.site AND b.device = d.id
              WHERE d.site = m.site AND coalesce(b.through_ms, 0) <= m.until_ms AND EXISTS (SELECT 1 FROM readings r
-                 WHERE r.site = d.site AND r.device = d.id AND r.at_ms > coalesce(b.through_ms, 0) AND r.at_ms <= m.until_ms))",
-    );
+                 WHERE ",
+        of_device_sql!("d.site", "d.id"),
+        " AND r.at_ms > coalesce(b.through_ms, 0) AND r.at_ms <= m.until_ms))",
+    ));
     candidates.fetch_all(db).await
 }

@@ -1,6 +1,7 @@
 //! The stored sums of each site's managed lines in the recent periods, so that a page need not compute a whole fleet.
 //!
-//! Invariant: no figure depends on what is stored. Sums carry the revision of their site, and a report computes those that are outdated.
+//! Invariant: sums from before an edit are never used. Those that only lack some readings are shown on the usage page of a large fleet,
+//! with their time. Bills, exports, commands and the API compute them again.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,17 @@ use sqlx::AssertSqlSafe;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::rows::site_rows;
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
-use crate::database::{AdminStoreError, int};
+use crate::database::{AdminStoreError, int, uint};
 use crate::list::PAGE_ROWS;
 use crate::store::AdminStore;
 
 /// Periods whose sums one transaction stores.
 const PERIODS_PER_TRANSACTION: usize = 20;
+
+/// A page computes so many lines rather than showing outdated sums.
+const MAX_COMPUTED_LINES: u64 = 2_000;
+/// Sums that lack readings are stored again after this time, and are not shown after three times that.
+const REFRESH_MS: u64 = 5 * 60_000;
 
 /// The sums of the lines of one site and period.
 #[derive(Default, Serialize, Deserialize)]
@@ -25,6 +31,9 @@ pub(crate) struct PeriodSums {
     reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
     /// Total, part and id of the lines with the most pages, the highest first.
     pub(crate) highest: Vec<(i64, i64, String)>,
+    /// When they were computed, if readings have arrived since.
+    #[serde(skip)]
+    outdated_since: Option<Millis>,
 }
 
 impl PeriodSums {
@@ -36,6 +45,7 @@ impl PeriodSums {
     }
 
     pub(crate) fn add_to(&self, totals: &mut UsageTotals, of: &SitePeriod) {
+        totals.as_of = totals.as_of.into_iter().chain(self.outdated_since).min();
         if self.usage.devices > 0 {
             let usage = SiteUsage { customer: of.customer.clone(), ..self.usage.clone() };
             totals.all.add_sum(&usage);
@@ -75,40 +85,60 @@ fn stamp_of(of: &SitePeriod) -> String {
     )
 }
 
-/// The column `column` of each period's row, unless that is missing or outdated.
-async fn load_valid(
-    store: &AdminStore,
-    periods: &[SitePeriod],
-    column: &str,
-) -> Result<Vec<Option<String>>, sqlx::Error> {
+/// A row of `ledger_sums`.
+#[derive(sqlx::FromRow)]
+struct SumsRow {
+    until_ms: i64,
+    site: i64,
+    customer: i64,
+    stamp: String,
+    intake_revision: i64,
+    computed_ms: i64,
+    sums: String,
+}
+
+impl SumsRow {
+    fn outdated_since(&self, of: &SitePeriod) -> Option<Millis> {
+        (self.intake_revision != of.site.intake_revision).then_some(Millis(uint(self.computed_ms)))
+    }
+}
+
+/// Each period's row, unless that is missing or from before an edit. `sums` is the expression for that column.
+async fn load_rows(store: &AdminStore, periods: &[SitePeriod], sums: &str) -> Result<Vec<Option<SumsRow>>, sqlx::Error> {
     let range = |of: fn((i64, i64, i64)) -> i64| {
         let keys = periods.iter().map(key_of).map(of);
         [keys.clone().min().unwrap_or(0), keys.max().unwrap_or(0)]
     };
     let sql = format!(
-        "SELECT until_ms, site, customer, stamp, {column} FROM ledger_sums WHERE until_ms BETWEEN $1 AND $2 AND site BETWEEN $3 AND $4"
+        "SELECT until_ms, site, customer, stamp, intake_revision, computed_ms, {sums} AS sums FROM ledger_sums
+         WHERE until_ms BETWEEN $1 AND $2 AND site BETWEEN $3 AND $4"
     );
     let bounds = range(|key| key.0).into_iter().chain(range(|key| key.1));
     let rows = bounds.fold(sqlx::query_as(AssertSqlSafe(sql)), |rows, bound| rows.bind(bound));
-    let rows: Vec<(i64, i64, i64, String, String)> = rows.fetch_all(&mut *store.reader().await?).await?;
-    let mut rows: BTreeMap<_, _> =
-        rows.into_iter().map(|row| ((row.0, row.1, row.2), (row.3, row.4))).collect();
-    Ok(periods
-        .iter()
-        .map(|of| rows.remove(&key_of(of)).filter(|row| row.0 == stamp_of(of)).map(|row| row.1))
-        .collect())
+    let rows: Vec<SumsRow> = rows.fetch_all(&mut *store.reader().await?).await?;
+
+    let mut rows: BTreeMap<_, _> = rows.into_iter().map(|row| ((row.until_ms, row.site, row.customer), row)).collect();
+    Ok(periods.iter().map(|of| rows.remove(&key_of(of)).filter(|row| row.stamp == stamp_of(of))).collect())
 }
 
-/// The valid sums of these periods.
+/// The valid sums of these periods. For a page that is shown at `shown_at`, they include recent ones that only lack readings.
 pub(crate) async fn load(
     store: &AdminStore,
     periods: &[SitePeriod],
+    shown_at: Option<Millis>,
 ) -> Result<Vec<Option<PeriodSums>>, sqlx::Error> {
-    Ok(load_valid(store, periods, "sums")
-        .await?
-        .into_iter()
-        .map(|json| serde_json::from_str(&json?).ok())
-        .collect())
+    let is_recent = |since: Millis| shown_at.is_some_and(|now| now.0.abs_diff(since.0) < 3 * REFRESH_MS);
+    let decode = |(of, row): (&SitePeriod, Option<SumsRow>)| {
+        let row = row.filter(|row| row.outdated_since(of).is_none_or(is_recent))?;
+        Some(PeriodSums { outdated_since: row.outdated_since(of), ..serde_json::from_str(&row.sums).ok()? })
+    };
+    let mut all: Vec<Option<PeriodSums>> = periods.iter().zip(load_rows(store, periods, "sums").await?).map(decode).collect();
+
+    let outdated = all.iter().flatten().filter(|sums| sums.outdated_since.is_some());
+    if outdated.map(|sums| sums.usage.devices).sum::<u64>() <= MAX_COMPUTED_LINES {
+        all.iter_mut().for_each(|sums| drop(sums.take_if(|sums| sums.outdated_since.is_some())));
+    }
+    Ok(all)
 }
 
 async fn compute(store: &AdminStore, of: &SitePeriod) -> Result<PeriodSums, AdminStoreError> {
@@ -127,12 +157,12 @@ async fn compute(store: &AdminStore, of: &SitePeriod) -> Result<PeriodSums, Admi
     Ok(sums)
 }
 
-/// Computes and stores the sums of those periods that lack valid ones.
-pub(crate) async fn store_outdated(store: &AdminStore, periods: &[SitePeriod]) -> Result<(), AdminStoreError> {
-    let valid = load_valid(store, periods, "stamp").await?;
+/// Computes and stores the sums of those periods that have none since their last edit, or have lacked readings for some minutes.
+pub(crate) async fn store_outdated(store: &AdminStore, periods: &[SitePeriod], now: Millis) -> Result<(), AdminStoreError> {
     let mut outdated = Vec::new();
-    for (of, valid) in periods.iter().zip(valid) {
-        if valid.is_none() && of.site.ended_ms.is_some() {
+    for (of, row) in periods.iter().zip(load_rows(store, periods, "''").await?) {
+        let is_old = |since: Millis| now.0.abs_diff(since.0) >= REFRESH_MS;
+        if row.is_none_or(|row| row.outdated_since(of).is_some_and(is_old)) && of.site.ended_ms.is_some() {
             outdated.push(of);
         }
     }
@@ -147,10 +177,12 @@ pub(crate) async fn store_outdated(store: &AdminStore, periods: &[SitePeriod]) -
         for (of, sums) in periods.iter().zip(computed) {
             let (until_ms, site, customer) = key_of(of);
             let put = sqlx::query(
-                "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums) VALUES ($1, $2, $3, $4, $5)
-                 ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums",
+                "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums, intake_revision, computed_ms) VALUES ($1, $2, $3, $4, $5, $6, $7)
+                 ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums,
+                     intake_revision = excluded.intake_revision, computed_ms = excluded.computed_ms",
             );
-            put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(of)).bind(sums).execute(&mut *tx).await?;
+            let put = put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(of)).bind(sums);
+            put.bind(of.site.intake_revision).bind(int(now.0)?).execute(&mut *tx).await?;
         }
         tx.commit().await?;
     }

@@ -8,6 +8,7 @@ use quire_proto::reading::{Counters, Reading};
 
 use sqlx::{Any, AnyConnection, Transaction};
 
+use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::load::{self, PlacementRow};
 use crate::billing::ledger::marks;
 use crate::billing::machine::placement::{
@@ -52,9 +53,12 @@ const SOURCES_SQL: &str = concat!(
 );
 
 /// The time of the first meter of device `$2` of site `$1`.
-const FIRST_METER_SQL: &str =
+const FIRST_METER_SQL: &str = concat!(
     "SELECT min(at_ms) FROM (SELECT at_ms FROM typed_meters WHERE site = $1 AND device = $2
-    UNION ALL SELECT min(at_ms) FROM readings WHERE site = $1 AND device = $2) meters";
+     UNION ALL SELECT min(at_ms) FROM readings WHERE ",
+    of_device_sql!("$1", "$2"),
+    ") meters"
+);
 
 #[derive(sqlx::FromRow)]
 struct SourceRow {

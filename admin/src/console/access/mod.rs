@@ -93,8 +93,8 @@ impl AdminConsoleState {
         DataDiskSpace::of(&self.store.dir).is_some_and(DataDiskSpace::is_full)
     }
 
-    pub(super) async fn is_ready(&self) -> bool {
-        self.store.is_ready().await
+    pub(super) async fn unready_reason(&self) -> Option<&'static str> {
+        self.store.unready_reason().await
     }
 
     /// Whether a request may read without credentials. One that a proxy forwards can name this machine as its

@@ -132,6 +132,8 @@ struct UsagePage {
     /// Quarterly customers, and others without a period that ends in the month.
     absent: Vec<String>,
     all: SiteUsage,
+    /// The time since which the sums lack readings.
+    as_of: Option<String>,
     /// Devices and their unclassified pages.
     reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
     sites: Vec<SiteUsageOnPage>,
@@ -255,6 +257,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         } else {
             window.skipped
         },
+        as_of: sums.as_of.map(|at| at.rfc3339()),
         all: sums.all,
         reasons: sums.reasons,
         devices,

@@ -168,7 +168,7 @@ async fn a_merge_from_before_the_upgrade_is_previewed_if_it_joined_two_faces() {
     for (id, other, faces) in [(7, "b", ["a1", "b1"]), (8, "c", ["a1", "c1"])] {
         desk.decide(id, &format!("merged devices a and {other}"), &["a"]);
         desk.assign("a", &faces).await;
-        database::execute(desk.dir.path(), "UPDATE readings SET former_devices = NULL").await;
+        database::execute(desk.dir.path(), "UPDATE reading_origins SET former_devices = NULL").await;
         match id {
             7 => assert_eq!(desk.effect("undo", "target=7").await, [324, 124]),
             _ => assert!(desk.preview("undo", "target=8").await.contains("cannot be shown")),

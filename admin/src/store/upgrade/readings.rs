@@ -1,0 +1,163 @@
+//! The move of readings from the table of earlier releases into the narrow one.
+//!
+//! Each step is one transaction, so a process that is killed loses nothing, and the next one continues.
+//!
+//! Invariant: a reading keeps its key and its id. No process stores new readings before all are moved, because each one opens the store.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use sqlx::{Any, Executor as _, Transaction};
+
+use crate::database::migrations::PROGRESS_INTERVAL;
+use crate::database::{AdminStoreError, DatabaseKind, insert_all};
+use crate::model::packed_reading::{pack, unpack};
+use crate::model::reading_id::SplitReadingId;
+use crate::store::AdminStore;
+use crate::store::reading_origins::{OriginKeys, ReadingOrigin, put_origins};
+
+const STEP_READINGS: i64 = 4_096;
+/// About 70 MB.
+const MAX_CACHED_ORIGINS: usize = 1_500_000;
+
+/// The next `$2` readings after the key `$1`.
+const NEXT_SQL: &str = "SELECT r.*, b.content FROM (SELECT * FROM former_readings WHERE key > $1 ORDER BY key LIMIT $2) r
+     LEFT JOIN reading_bases b ON b.site = r.site AND b.hash = r.base ORDER BY r.key";
+
+#[derive(sqlx::FromRow)]
+struct FormerReading {
+    key: i64,
+    site: i64,
+    cluster_id: Vec<u8>,
+    id: String,
+    seq: i64,
+    at_ms: i64,
+    received_at_ms: i64,
+    device: String,
+    face: String,
+    unit: String,
+    address: String,
+    node: i64,
+    epoch: i64,
+    late: i64,
+    former_devices: Option<String>,
+    tally: Vec<u8>,
+    /// Whole, unless there is a base.
+    reading: Vec<u8>,
+    content: Option<Vec<u8>>,
+}
+
+/// The keys of origins by site and hash.
+type OriginCache = HashMap<(i64, i64), OriginKeys>;
+
+impl FormerReading {
+    /// Leaves only the values in `reading`, and returns the rest.
+    fn take_origin(&mut self) -> ReadingOrigin {
+        let base = self.content.take().unwrap_or_else(|| {
+            let packed = pack(&unpack(std::mem::take(&mut self.reading)));
+            self.reading = packed.values;
+            packed.base
+        });
+
+        let id = SplitReadingId::new(&self.cluster_id, &self.id);
+        ReadingOrigin {
+            id_prefix: id.prefix.to_owned(),
+            id_offset: id.offset,
+            cluster_id: self.cluster_id.clone(),
+            device: std::mem::take(&mut self.device),
+            face: std::mem::take(&mut self.face),
+            unit: std::mem::take(&mut self.unit),
+            address: std::mem::take(&mut self.address),
+            node: self.node,
+            epoch: self.epoch,
+            late: self.late,
+            base,
+            former_devices: self.former_devices.take(),
+        }
+    }
+}
+
+/// Moves the next readings, and returns the last key; `None` if none was left.
+async fn move_step(tx: &mut Transaction<'_, Any>, cache: &mut OriginCache) -> Result<Option<i64>, sqlx::Error> {
+    // The row's lock makes several processes take turns.
+    tx.execute("UPDATE history SET ended_ms = ended_ms").await?;
+    let after: i64 = sqlx::query_scalar("SELECT coalesce(max(key), 0) FROM readings").fetch_one(&mut **tx).await?;
+    let former: Vec<FormerReading> = sqlx::query_as(NEXT_SQL).bind(after).bind(STEP_READINGS).fetch_all(&mut **tx).await?;
+    let Some(last) = former.last().map(|last| last.key) else { return Ok(None) };
+
+    let mut rows = Vec::new();
+    for mut row in former {
+        let origin = row.take_origin();
+        let cached = (row.site, origin.hash());
+        let keys = match cache.get(&cached) {
+            Some(keys) => *keys,
+            None => put_origins(tx, row.site, &[&origin]).await?.pop().ok_or(sqlx::Error::RowNotFound)?,
+        };
+        cache.insert(cached, keys);
+        rows.push((row, keys));
+    }
+
+    let into = "readings (key, at_ms, received_at_ms, seq, id_number, origin, site, series, reading, tally, id)";
+    insert_all(tx, (into, ""), &rows, |insert, (row, keys)| {
+        let id = SplitReadingId::new(&row.cluster_id, &row.id);
+        let numbers = [row.key, row.at_ms, row.received_at_ms, row.seq, id.number, keys.origin, row.site, keys.series];
+        let insert = numbers.into_iter().fold(insert, |insert, number| insert.bind(number));
+        insert.bind(&row.reading).bind(&row.tally).bind(id.text_at(row.at_ms).map(str::to_owned))
+    })
+    .await?;
+
+    let moved = sqlx::query("DELETE FROM former_readings WHERE key > $1 AND key <= $2");
+    moved.bind(after).bind(last).execute(&mut **tx).await?;
+    Ok(Some(last))
+}
+
+impl AdminStore {
+    /// Moves all readings that are left, and logs its progress.
+    pub(in crate::store) async fn move_former_readings(&self) -> Result<(), AdminStoreError> {
+        let last = sqlx::query_scalar("SELECT max(key) FROM former_readings").fetch_one(&self.read).await?;
+        let Some(last): Option<i64> = last else { return Ok(()) };
+        tracing::info!("moving the readings into a smaller table: after a stop, the next start continues");
+
+        let mut cache = OriginCache::new();
+        let mut logged = Instant::now();
+        loop {
+            let mut tx = self.begin().await?;
+            let Some(through) = move_step(&mut tx, &mut cache).await? else {
+                if self.kind == DatabaseKind::Postgres {
+                    // It gives the space back, and the planner its statistics.
+                    tx.execute("SET LOCAL statement_timeout = 0; TRUNCATE former_readings; ANALYZE readings, reading_origins, reading_series").await?;
+                }
+                tracing::info!("moved all readings");
+                return Ok(tx.commit().await?);
+            };
+            tx.commit().await?;
+
+            if cache.len() > MAX_CACHED_ORIGINS {
+                cache.clear();
+            }
+            if logged.elapsed() >= PROGRESS_INTERVAL {
+                tracing::info!(percent = through.saturating_mul(100) / last.max(1), "still moving readings");
+                logged = Instant::now();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl AdminStore {
+        /// Stores one empty reading for each `site` and `device` of a query. Its face is the device's id.
+        pub(crate) async fn insert_test_readings(&self, devices: &str) {
+            let insert = format!(
+                "INSERT INTO former_readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
+                     received_at_ms, face, tally)
+                 SELECT s.cluster_id, d.device, d.site, 1, d.device, '', '', 1, 1, 1, 0, x'', 1, d.device, x'0801'
+                 FROM ({devices}) d JOIN sites s ON s.key = d.site"
+            );
+            self.execute(sqlx::query(sqlx::AssertSqlSafe(insert))).await.unwrap();
+            self.move_former_readings().await.unwrap();
+        }
+    }
+}
