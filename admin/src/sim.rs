@@ -52,8 +52,14 @@ pub async fn add_price_plan(
         color: PagePrices::parse("0", color)?,
     };
     let first_day = since.rfc3339().get(..10).map(str::to_owned);
-    let plan =
-        NewPricePlan { customer: customer.to_owned(), machine: None, first_day, last_day: None, terms, preview: false };
+    let plan = NewPricePlan {
+        customer: customer.to_owned(),
+        machine: None,
+        first_day,
+        last_day: None,
+        terms,
+        preview: false,
+    };
 
     Ok(save_plan(store, &plan, since).await.map(drop)?)
 }

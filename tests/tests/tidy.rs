@@ -246,7 +246,9 @@ fn billing_layer(path: &str) -> Option<usize> {
 
 /// The paths that a line names behind `crate::billing::`, one for each part of a group.
 fn billing_imports(line: &str) -> Vec<String> {
-    let Some((_, path)) = line.trim_end_matches([';', '}']).split_once("crate::billing::") else { return Vec::new() };
+    let Some((_, path)) = line.trim_end_matches([';', '}']).split_once("crate::billing::") else {
+        return Vec::new();
+    };
     let path = path.split(" as ").next().unwrap();
 
     match path.split_once('{') {
@@ -273,7 +275,10 @@ fn files_of_billing_import_only_from_lower_layers() {
     }
 
     assert!(broken.is_empty(), "these need a lower layer:\n{}", broken.join("\n"));
-    assert_eq!(billing_imports("use crate::billing::prices::{plans, book};"), ["prices::plans", "prices:: book"]);
+    assert_eq!(
+        billing_imports("use crate::billing::prices::{plans, book};"),
+        ["prices::plans", "prices:: book"]
+    );
     assert!(billing_layer("prices:: book") > billing_layer("machine::sources::join_sources"));
 }
 

@@ -73,5 +73,8 @@ pub(super) async fn last_written(store: &AdminStore) -> Result<Option<Duration>,
     }
 
     let written = sqlx::query_scalar("SELECT written_ms FROM daily_backup WHERE written_ms > 0");
-    Ok(written.fetch_optional(&store.read).await?.map(|at_ms: i64| Duration::from_millis(at_ms.cast_unsigned())))
+    Ok(written
+        .fetch_optional(&store.read)
+        .await?
+        .map(|at_ms: i64| Duration::from_millis(at_ms.cast_unsigned())))
 }

@@ -10,9 +10,9 @@ use crate::billing::calendar::SiteBilling;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::ledger::load::shown_meters;
 use crate::billing::machine::list::machine_sources;
-use crate::billing::machine::{links, own_meters};
 use crate::billing::machine::placement::{RecordedMove, SourceRole};
 use crate::billing::machine::refresh::refresh_in;
+use crate::billing::machine::{links, own_meters};
 use crate::billing::manual_devices::{NewManualDevice, put_manual_device};
 use crate::billing::pages::BillingMeters;
 use crate::billing::typed_input::{TypedCounts, parse_count};
@@ -142,7 +142,8 @@ pub async fn change_machine(
     let mut writer = Writer { store, tx: &mut bills.tx, change, day, now };
     let what = match change.kind {
         MachineChangeKind::Managed => {
-            links::link_return(writer.tx, device.site.customer_key, (device.site.key, &device.id), day).await?;
+            links::link_return(writer.tx, device.site.customer_key, (device.site.key, &device.id), day)
+                .await?;
             writer.set_state(&device, ContractState::Managed, "Managed").await?
         }
         MachineChangeKind::Unmanaged => {
@@ -317,8 +318,10 @@ impl Writer<'_> {
             .await?;
         refresh_in(self.tx, self.now).await?;
 
-        let machine = sqlx::query_scalar("SELECT machine FROM machine_sources WHERE site = $1 AND device = $2");
-        let machine: Option<String> = machine.bind(site.key).bind(&new.id).fetch_optional(&mut **self.tx).await?;
+        let machine =
+            sqlx::query_scalar("SELECT machine FROM machine_sources WHERE site = $1 AND device = $2");
+        let machine: Option<String> =
+            machine.bind(site.key).bind(&new.id).fetch_optional(&mut **self.tx).await?;
         own_meters::remove_copy(self.tx, site.customer_key, &machine.unwrap_or_default()).await?;
 
         let replaced = (device.site.key, device.id.as_str());

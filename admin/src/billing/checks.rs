@@ -56,8 +56,16 @@ pub enum CheckKind {
 }
 
 impl CheckKind {
-    pub(crate) const ALL: [CheckKind; 8] =
-        [Self::Missing, Self::Reset, Self::Jump, Self::Duplicate, Self::Unread, Self::Removed, Self::Large, Self::Unpriced];
+    pub(crate) const ALL: [CheckKind; 8] = [
+        Self::Missing,
+        Self::Reset,
+        Self::Jump,
+        Self::Duplicate,
+        Self::Unread,
+        Self::Removed,
+        Self::Large,
+        Self::Unpriced,
+    ];
 
     pub(crate) fn word(self) -> &'static str {
         ["missing", "reset", "jump", "duplicate", "unread", "removed", "large", "unpriced"][self as usize]
@@ -536,7 +544,10 @@ fn price_finding(line: &UsageLine, prices: &PriceBook) -> Option<(CheckKind, Str
     } else {
         "Add a plan for their days, or a price for further pages."
     };
-    let what = format!("{} pages have no price, so the amount lacks them. {remedy}", quire_web::grouped_signed(&pages));
+    let what = format!(
+        "{} pages have no price, so the amount lacks them. {remedy}",
+        quire_web::grouped_signed(&pages)
+    );
     (pages > 0).then_some((CheckKind::Unpriced, what))
 }
 

@@ -179,7 +179,8 @@ async fn price_periods(
 ) -> Result<PriceBook, AdminStoreError> {
     let mut book = PriceBook::default();
     let changed: BTreeSet<i64> = periods.iter().map(|of| of.site.key).collect();
-    let customers: BTreeSet<i64> = periods.iter().filter(|of| of.is_priced()).map(|of| of.customer_key).collect();
+    let customers: BTreeSet<i64> =
+        periods.iter().filter(|of| of.is_priced()).map(|of| of.customer_key).collect();
     if customers.is_empty() {
         return Ok(book);
     }
@@ -187,7 +188,8 @@ async fn price_periods(
     let all_sites = every_site(store, db).await?;
     for customer in customers {
         let plans = CustomerPlans::load(db, customer).await?;
-        let mut sites: Vec<SiteBilling> = all_sites.iter().filter(|site| site.is_paid_by(customer)).cloned().collect();
+        let mut sites: Vec<SiteBilling> =
+            all_sites.iter().filter(|site| site.is_paid_by(customer)).cloned().collect();
         sites.retain(|site| plans.has_shared() || changed.contains(&site.key));
 
         let sharing = begun_periods(sites.iter().filter(|site| !changed.contains(&site.key)), now);
@@ -211,7 +213,8 @@ async fn open_bills(
     let mut bills = OpenBills::new();
     for (n, of) in periods.iter().enumerate() {
         let key = (of.customer.clone().unwrap_or_default(), of.site.name.clone(), of.period.from);
-        let empty = OpenBill { days: of.period.days(&of.zone), is_sharing: n >= changed, ..OpenBill::default() };
+        let empty =
+            OpenBill { days: of.period.days(&of.zone), is_sharing: n >= changed, ..OpenBill::default() };
         let bill = bills.entry(key).or_insert(empty);
 
         let mut sum = SiteUsage::default();

@@ -11,7 +11,6 @@ use quire_proto::id::Millis;
 use quire_proto::reading::{ExtraCounter, split_extra_counters};
 use serde::Serialize;
 
-use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::accounts::{MeterAccount, opening_meters};
 use crate::billing::pages::UsedCounters;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
@@ -24,6 +23,7 @@ use crate::model::period::DAY_MS;
 use crate::model::units::signed;
 use crate::secret;
 use crate::store::AdminStore;
+use crate::store::reading_origins::of_device_sql;
 
 /// A feed has the changes of the periods that ended within this time, so that a monthly one misses none.
 const CHANGES_MS: u64 = 35 * DAY_MS;
@@ -350,9 +350,11 @@ async fn add_extra_counters(store: &AdminStore, rows: &mut [FeedRow]) -> Result<
         if row.line.end.typed {
             continue;
         }
-        let stored: Option<Vec<u8>> = sqlx::query_scalar(
-            concat!("SELECT reading FROM packed_readings WHERE ", of_device_sql!("$1", "$2"), " AND at_ms = $3 ORDER BY key DESC LIMIT 1"),
-        )
+        let stored: Option<Vec<u8>> = sqlx::query_scalar(concat!(
+            "SELECT reading FROM packed_readings WHERE ",
+            of_device_sql!("$1", "$2"),
+            " AND at_ms = $3 ORDER BY key DESC LIMIT 1"
+        ))
         .bind(row.line.key)
         .bind(row.line.id.clone())
         .bind(at.as_millisecond())
@@ -386,12 +388,8 @@ async fn site_sources(
         "SELECT a.* FROM machine_sources m JOIN meter_accounts a ON a.source = m.key WHERE m.site = $1",
     );
     let mut accounts = BTreeMap::<i64, Vec<MeterAccount>>::new();
-    for account in rows
-        .bind(site)
-        .fetch_all(&mut *db)
-        .await?
-        .into_iter()
-        .filter(|it| store.sees_customer(it.customer))
+    for account in
+        rows.bind(site).fetch_all(&mut *db).await?.into_iter().filter(|it| store.sees_customer(it.customer))
     {
         accounts.entry(account.source).or_default().push(account);
     }

@@ -79,7 +79,10 @@ impl Money {
         let (whole, decimals) = split_decimals(digits);
         let plain = without_groups(whole).map(|whole| format!("{sign}{whole}.{decimals}"));
 
-        plain.filter(|_| !digits.is_empty()).and_then(|plain| plain.parse().ok()).ok_or_else(|| no_amount(text.trim()))
+        plain
+            .filter(|_| !digits.is_empty())
+            .and_then(|plain| plain.parse().ok())
+            .ok_or_else(|| no_amount(text.trim()))
     }
 
     /// As [`Self::parse_typed`] reads it.

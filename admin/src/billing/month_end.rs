@@ -9,8 +9,8 @@ use utoipa::ToSchema;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::checks::billing_checks;
 use crate::billing::effect::BilledPages;
-use crate::billing::prices::book::{AmountGroup, PriceBook};
 use crate::billing::money::Money;
+use crate::billing::prices::book::{AmountGroup, PriceBook};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::database::{AdminStoreError, fold_case};
@@ -210,7 +210,8 @@ async fn done_customers(
     month: Month,
 ) -> Result<Vec<String>, sqlx::Error> {
     let marks = sqlx::query_as("SELECT customer, site, until_ms FROM done_bills WHERE month = $1");
-    let marks: Vec<(i64, i64, i64)> = marks.bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
+    let marks: Vec<(i64, i64, i64)> =
+        marks.bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
     let (marks, mut periods) = (BTreeSet::from_iter(marks), periods_by_customer(report));
     periods.retain(|_, all| {
         all.iter().all(|of| marks.contains(&(of.customer_key, of.site.key, of.period.to.0.cast_signed())))

@@ -317,7 +317,8 @@ pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, Admi
     let rows = sqlx::query_as(
         "SELECT site, until_ms, final_ms FROM bill_periods WHERE until_ms >= $1 AND final_ms IS NOT NULL",
     );
-    let rows: Vec<(i64, i64, i64)> = rows.bind(int(first.0)?).fetch_all(&mut *report.store.reader().await?).await?;
+    let rows: Vec<(i64, i64, i64)> =
+        rows.bind(int(first.0)?).fetch_all(&mut *report.store.reader().await?).await?;
     let stored: BTreeMap<_, _> =
         rows.into_iter().map(|(site, until, at)| ((site, uint(until)), Millis(uint(at)))).collect();
     let days = report.billed_sites().map(|of| {

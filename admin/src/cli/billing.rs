@@ -204,8 +204,13 @@ pub(super) fn effect_text(effects: &[BillEffect]) -> String {
     };
     let amounts = |effect: &BillEffect| {
         let both = [&effect.amount_after, &effect.amount_before];
-        let [after, before] = both.map(|it| it.as_ref().map_or_else(|| "no amount".to_owned(), |it| it.shown()));
-        if both.iter().all(|it| it.is_none()) { String::new() } else { format!(", {after} instead of {before}") }
+        let [after, before] =
+            both.map(|it| it.as_ref().map_or_else(|| "no amount".to_owned(), |it| it.shown()));
+        if both.iter().all(|it| it.is_none()) {
+            String::new()
+        } else {
+            format!(", {after} instead of {before}")
+        }
     };
     let lines: Vec<String> = effects
         .iter()

@@ -159,7 +159,9 @@ fn difference(effect: &BillEffect) -> String {
 /// Empty unless there are amounts in one currency.
 fn amount_difference(effect: &BillEffect) -> String {
     let both = [&effect.amount_before, &effect.amount_after];
-    let Some(currency) = both.iter().find_map(|it| Some(&it.as_ref()?.currency)) else { return String::new() };
+    let Some(currency) = both.iter().find_map(|it| Some(&it.as_ref()?.currency)) else {
+        return String::new();
+    };
     if both.into_iter().flatten().any(|it| it.currency != *currency) {
         return String::new();
     }

@@ -54,7 +54,8 @@ pub(super) async fn events(
         false => (EVENT_INTERVAL, EVENT_BURST),
     };
 
-    let page = LivePage { console, caller, changes, seen, interval, burst, due: Instant::now(), _permit: permit };
+    let page =
+        LivePage { console, caller, changes, seen, interval, burst, due: Instant::now(), _permit: permit };
     let stream = futures::stream::unfold(page, |mut page| async move {
         let stop = page.console.stop.clone();
         let event = stop.run_until_cancelled(page.next()).await.flatten()?;

@@ -24,7 +24,9 @@ pub(crate) struct PostgresRole {
 impl PostgresRole {
     pub(crate) async fn of(connection: &mut PgConnection) -> Result<Self, Error> {
         // The simple protocol needs no prepared statement.
-        let row = connection.fetch_one("SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'").await?;
+        let row = connection
+            .fetch_one("SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'")
+            .await?;
 
         Ok(PostgresRole { is_standby: row.try_get(0)?, is_read_only: row.try_get(1)? })
     }
@@ -41,7 +43,8 @@ impl PostgresRole {
 }
 
 /// Opens a session or a pool, and says what its server is.
-pub(crate) type OpenPostgres<T> = fn(PgConnectOptions) -> BoxFuture<'static, Result<(T, PostgresRole), Error>>;
+pub(crate) type OpenPostgres<T> =
+    fn(PgConnectOptions) -> BoxFuture<'static, Result<(T, PostgresRole), Error>>;
 
 /// A URL for each host of `url`. It has one port for all, or one for each.
 pub(super) fn each_host(url: &Url) -> Result<Vec<Url>, Error> {
@@ -49,16 +52,24 @@ pub(super) fn each_host(url: &Url) -> Result<Vec<Url>, Error> {
     let lists = names.map(|name| parameter(url, name).unwrap_or_default());
     let lists = lists.each_ref().map(|list| Vec::from_iter(list.split(',').filter(|_| !list.is_empty())));
     let count = lists[0].len().max(lists[1].len()).max(1);
-    if lists[..2].iter().any(|list| ![0, count].contains(&list.len())) || ![0, 1, count].contains(&lists[2].len()) {
-        return Err(Error::Configuration("give as many ports and addresses as hosts, or one port for all".into()));
+    if lists[..2].iter().any(|list| ![0, count].contains(&list.len()))
+        || ![0, 1, count].contains(&lists[2].len())
+    {
+        return Err(Error::Configuration(
+            "give as many ports and addresses as hosts, or one port for all".into(),
+        ));
     }
 
     let one = |n: usize| {
         let shared = url.query_pairs().filter(|(name, _)| !names.contains(&&**name));
-        let own = names.iter().zip(&lists).filter_map(|(name, list)| Some((*name, *list.get(n).or(list.first())?)));
+        let own =
+            names.iter().zip(&lists).filter_map(|(name, list)| Some((*name, *list.get(n).or(list.first())?)));
 
         let mut one = url.clone();
-        one.query_pairs_mut().clear().extend_pairs(shared).extend_pairs(own.filter(|pair| !pair.1.is_empty()));
+        one.query_pairs_mut()
+            .clear()
+            .extend_pairs(shared)
+            .extend_pairs(own.filter(|pair| !pair.1.is_empty()));
         one
     };
     Ok((0..count).map(one).collect())
@@ -67,7 +78,10 @@ pub(super) fn each_host(url: &Url) -> Result<Vec<Url>, Error> {
 /// The options for one host, from the parameters that the driver knows.
 fn driver_options(url: &Url) -> Result<PgConnectOptions, Error> {
     let mut known = url.clone();
-    known.query_pairs_mut().clear().extend_pairs(url.query_pairs().filter(|(name, _)| DRIVER_PARAMETERS.contains(&&**name)));
+    known
+        .query_pairs_mut()
+        .clear()
+        .extend_pairs(url.query_pairs().filter(|(name, _)| DRIVER_PARAMETERS.contains(&&**name)));
 
     // PgBouncer refuses `extra_float_digits` as a startup parameter. PostgreSQL 12 and later print floats exactly without it.
     Ok(PgConnectOptions::from_url(&known)?.extra_float_digits(None))
@@ -92,9 +106,14 @@ pub(crate) async fn connect_postgres<T>(url: &Url, open: OpenPostgres<T>) -> Res
 
         let failure = match attempt {
             Ok(Ok((opened, role))) if role.fits(wanted) => return Ok(opened),
-            Ok(Ok(_)) => Error::Io(io::Error::other(format!("the server is not what `target_session_attrs={wanted}` asks for"))),
+            Ok(Ok(_)) => Error::Io(io::Error::other(format!(
+                "the server is not what `target_session_attrs={wanted}` asks for"
+            ))),
             Ok(Err(error)) => error,
-            Err(_) => Error::Io(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", limit.as_secs()))),
+            Err(_) => Error::Io(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("no answer within {} s", limit.as_secs()),
+            )),
         };
         if hosts.len() * passes.len() == 1 {
             return Err(failure);

@@ -72,15 +72,24 @@ async fn free_bytes(kind: DatabaseKind, connection: &mut AnyConnection) -> Resul
 }
 
 /// Refuses to begin the move of the readings on a disk that cannot hold it.
-async fn require_space(connection: &mut AnyConnection, free_bytes: Option<u64>) -> Result<(), AdminStoreError> {
+async fn require_space(
+    connection: &mut AnyConnection,
+    free_bytes: Option<u64>,
+) -> Result<(), AdminStoreError> {
     let readings: i64 = sqlx::query_scalar("SELECT count(*) FROM readings").fetch_one(connection).await?;
     let needed_mb = (MOVE_BYTES + uint(readings) * MOVE_BYTES_PER_READING) >> 20;
 
     match free_bytes.map(|bytes| bytes >> 20) {
-        Some(free_mb) if readings > 0 && free_mb < needed_mb => Err(AdminStoreError::Space { needed_mb, free_mb }),
+        Some(free_mb) if readings > 0 && free_mb < needed_mb => {
+            Err(AdminStoreError::Space { needed_mb, free_mb })
+        }
         Some(_) => Ok(()),
         None => {
-            tracing::info!(readings, needed_mb, "cannot see the database's disk: if it fills, free some space and start again");
+            tracing::info!(
+                readings,
+                needed_mb,
+                "cannot see the database's disk: if it fills, free some space and start again"
+            );
             Ok(())
         }
     }

@@ -76,7 +76,10 @@ pub(crate) struct DatabasePools {
 }
 
 /// Connects to a server, or to the file, and brings the tables to this version.
-pub(crate) async fn open(file: &Path, server: Option<&DatabaseUrl>) -> Result<DatabasePools, AdminStoreError> {
+pub(crate) async fn open(
+    file: &Path,
+    server: Option<&DatabaseUrl>,
+) -> Result<DatabasePools, AdminStoreError> {
     let (kind, options) = connect_options(file, server)?;
     // Says at once what is wrong, where a pool tries until its time is over.
     let mut first = connect_with(kind, &options).await?;
@@ -90,8 +93,10 @@ pub(crate) async fn open(file: &Path, server: Option<&DatabaseUrl>) -> Result<Da
     let read =
         pool(kind, MAX_READ_CONNECTIONS, Some(kind.read_only_sql())).connect_with(options.clone()).await?;
     // Commands have no streams, and need no connection for them.
-    let streams = pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options.clone());
-    let snapshots = pool(kind, MAX_SNAPSHOT_CONNECTIONS, Some(kind.snapshot_sql())).connect_lazy_with(options);
+    let streams =
+        pool(kind, MAX_STREAM_CONNECTIONS, Some(kind.read_only_sql())).connect_lazy_with(options.clone());
+    let snapshots =
+        pool(kind, MAX_SNAPSHOT_CONNECTIONS, Some(kind.snapshot_sql())).connect_lazy_with(options);
 
     Ok(DatabasePools { kind, write, read, streams, snapshots })
 }
@@ -140,7 +145,10 @@ async fn connect_with(
 }
 
 /// Refuses a pooler that gives one session to several connections. Settings, locks and prepared statements would get mixed up.
-async fn require_own_session(first: &mut AnyConnection, options: &AnyConnectOptions) -> Result<(), AdminStoreError> {
+async fn require_own_session(
+    first: &mut AnyConnection,
+    options: &AnyConnectOptions,
+) -> Result<(), AdminStoreError> {
     const SESSION_SQL: &str = "SELECT pg_backend_pid() || ' ' || pg_postmaster_start_time()";
 
     let mut second = options.connect().await.map_err(|error| connect_error(options, error))?;
@@ -185,7 +193,9 @@ impl DatabaseKind {
     pub(crate) fn heard_before_sql(self, list: &str, at_ms: &str) -> String {
         match self {
             DatabaseKind::Sqlite => format!("{list}.heard_ms < {at_ms}"),
-            DatabaseKind::Postgres => format!("({list}.heard_day <= ({at_ms}) / 86400000 AND {list}.heard_ms + 0 < {at_ms})"),
+            DatabaseKind::Postgres => {
+                format!("({list}.heard_day <= ({at_ms}) / 86400000 AND {list}.heard_ms + 0 < {at_ms})")
+            }
         }
     }
 

@@ -12,7 +12,10 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
@@ -35,7 +38,6 @@ const VERSION_1_HAS_NO_NAME: &str = "the server's certificate is of version 1, w
     subjectAltName, or use `sslmode=verify-ca` with `sslrootcert=FILE`";
 /// The SQLSTATE of a connection that `pg_hba.conf` does not admit.
 const NOT_ADMITTED: &str = "28000";
-
 
 /// Calls `open` with options for one connection that is secured as `url` asks. `options` are those of `url`.
 pub(super) async fn connect_secured<T>(
@@ -65,8 +67,10 @@ pub(super) async fn connect_secured<T>(
             if root_file.is_none() {
                 let driver_mode = if matches!(mode, PgSslMode::Allow) { PgSslMode::Require } else { mode };
                 // sqlx takes `system` for the name of a file.
-                let opened = open(options.clone().ssl_mode(driver_mode).ssl_root_cert_from_pem(Vec::new())).await;
-                let is_version_1 = opened.as_ref().is_err_and(|error| error.to_string().contains("UnsupportedCertVersion"));
+                let opened =
+                    open(options.clone().ssl_mode(driver_mode).ssl_root_cert_from_pem(Vec::new())).await;
+                let is_version_1 =
+                    opened.as_ref().is_err_and(|error| error.to_string().contains("UnsupportedCertVersion"));
                 if !is_version_1 {
                     return opened;
                 }
@@ -175,7 +179,8 @@ fn read_certificates(name: &str, file: &Path) -> Result<Vec<CertificateDer<'stat
 
 fn client_config(url: &Url, root_file: Option<&Path>, checks_name: bool) -> Result<ClientConfig, Error> {
     let provider = rustls::crypto::ring::default_provider();
-    let listed = root_file.map(|file| read_certificates("sslrootcert", file)).transpose()?.unwrap_or_default();
+    let listed =
+        root_file.map(|file| read_certificates("sslrootcert", file)).transpose()?.unwrap_or_default();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(listed.iter().cloned());
     let algorithms = provider.signature_verification_algorithms;
@@ -229,7 +234,8 @@ impl RootFileVerifier {
             return Err(CertificateError::Expired.into());
         }
 
-        let mut listed = self.listed.iter().filter_map(|it| Some(x509_parser::parse_x509_certificate(it).ok()?.1));
+        let mut listed =
+            self.listed.iter().filter_map(|it| Some(x509_parser::parse_x509_certificate(it).ok()?.1));
         let is_trusted = listed.any(|root| {
             let is_issuer = root.is_ca() && root.subject() == own.issuer() && root.validity().is_valid();
             root == *own || (is_issuer && own.verify_signature(Some(root.public_key())).is_ok())
@@ -300,7 +306,12 @@ impl ServerCertVerifier for RootFileVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         match parse_version_1(certificate) {
-            Some(own) => verify_tls13_signature_with_raw_key(message, &own.public_key().raw.into(), signature, &self.algorithms),
+            Some(own) => verify_tls13_signature_with_raw_key(
+                message,
+                &own.public_key().raw.into(),
+                signature,
+                &self.algorithms,
+            ),
             None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
         }
     }

@@ -42,7 +42,12 @@ struct LibpqParameter {
     remedy: &'static str,
 }
 
-const fn libpq(name: &'static str, variable: &'static str, accepted: &'static [&'static str], remedy: &'static str) -> LibpqParameter {
+const fn libpq(
+    name: &'static str,
+    variable: &'static str,
+    accepted: &'static [&'static str],
+    remedy: &'static str,
+) -> LibpqParameter {
     LibpqParameter { name, variable, accepted, remedy }
 }
 
@@ -55,18 +60,48 @@ const LIBPQ_PARAMETERS: [LibpqParameter; 9] = [
         "use `read-write`",
     ),
     libpq("channel_binding", "PGCHANNELBINDING", &["disable", "prefer"], BINDING_REMEDY),
-    libpq("gssencmode", "PGGSSENCMODE", &["disable", "prefer"], "the driver has no GSSAPI: use `sslmode=verify-full` instead"),
-    libpq("require_auth", "PGREQUIREAUTH", &[], "the driver cannot enforce it: use `sslmode=verify-full`, and choose the method in pg_hba.conf"),
-    libpq("requirepeer", "PGREQUIREPEER", &[], "the driver cannot check it: use a socket directory that only PostgreSQL can write to"),
-    libpq("sslcrl", "PGSSLCRL", &[], "the driver checks no revocations: give `sslrootcert` only the server's present certificate"),
-    libpq("sslcrldir", "PGSSLCRLDIR", &[], "the driver checks no revocations: give `sslrootcert` only the server's present certificate"),
+    libpq(
+        "gssencmode",
+        "PGGSSENCMODE",
+        &["disable", "prefer"],
+        "the driver has no GSSAPI: use `sslmode=verify-full` instead",
+    ),
+    libpq(
+        "require_auth",
+        "PGREQUIREAUTH",
+        &[],
+        "the driver cannot enforce it: use `sslmode=verify-full`, and choose the method in pg_hba.conf",
+    ),
+    libpq(
+        "requirepeer",
+        "PGREQUIREPEER",
+        &[],
+        "the driver cannot check it: use a socket directory that only PostgreSQL can write to",
+    ),
+    libpq(
+        "sslcrl",
+        "PGSSLCRL",
+        &[],
+        "the driver checks no revocations: give `sslrootcert` only the server's present certificate",
+    ),
+    libpq(
+        "sslcrldir",
+        "PGSSLCRLDIR",
+        &[],
+        "the driver checks no revocations: give `sslrootcert` only the server's present certificate",
+    ),
     libpq(
         "ssl_min_protocol_version",
         "PGSSLMINPROTOCOLVERSION",
         &["TLSv1", "TLSv1.1", "TLSv1.2"],
         "the driver accepts TLS 1.2 and 1.3: set `ssl_min_protocol_version` in postgresql.conf instead",
     ),
-    libpq("sslnegotiation", "PGSSLNEGOTIATION", &["postgres"], "remove it: every server also accepts the usual negotiation"),
+    libpq(
+        "sslnegotiation",
+        "PGSSLNEGOTIATION",
+        &["postgres"],
+        "remove it: every server also accepts the usual negotiation",
+    ),
 ];
 
 /// The value of `--database`, `postgres://…` or `@FILE`. It can hold a password, and so shows itself to nobody.
@@ -103,7 +138,8 @@ impl DatabaseUrl {
     /// What is wrong is said without the URL.
     pub(super) fn options(&self) -> Result<AnyConnectOptions, AdminStoreError> {
         let wrong = |what: &str| AdminStoreError::Address(what.to_owned());
-        let mut options: AnyConnectOptions = with_hosts_in_query(&self.0).parse().map_err(|_| wrong("it is not a URL"))?;
+        let mut options: AnyConnectOptions =
+            with_hosts_in_query(&self.0).parse().map_err(|_| wrong("it is not a URL"))?;
         let url = &options.database_url;
         if !matches!(url.scheme(), "postgres" | "postgresql") {
             return Err(wrong("it does not begin with postgres://"));
@@ -150,7 +186,9 @@ fn with_hosts_in_query(url: &str) -> String {
 /// Refuses an unknown parameter, and a demand that the driver cannot meet.
 fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Result<(), String> {
     let is_known = |name: &str| {
-        name == "connect_timeout" || DRIVER_PARAMETERS.contains(&name) || LIBPQ_PARAMETERS.iter().any(|it| it.name == name)
+        name == "connect_timeout"
+            || DRIVER_PARAMETERS.contains(&name)
+            || LIBPQ_PARAMETERS.iter().any(|it| it.name == name)
     };
     // Its value is left out, because it may be a mistyped `password`.
     if let Some((name, _)) = url.query_pairs().find(|(name, _)| !is_known(name)) {
@@ -162,7 +200,9 @@ fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Res
 
     for LibpqParameter { name, variable: variable_name, accepted, remedy } in LIBPQ_PARAMETERS {
         let given = parameter(url, name).map(|value| (name, value));
-        let Some((source, value)) = given.or_else(|| Some((variable_name, variable(variable_name)?))) else { continue };
+        let Some((source, value)) = given.or_else(|| Some((variable_name, variable(variable_name)?))) else {
+            continue;
+        };
         if !value.is_empty() && !accepted.contains(&value.as_str()) {
             return Err(format!("`{source}={value}` cannot be met: {remedy}"));
         }
@@ -259,7 +299,9 @@ mod tests {
     fn each_of_several_hosts_gets_its_own_port() {
         let hosts = |url: &str| {
             let url = url.parse::<DatabaseUrl>().unwrap().options().unwrap().database_url;
-            let name = |one: &Url| format!("{} {}", parameter(one, "host").unwrap(), parameter(one, "port").unwrap_or_default());
+            let name = |one: &Url| {
+                format!("{} {}", parameter(one, "host").unwrap(), parameter(one, "port").unwrap_or_default())
+            };
             Vec::from_iter(crate::database::hosts::each_host(&url).unwrap().iter().map(name))
         };
 
@@ -276,8 +318,16 @@ mod tests {
             check_parameters(&url, |name| (name == variable).then(|| "require".to_owned()))
         };
 
-        assert_eq!(check("channel_binding=prefer&connect_timeout=5&gssencmode=disable", "PGCHANNELBINDING"), Ok(()));
-        for (query, variable) in [("channel_binding=require", ""), ("", "PGCHANNELBINDING"), ("", "PGGSSENCMODE"), ("require_auth=md5", "")] {
+        assert_eq!(
+            check("channel_binding=prefer&connect_timeout=5&gssencmode=disable", "PGCHANNELBINDING"),
+            Ok(())
+        );
+        for (query, variable) in [
+            ("channel_binding=require", ""),
+            ("", "PGCHANNELBINDING"),
+            ("", "PGGSSENCMODE"),
+            ("require_auth=md5", ""),
+        ] {
             assert!(check(query, variable).unwrap_err().contains("sslmode=verify-full"), "{query}{variable}");
         }
     }

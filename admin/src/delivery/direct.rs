@@ -49,6 +49,7 @@ pub(crate) async fn mail_now(
     let mail = OutgoingMail { to, id, subject: subject.to_owned(), text: text.to_owned() };
     let dealer = store.dealer().await?;
     let sent =
-        send_through_relay(store, &ServerJobKey::of(&authority), &relay, &dealer, mail, None, DIRECT_TIMEOUT).await;
+        send_through_relay(store, &ServerJobKey::of(&authority), &relay, &dealer, mail, None, DIRECT_TIMEOUT)
+            .await;
     sent.map_err(|failure| ActionError::Conflict(failure.reason().to_owned()))
 }

@@ -18,7 +18,10 @@ fn is_microsoft(relay: &RelayLine) -> bool {
     let domains = [".office365.com", ".office365.us", "smtp-mail.outlook.com"];
 
     domains.iter().any(|domain| relay.host.trim_end_matches('.').ends_with(domain))
-        || relay.oauth.as_ref().is_some_and(|oauth| oauth.token_url.starts_with("https://login.microsoftonline."))
+        || relay
+            .oauth
+            .as_ref()
+            .is_some_and(|oauth| oauth.token_url.starts_with("https://login.microsoftonline."))
 }
 
 /// Reserves the next turn, and returns its time.
@@ -28,7 +31,8 @@ async fn take_turn(store: &AdminStore, now_ms: i64) -> Result<i64, sqlx::Error> 
         "UPDATE mail_relay SET next_send_ms = CASE WHEN next_send_ms BETWEEN $1 AND $1 + $3 THEN next_send_ms ELSE $1 END + $2
          RETURNING next_send_ms - $2",
     );
-    let turn = take.bind(now_ms).bind(MICROSOFT_INTERVAL_MS).bind(MAX_WAIT_MS).fetch_optional(&mut *tx).await?;
+    let turn =
+        take.bind(now_ms).bind(MICROSOFT_INTERVAL_MS).bind(MAX_WAIT_MS).fetch_optional(&mut *tx).await?;
 
     tx.commit().await?;
     Ok(turn.unwrap_or(now_ms))
@@ -67,7 +71,8 @@ mod tests {
         for _ in 0..20 {
             // Two senders ask when the last mail has left.
             let now_ms = turns[turns.len() - 1];
-            turns.extend([take_turn(&store, now_ms).await.unwrap(), take_turn(&store, now_ms).await.unwrap()]);
+            turns
+                .extend([take_turn(&store, now_ms).await.unwrap(), take_turn(&store, now_ms).await.unwrap()]);
         }
 
         assert!(turns[1..].windows(31).all(|run| run[30] - run[0] > 60_000), "{turns:?}");

@@ -169,7 +169,8 @@ impl DeliverySender {
         if destination.kind == DestinationKind::Mail {
             let relay = stored_relay(&self.store).await.map_err(|error| unwritten(error.into()))?;
             let dealer = self.store.dealer().await.map_err(|error| unwritten(error.into()))?;
-            let send = Box::pin(send_mail(&self.store, &self.key, relay, &dealer, &destination.address, message));
+            let send =
+                Box::pin(send_mail(&self.store, &self.key, relay, &dealer, &destination.address, message));
             return send_within_quota(&self.store, destination, send).await;
         }
         let target = match webhook.take() {

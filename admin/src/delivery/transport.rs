@@ -14,14 +14,14 @@ use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Client, Url};
 use ring::hmac;
 
-use crate::delivery::pacing::wait_for_turn;
-use crate::store::AdminStore;
 use crate::delivery::destinations::DestinationLine;
 use crate::delivery::message::OutgoingMessage;
+use crate::delivery::pacing::wait_for_turn;
 use crate::delivery::relay::{PASSWORD_CONTEXT, RelayLine};
 use crate::delivery::webhook_url;
 use crate::export::spool::stream_file;
 use crate::jobs::ServerJobKey;
+use crate::store::AdminStore;
 use crate::store::dealer::DealerProfile;
 use crate::store::delivery_queue::now_ms;
 

@@ -72,7 +72,7 @@ pub(crate) async fn export_with_names(
         }
         (json, line)
     };
-    
+
     let is_priced = style.columns.is_empty() || style.columns.iter().any(|it| columns::is_price(&it.column));
     let prices = if is_priced { PriceBook::load(report).await? } else { PriceBook::default() };
     let mut names: Vec<String> = usual.iter().map(|name| name.as_ref().to_owned()).collect();

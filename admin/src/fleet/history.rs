@@ -12,7 +12,6 @@ use quire_proto::store::Tally;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::store::reading_origins::of_device_sql;
 use crate::database::{AdminStoreError, int, uint};
 use crate::fleet::events::{self, DeviceEvent};
 use crate::fleet::silence;
@@ -22,6 +21,7 @@ use crate::model::period::local;
 use crate::model::{ActionError, DeviceLine, choice, format_time, tally};
 use crate::store::AdminStore;
 use crate::store::device_query::DeviceQuery;
+use crate::store::reading_origins::of_device_sql;
 use crate::store::sold_sites::SaleCutoff;
 use crate::supplies::{CartridgeLine, device_supplies};
 

@@ -128,7 +128,8 @@ async fn origins_unless_taken(
     }
 
     found.sort_unstable();
-    let known = found.into_iter().map(|(_, origin, series, _)| Some(OriginKeys { origin: origin?, series: series? }));
+    let known =
+        found.into_iter().map(|(_, origin, series, _)| Some(OriginKeys { origin: origin?, series: series? }));
     match known.collect() {
         Some(keys) => Ok(Some(keys)),
         None => {
@@ -160,7 +161,10 @@ pub(super) async fn add_readings(
         for number in [at_ms, int(*seq)?, split.id.number, keys.origin, keys.series] {
             insert = insert.bind(number);
         }
-        insert = insert.bind(split.values).bind(tally.encode_to_vec()).bind(split.id.text_at(at_ms).map(str::to_owned));
+        insert = insert
+            .bind(split.values)
+            .bind(tally.encode_to_vec())
+            .bind(split.id.text_at(at_ms).map(str::to_owned));
     }
 
     insert.execute(&mut **tx).await?;
@@ -231,7 +235,8 @@ pub(super) async fn put_group(
         group.iter().map(|(_, fact)| advance(&known, fact, target.now)).collect();
     let Some(advanced) = advanced else { return Ok(None) };
 
-    let readings: Vec<_> = group.iter().zip(&advanced).map(|((seq, fact), next)| (*seq, &fact.row, &next.tally)).collect();
+    let readings: Vec<_> =
+        group.iter().zip(&advanced).map(|((seq, fact), next)| (*seq, &fact.row, &next.tally)).collect();
     if !add_readings(tx, target, &readings).await? {
         return Ok(None);
     }

@@ -17,7 +17,6 @@ use quire_proto::id::Millis;
 use quire_proto::reading::Reading;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
-use crate::store::reading_origins::of_device_sql;
 use crate::database::{AdminStoreError, int, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::identity;
@@ -25,6 +24,7 @@ use crate::model::LinkError;
 use crate::model::packed_reading::unpack;
 use crate::model::period::{self, DAY_MS, Period};
 use crate::store::AdminStore;
+use crate::store::reading_origins::of_device_sql;
 
 /// How long every reading is kept.
 const FULL_HISTORY_MS: u64 = 90 * DAY_MS;
@@ -203,7 +203,10 @@ async fn thin_out(store: &AdminStore, site: i64, days: &[(String, Period)]) -> R
         }
 
         // SQLite would reuse the highest key, and a paging client would miss the new reading.
-        let delete = format!("DELETE FROM readings WHERE key IN ({}) AND key + 0 < (SELECT max(key) FROM readings)", keys.join(", "));
+        let delete = format!(
+            "DELETE FROM readings WHERE key IN ({}) AND key + 0 < (SELECT max(key) FROM readings)",
+            keys.join(", ")
+        );
         sqlx::query(AssertSqlSafe(delete)).persistent(false).execute(&mut *tx).await?;
     }
     Ok(tx.commit().await?)
@@ -264,8 +267,7 @@ mod tests {
     async fn nobody_walks_the_readings_to_thin_them_out() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        for (statement, index) in
-            [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(series=? AND at_ms>?")]
+        for (statement, index) in [(NEXT_BATCH_SQL, "(rowid>?)"), (DAY_READINGS_SQL, "(series=? AND at_ms>?")]
         {
             let sql = sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =

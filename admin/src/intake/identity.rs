@@ -15,7 +15,6 @@ use quire_proto::reading::Status;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, Transaction};
 
-use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::marks;
 use crate::billing::merges;
 use crate::database::{int, search_text, uint};
@@ -27,6 +26,7 @@ use crate::model::packed_reading::unpack;
 use crate::model::{LinkError, tally};
 use crate::privacy::faces;
 use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, move_faces};
+use crate::store::reading_origins::of_device_sql;
 use crate::{equipment, supplies};
 
 /// Limit on the faces of one device. A site links at most 512.
@@ -357,7 +357,9 @@ mod tests {
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
         store.execute(sqlx::query("UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1")).await.unwrap();
-        store.insert_test_readings("SELECT key AS site, column1 AS device FROM sites, (VALUES ('a'), ('b'))").await;
+        store
+            .insert_test_readings("SELECT key AS site, column1 AS device FROM sites, (VALUES ('a'), ('b'))")
+            .await;
         let site = store.site_key("acme").await.unwrap().unwrap();
         for (device, faces, leads) in [("a", vec!["a", "b"], Some("a")), ("b", vec!["b"], None)] {
             let faces = faces.into_iter().map(str::to_owned).collect();

@@ -7,7 +7,6 @@ use quire_proto::id::Millis;
 use quire_proto::store::DeviceNews;
 use quire_proto::upstream::ReportedDecision;
 
-use crate::store::reading_origins::of_device_sql;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::typed_meters::{MeteredDevice, metered_device};
 use crate::database::uint;
@@ -16,6 +15,7 @@ use crate::jobs::{DevicePart, device_parts};
 use crate::model::legacy_messages::code_of;
 use crate::model::{ActionError, LinkError};
 use crate::store::AdminStore;
+use crate::store::reading_origins::of_device_sql;
 
 /// Stands for the id that the site will give a new device.
 const NEW_DEVICE: &str = "(new device)";
@@ -42,10 +42,11 @@ struct StoredFace {
 
 /// The faces of a device, the oldest first.
 async fn faces_of(store: &AdminStore, device: &MeteredDevice) -> Result<Vec<StoredFace>, sqlx::Error> {
-    let rows = sqlx::query_as::<_, StoredFace>(
-        concat!("SELECT face, min(at_ms) AS first_ms, coalesce(former_devices, '') AS former_devices FROM packed_readings WHERE ",
-        of_device_sql!("$2", "$1"), " AND face <> '' GROUP BY 1, 3 ORDER BY 2, 1"),
-    );
+    let rows = sqlx::query_as::<_, StoredFace>(concat!(
+        "SELECT face, min(at_ms) AS first_ms, coalesce(former_devices, '') AS former_devices FROM packed_readings WHERE ",
+        of_device_sql!("$2", "$1"),
+        " AND face <> '' GROUP BY 1, 3 ORDER BY 2, 1"
+    ));
     let mut faces: Vec<StoredFace> = Vec::new();
     for row in rows.bind(&device.id).bind(device.site.key).fetch_all(&store.read).await? {
         if faces.iter().all(|known| known.face != row.face) {

@@ -4,16 +4,16 @@ use quire_proto::id::Millis;
 use quire_proto::store::{ReadingRow, Tally};
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
-use crate::model::reading_id::SplitReadingId;
-use crate::store::reading_origins::id_number_sql;
 use crate::database::{int, uint};
 use crate::intake::bulk::{self, IntakeTarget, StoredDevice};
 use crate::intake::device::{SiteReading, put_device};
 use crate::intake::entry::BatchEntry;
 use crate::intake::{history, identity, month_ends, tallies};
 use crate::model::packed_reading::unpack;
+use crate::model::reading_id::SplitReadingId;
 use crate::model::{LinkError, tally};
 use crate::privacy::faces;
+use crate::store::reading_origins::id_number_sql;
 
 pub(super) enum Inserted {
     New,

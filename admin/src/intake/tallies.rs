@@ -7,13 +7,13 @@ use quire_proto::convert;
 use quire_proto::store::{Meter, Tally};
 use sqlx::{Any, Transaction};
 
-use crate::store::reading_origins::of_device_sql;
 use crate::database::{int, strip_nul, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::month_ends;
 use crate::model::LinkError;
 use crate::model::packed_reading::unpack;
 use crate::model::tally::{advance, interpolate};
+use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::neighbours;
 
 /// Readings loaded at a time for a recount: about 500 KiB.

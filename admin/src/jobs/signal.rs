@@ -109,7 +109,8 @@ async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + 
 fn open_pool(options: PgConnectOptions) -> BoxFuture<'static, Result<(PgPool, PostgresRole), sqlx::Error>> {
     Box::pin(async move {
         // After a failed test the pool would connect again, to a relay's socket whose name any local process can take by then.
-        let pool = PgPoolOptions::new().max_connections(1).test_before_acquire(false).connect_with(options).await?;
+        let pool =
+            PgPoolOptions::new().max_connections(1).test_before_acquire(false).connect_with(options).await?;
         let role = PostgresRole::of(&mut *pool.acquire().await?).await?;
         Ok((pool, role))
     })

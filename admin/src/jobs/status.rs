@@ -8,7 +8,6 @@ use serde::Serialize;
 use sqlx::{Any, AnyPool, Transaction};
 use utoipa::ToSchema;
 
-use crate::store::reading_origins::of_device_sql;
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::JobKind;
 use crate::model::error::malformed;
@@ -17,6 +16,7 @@ use crate::model::{LinkError, format_time};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
+use crate::store::reading_origins::of_device_sql;
 use crate::store::sold_sites::SaleCutoff;
 
 /// The kinds of job that a site of the first release knows.

@@ -23,14 +23,16 @@ pub(crate) struct SplitReadingId<'a> {
 fn hash(cluster_id: &[u8], text: &str) -> i64 {
     let digest = sha256(&[cluster_id, text.as_bytes()].concat());
 
-    (u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()) >> (64 - OFFSET_BITS)).cast_signed()
+    (u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()) >> (64 - OFFSET_BITS))
+        .cast_signed()
 }
 
 /// The prefix, the count and the time.
 fn parse(id: &str) -> Option<(&str, i64, &str)> {
     let (rest, time) = id.rsplit_once('-')?;
     let (prefix, digits) = rest.split_at(rest.rfind('-')? + 1);
-    let count = digits.parse().ok().filter(|count: &i64| *count < MAX_COUNT && count.to_string() == digits)?;
+    let count =
+        digits.parse().ok().filter(|count: &i64| *count < MAX_COUNT && count.to_string() == digits)?;
 
     Some((prefix, count, time))
 }
@@ -38,7 +40,13 @@ fn parse(id: &str) -> Option<(&str, i64, &str)> {
 impl<'a> SplitReadingId<'a> {
     pub(crate) fn new(cluster_id: &[u8], whole: &'a str) -> Self {
         let Some((prefix, count, time)) = parse(whole) else {
-            return SplitReadingId { whole, prefix: "", offset: 0, number: hash(cluster_id, whole), time: None };
+            return SplitReadingId {
+                whole,
+                prefix: "",
+                offset: 0,
+                number: hash(cluster_id, whole),
+                time: None,
+            };
         };
 
         let offset = hash(cluster_id, prefix);

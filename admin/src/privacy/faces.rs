@@ -8,10 +8,10 @@ use quire_proto::convert;
 use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
-use crate::model::reading_id::SplitReadingId;
-use crate::store::reading_origins::id_number_sql;
 use crate::database::strip_nul;
+use crate::model::reading_id::SplitReadingId;
 use crate::store::faces::RENAME_FACE_SQL;
+use crate::store::reading_origins::id_number_sql;
 
 /// Begins the local name of a face whose pseudonym is not known.
 const LOCAL_PREFIX: &str = "forgotten:";

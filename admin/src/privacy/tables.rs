@@ -16,7 +16,9 @@ use crate::database::{AdminStoreError, search_text, strip_nul};
 use crate::model::device::{device_search_text, host_and_sort_key};
 use crate::model::packed_reading::unpack;
 use crate::privacy::{faces, jobs};
-use crate::store::reading_origins::{delete_unused_origins, of_device_sql, rewrite_reading, site_after_key_sql};
+use crate::store::reading_origins::{
+    delete_unused_origins, of_device_sql, rewrite_reading, site_after_key_sql,
+};
 use crate::{alerts, supplies};
 
 /// Rows that one transaction examines.
@@ -165,9 +167,11 @@ impl Forgetting<'_> {
 
     /// The masked values of a device, by its last reading from before the mask.
     async fn values_of(&mut self, device: &str) -> Result<MaskedValues, sqlx::Error> {
-        let last: Option<(String, Vec<u8>)> = sqlx::query_as(
-            concat!("SELECT address, reading FROM packed_readings WHERE ", of_device_sql!("$1", "$2"), " AND received_at_ms < $3 ORDER BY at_ms DESC LIMIT 1"),
-        )
+        let last: Option<(String, Vec<u8>)> = sqlx::query_as(concat!(
+            "SELECT address, reading FROM packed_readings WHERE ",
+            of_device_sql!("$1", "$2"),
+            " AND received_at_ms < $3 ORDER BY at_ms DESC LIMIT 1"
+        ))
         .bind(self.site)
         .bind(device)
         .bind(self.since_ms)
@@ -361,7 +365,11 @@ impl Forgetting<'_> {
 
     async fn faces(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String)> = self
-            .by_key(concat!("SELECT key, face FROM packed_readings WHERE ", site_after_key_sql!(), " LIMIT $3"))
+            .by_key(concat!(
+                "SELECT key, face FROM packed_readings WHERE ",
+                site_after_key_sql!(),
+                " LIMIT $3"
+            ))
             .await?;
         let mut renamed = 0;
         for (key, face) in &rows {
@@ -375,9 +383,11 @@ impl Forgetting<'_> {
 
     async fn readings(&mut self) -> BatchEnd {
         let rows: Vec<(i64, String, String, Vec<u8>)> = self
-            .by_key(
-                concat!("SELECT key, unit, address, reading FROM packed_readings WHERE ", site_after_key_sql!(), " LIMIT $3"),
-            )
+            .by_key(concat!(
+                "SELECT key, unit, address, reading FROM packed_readings WHERE ",
+                site_after_key_sql!(),
+                " LIMIT $3"
+            ))
             .await?;
         let last = last_if_full(&rows).map(|row| after_key(row.0));
         for (key, unit, address, reading) in rows {

@@ -19,14 +19,25 @@ macro_rules! its_device {
 
 /// The devices other than `$1` that hold these readings: nearly always none.
 pub(crate) const OTHER_OWNERS_SQL: &str = concat!(
-    "SELECT DISTINCT ", its_device!(), " FROM reading_origins WHERE ", of_face!(), " AND ", its_device!(), " <> $1"
+    "SELECT DISTINCT ",
+    its_device!(),
+    " FROM reading_origins WHERE ",
+    of_face!(),
+    " AND ",
+    its_device!(),
+    " <> $1"
 );
 /// Gives these readings the face `$1`.
 pub(crate) const RENAME_FACE_SQL: &str =
     concat!("UPDATE reading_origins SET face = $1, hash = NULL WHERE ", of_face!());
 /// The device that holds these readings; `$1` if there are none.
-pub(crate) const FACE_OWNER_SQL: &str =
-    concat!("SELECT coalesce((SELECT ", its_device!(), " FROM reading_origins WHERE ", of_face!(), " LIMIT 1), $1)");
+pub(crate) const FACE_OWNER_SQL: &str = concat!(
+    "SELECT coalesce((SELECT ",
+    its_device!(),
+    " FROM reading_origins WHERE ",
+    of_face!(),
+    " LIMIT 1), $1)"
+);
 
 /// Moves these readings to the series `$1`.
 pub(crate) const MOVE_READINGS_SQL: &str = concat!(

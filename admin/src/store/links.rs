@@ -55,7 +55,8 @@ macro_rules! message_sql {
 
 const FENCE_SQL: &str = concat!("SELECT ", fence_sql!());
 /// The same with the lock for which [`AdminStore::last_stable_key`] waits.
-const POSTGRES_BATCH_FENCE_SQL: &str = concat!("SELECT CAST(pg_advisory_xact_lock_shared(1) AS TEXT) AS locked, ", fence_sql!());
+const POSTGRES_BATCH_FENCE_SQL: &str =
+    concat!("SELECT CAST(pg_advisory_xact_lock_shared(1) AS TEXT) AS locked, ", fence_sql!());
 
 /// Fails if the site's enrolment of this number has ended.
 pub(crate) async fn load_fence(
@@ -72,7 +73,8 @@ async fn query_fence(
     site: i64,
     enrolment: i64,
 ) -> Result<LinkFence, LinkError> {
-    let fence: Option<LinkFence> = sqlx::query_as(sql).bind(site).bind(enrolment).fetch_optional(&mut **tx).await?;
+    let fence: Option<LinkFence> =
+        sqlx::query_as(sql).bind(site).bind(enrolment).fetch_optional(&mut **tx).await?;
 
     match fence {
         Some(fence) if fence.revoked_at_ms.is_none() => Ok(fence),
@@ -80,7 +82,11 @@ async fn query_fence(
     }
 }
 
-async fn check_fence(tx: &mut Transaction<'_, Any>, sql: &'static str, holder: AdmittedLink) -> Result<LinkFence, LinkError> {
+async fn check_fence(
+    tx: &mut Transaction<'_, Any>,
+    sql: &'static str,
+    holder: AdmittedLink,
+) -> Result<LinkFence, LinkError> {
     let fence = query_fence(tx, sql, holder.site, holder.enrolment).await?;
     let highest = uint(fence.epoch);
     if highest != holder.epoch || fence.connection != Some(holder.connection) {
@@ -95,13 +101,13 @@ impl AdminStore {
     /// # Errors
     /// [`AdminStoreError`] when the store fails.
     pub async fn links(&self, site: Option<&str>) -> Result<Vec<LinkLine>, AdminStoreError> {
-        let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(
-            self.scoped("SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms,
+        let rows: Vec<(String, String, i64, String, i64, i64)> = sqlx::query_as(self.scoped(
+            "SELECT s.name, coalesce(n.name, CAST(l.node AS TEXT)), l.epoch, l.mode, l.since_ms,
                  CASE WHEN s.last_message_ms > l.since_ms THEN s.last_message_ms ELSE l.since_ms END
              FROM live_links l JOIN sites s ON s.key = l.site
              LEFT JOIN nodes n ON n.site = l.site AND n.node = l.node
-             WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded"),
-        )
+             WHERE $1 IS NULL OR s.folded = $1 ORDER BY s.folded",
+        ))
         .bind(site.map(fold_case))
         .fetch_all(&self.read)
         .await?;

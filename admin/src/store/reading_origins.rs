@@ -11,7 +11,13 @@ use crate::secret::sha256;
 /// The condition that a reading belongs to a device.
 macro_rules! of_device_sql {
     ($site:expr, $device:expr) => {
-        concat!("series = (SELECT rs.key FROM reading_series rs WHERE rs.site = ", $site, " AND rs.device = ", $device, ")")
+        concat!(
+            "series = (SELECT rs.key FROM reading_series rs WHERE rs.site = ",
+            $site,
+            " AND rs.device = ",
+            $device,
+            ")"
+        )
     };
 }
 pub(crate) use of_device_sql;
@@ -68,7 +74,9 @@ impl ReadingOrigin {
             bytes.extend((part.len() as u64).to_be_bytes());
             bytes.extend(part);
         }
-        bytes.extend([self.id_offset, self.node, self.epoch, self.late].into_iter().flat_map(i64::to_be_bytes));
+        bytes.extend(
+            [self.id_offset, self.node, self.epoch, self.late].into_iter().flat_map(i64::to_be_bytes),
+        );
         hash_of(&bytes)
     }
 }
@@ -81,10 +89,19 @@ pub(crate) async fn put_origins(
     origins: &[&ReadingOrigin],
 ) -> Result<Vec<OriginKeys>, sqlx::Error> {
     let count = origins.len();
-    let series = format!("INSERT INTO reading_series (site, device) VALUES {} ON CONFLICT DO NOTHING", value_rows(count, 1, 1));
-    let bases = format!("INSERT INTO reading_bases (site, hash, content) VALUES {} ON CONFLICT DO NOTHING", value_rows(count, 1, 2));
+    let series = format!(
+        "INSERT INTO reading_series (site, device) VALUES {} ON CONFLICT DO NOTHING",
+        value_rows(count, 1, 1)
+    );
+    let bases = format!(
+        "INSERT INTO reading_bases (site, hash, content) VALUES {} ON CONFLICT DO NOTHING",
+        value_rows(count, 1, 2)
+    );
     let lookup = union_all(count, |n| {
-        format!("SELECT CAST({n} AS BIGINT), key, series FROM reading_origins WHERE site = $1 AND hash = ${}", n + 2)
+        format!(
+            "SELECT CAST({n} AS BIGINT), key, series FROM reading_origins WHERE site = $1 AND hash = ${}",
+            n + 2
+        )
     });
 
     let mut series = sqlx::query(AssertSqlSafe(series)).bind(site);
@@ -122,7 +139,10 @@ fn insert_origins_sql(count: usize) -> String {
     let row = |n: usize| {
         let device = 2 + n * PARAMETERS;
         let others: Vec<String> = (device + 1..device + PARAMETERS).map(|it| format!("${it}")).collect();
-        format!("($1, (SELECT key FROM reading_series WHERE site = $1 AND device = ${device}), {})", others.join(", "))
+        format!(
+            "($1, (SELECT key FROM reading_series WHERE site = $1 AND device = ${device}), {})",
+            others.join(", ")
+        )
     };
     format!(
         "INSERT INTO reading_origins (site, series, cluster_id, id_prefix, face, unit, address, hash, id_offset, node, epoch, late, base,
@@ -145,7 +165,8 @@ pub(crate) async fn rewrite_reading(
     );
     let stored: ReadingOrigin = stored.bind(key).fetch_one(&mut **tx).await?;
     let packed = pack(&row.reading);
-    let origin = ReadingOrigin { unit: row.unit.clone(), address: row.address.clone(), base: packed.base, ..stored };
+    let origin =
+        ReadingOrigin { unit: row.unit.clone(), address: row.address.clone(), base: packed.base, ..stored };
 
     for keys in put_origins(tx, site, &[&origin]).await? {
         let update = sqlx::query("UPDATE readings SET reading = $1, origin = $2 WHERE key = $3");
@@ -155,7 +176,10 @@ pub(crate) async fn rewrite_reading(
 }
 
 /// Deletes a site's origins and bases that no reading has any more. It reads all of the site's readings.
-pub(crate) async fn delete_unused_origins(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+pub(crate) async fn delete_unused_origins(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+) -> Result<(), sqlx::Error> {
     for statement in [
         "DELETE FROM reading_origins WHERE key IN
              (SELECT key FROM reading_origins WHERE site = $1 EXCEPT SELECT origin FROM readings WHERE site = $1)",

@@ -160,8 +160,7 @@ impl ReadingFilter {
         conditions.and_if(&format!("{key} <= ?"), Some(last));
         conditions.and_if("r.at_ms >= ?", since);
         // Subqueries, because the order by key would make the database scan all readings.
-        let of_device =
-            "r.key IN (SELECT key FROM readings WHERE series IN
+        let of_device = "r.key IN (SELECT key FROM readings WHERE series IN
             (SELECT key FROM reading_series WHERE site IN (SELECT key FROM sites) AND device = ?))";
         conditions.and_if(of_device, self.device.as_deref());
         conditions.and_if(
@@ -248,7 +247,10 @@ mod tests {
         let steps =
             steps(|scope| ReadingFilter::default().select(scope, Some(1), (0, 9), ListPage::ALL).unwrap().0)
                 .await;
-        assert!(steps.iter().any(|step| step.contains("readings_by_site (site=? AND <expr>>?)")), "{steps:?}");
+        assert!(
+            steps.iter().any(|step| step.contains("readings_by_site (site=? AND <expr>>?)")),
+            "{steps:?}"
+        );
         assert!(!steps.iter().any(|step| step.contains("ORDER BY")), "{steps:?}");
     }
 

@@ -379,10 +379,16 @@ impl AdminStore {
 }
 
 /// Like [`end_enrolment`], for a site that no other collector continues. Its meter links end too, and stay so if it is added again.
-pub(crate) async fn end_site(tx: &mut Transaction<'_, Any>, key: i64, now: Millis) -> Result<(), AdminStoreError> {
+pub(crate) async fn end_site(
+    tx: &mut Transaction<'_, Any>,
+    key: i64,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
     end_enrolment(tx, key, now).await?;
 
-    let links = sqlx::query("UPDATE meter_requests SET expires_at_ms = created_at_ms, due_ms = NULL, code = NULL WHERE site = $1");
+    let links = sqlx::query(
+        "UPDATE meter_requests SET expires_at_ms = created_at_ms, due_ms = NULL, code = NULL WHERE site = $1",
+    );
     links.bind(key).execute(&mut **tx).await?;
     Ok(())
 }

@@ -42,7 +42,6 @@ impl AdminStore {
         Ok(done)
     }
 
-
     /// The highest reading key below which no reading can still appear: with several writers, a reading can
     /// get its key before another and commit after it. Writers wait for this query only, not for the
     /// caller's reads up to that key.

@@ -96,8 +96,12 @@ pub async fn refresh_supplies(store: &AdminStore, _now: Millis) -> Result<(), Ad
 }
 
 /// The same for the site with this key, or for all.
-pub(crate) async fn refresh_supplies_of(store: &AdminStore, only: Option<i64>) -> Result<(), AdminStoreError> {
-    let stale_sites = |only: i64| sqlx::query_as::<_, StaleSite>(STALE_SITES_SQL).bind(only).fetch_all(&store.read);
+pub(crate) async fn refresh_supplies_of(
+    store: &AdminStore,
+    only: Option<i64>,
+) -> Result<(), AdminStoreError> {
+    let stale_sites =
+        |only: i64| sqlx::query_as::<_, StaleSite>(STALE_SITES_SQL).bind(only).fetch_all(&store.read);
 
     for site in refresh_once(store, stale_sites(only.unwrap_or(0)).await?).await? {
         // Each step makes progress, or fails because another process has made some.
@@ -129,13 +133,18 @@ async fn refresh_once(store: &AdminStore, sites: Vec<StaleSite>) -> Result<Vec<i
 }
 
 /// Computes the next devices of a site's queue, or else those of its next readings.
-async fn compute_step(store: &AdminStore, of: StaleSite, mut through_key: i64) -> Result<RefreshStep, AdminStoreError> {
+async fn compute_step(
+    store: &AdminStore,
+    of: StaleSite,
+    mut through_key: i64,
+) -> Result<RefreshStep, AdminStoreError> {
     let mut work = BTreeMap::<String, Vec<EncodedReading>>::new();
     let mut dequeued = None;
     let mut is_complete = false;
 
     if of.has_queue > 0 {
-        let queued = sqlx::query_scalar("SELECT device FROM supply_rebuilds WHERE site = $1 ORDER BY device LIMIT $2");
+        let queued =
+            sqlx::query_scalar("SELECT device FROM supply_rebuilds WHERE site = $1 ORDER BY device LIMIT $2");
         let queued: Vec<String> = queued.bind(of.site).bind(STEP_DEVICES).fetch_all(&store.read).await?;
         dequeued = queued.last().cloned();
         work.extend(queued.into_iter().map(|device| (device, Vec::new())));
@@ -149,7 +158,8 @@ async fn compute_step(store: &AdminStore, of: StaleSite, mut through_key: i64) -
         }
     }
 
-    let computing: Vec<_> = work.into_iter().map(|(id, new)| compute_device(store, of.site, id, new)).collect();
+    let computing: Vec<_> =
+        work.into_iter().map(|(id, new)| compute_device(store, of.site, id, new)).collect();
     let devices = futures::stream::iter(computing).buffered(CONCURRENT_DEVICES).try_collect().await?;
     Ok(RefreshStep { of, through_key, dequeued, is_complete, devices })
 }
@@ -313,7 +323,8 @@ mod tests {
     async fn no_query_scans_the_readings() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        for (statement, index) in [(NEW_READINGS_SQL, "readings_by_site"), (HISTORY_SQL, "readings_by_device")]
+        for (statement, index) in
+            [(NEW_READINGS_SQL, "readings_by_site"), (HISTORY_SQL, "readings_by_device")]
         {
             let sql = AssertSqlSafe(format!("EXPLAIN QUERY PLAN {statement}"));
             let plan: Vec<(i64, i64, i64, String)> =

@@ -19,7 +19,19 @@ pub(super) const SETTLED_MS: u64 = 30 * DAY_MS;
 const NOT_URGENT: i64 = 1 << 60;
 /// The columns of `supplies` after its key, without the time of the reading.
 const VALUE_COLUMNS: [&str; 13] = [
-    "urgency", "empty_at_ms", "earliest_ms", "latest_ms", "replaced_at_ms", "percent", "fills", "state", "kind", "color", "part", "name", "search",
+    "urgency",
+    "empty_at_ms",
+    "earliest_ms",
+    "latest_ms",
+    "replaced_at_ms",
+    "percent",
+    "fills",
+    "state",
+    "kind",
+    "color",
+    "part",
+    "name",
+    "search",
 ];
 
 type Statement<'q> = Query<'q, Any, AnyArguments>;
@@ -131,7 +143,8 @@ async fn store_histories(
     site: i64,
     devices: &[(&ComputedDevice, Option<i64>)],
 ) -> Result<(), sqlx::Error> {
-    let (existing, deleted): (Vec<_>, Vec<_>) = devices.iter().copied().partition(|(device, _)| device.history.is_some());
+    let (existing, deleted): (Vec<_>, Vec<_>) =
+        devices.iter().copied().partition(|(device, _)| device.history.is_some());
     for (device, _) in deleted {
         let delete = sqlx::query("DELETE FROM supply_histories WHERE site = $1 AND device = $2");
         delete.bind(site).bind(&device.id).execute(&mut **tx).await?;
@@ -152,9 +165,14 @@ async fn store_histories(
     .await
 }
 
-async fn store_supplies(tx: &mut Transaction<'_, Any>, site: i64, devices: &[&ComputedDevice]) -> Result<(), sqlx::Error> {
+async fn store_supplies(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    devices: &[&ComputedDevice],
+) -> Result<(), sqlx::Error> {
     let delete_others = |rows| {
-        let slots: String = (1..=rows).map(|row| format!(" WHEN ${} THEN ${}", 2 * row, 2 * row + 1)).collect();
+        let slots: String =
+            (1..=rows).map(|row| format!(" WHEN ${} THEN ${}", 2 * row, 2 * row + 1)).collect();
         let ids: Vec<String> = (1..=rows).map(|row| format!("${}", 2 * row)).collect();
         format!(
             "DELETE FROM supplies WHERE site = $1 AND device IN ({}) AND CASE device{slots} END NOT LIKE '% ' || slot || ' %'",
@@ -162,13 +180,18 @@ async fn store_supplies(tx: &mut Transaction<'_, Any>, site: i64, devices: &[&Co
         )
     };
     for_groups((tx, site), devices, delete_others, |sql, device| {
-        let slots = device.supplies.iter().flatten().fold(" ".to_owned(), |list, it| format!("{list}{} ", it.supply.index));
+        let slots = device
+            .supplies
+            .iter()
+            .flatten()
+            .fold(" ".to_owned(), |list, it| format!("{list}{} ", it.supply.index));
         sql.bind(&device.id).bind(slots)
     })
     .await?;
 
     let put = |rows| {
-        let [columns, stored, new] = ["", "supplies.", "excluded."].map(|table| VALUE_COLUMNS.map(|it| format!("{table}{it}")).join(", "));
+        let [columns, stored, new] = ["", "supplies.", "excluded."]
+            .map(|table| VALUE_COLUMNS.map(|it| format!("{table}{it}")).join(", "));
         format!(
             "INSERT INTO supplies (site, device, slot, read_at_ms, {columns}) VALUES {}
              ON CONFLICT (site, device, slot) DO UPDATE SET (read_at_ms, {columns}) = (excluded.read_at_ms, {new})
@@ -176,15 +199,21 @@ async fn store_supplies(tx: &mut Transaction<'_, Any>, site: i64, devices: &[&Co
             value_rows(rows, 1, 3 + VALUE_COLUMNS.len())
         )
     };
-    let supplies: Vec<_> = devices.iter().flat_map(|device| device.supplies.iter().flatten().map(|it| (*device, it))).collect();
+    let supplies: Vec<_> =
+        devices.iter().flat_map(|device| device.supplies.iter().flatten().map(|it| (*device, it))).collect();
     for_groups((tx, site), &supplies, put, |sql, (device, computed)| bind_supply(sql, device, computed)).await
 }
 
-async fn store_cartridges(tx: &mut Transaction<'_, Any>, site: i64, changed: &[&ComputedDevice]) -> Result<(), sqlx::Error> {
+async fn store_cartridges(
+    tx: &mut Transaction<'_, Any>,
+    site: i64,
+    changed: &[&ComputedDevice],
+) -> Result<(), sqlx::Error> {
     let mut cartridges = Vec::new();
     for device in changed {
         for computed in device.supplies.iter().flatten() {
-            let recent = computed.cartridges.iter().filter(|used| used.replaced_at_ms >= device.changed_from_ms);
+            let recent =
+                computed.cartridges.iter().filter(|used| used.replaced_at_ms >= device.changed_from_ms);
             cartridges.extend(recent.map(|used| (&device.id, computed.supply.index, used)));
         }
     }

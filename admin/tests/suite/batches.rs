@@ -146,7 +146,8 @@ async fn an_interrupted_move_of_readings_continues_and_keeps_ids_and_cursors() {
     let rows = || {
         (1..=DEVICES).map(|seq| {
             let own = row(start_ms, seq);
-            let id = quire_proto::id::reading_id(&[7; 16], quire_proto::id::NodeId(1), seq, own.at_ms + seq % 2);
+            let id =
+                quire_proto::id::reading_id(&[7; 16], quire_proto::id::NodeId(1), seq, own.at_ms + seq % 2);
             if seq % 3 == 0 { own } else { ReadingRow { id, ..own } }
         })
     };
@@ -163,7 +164,10 @@ async fn an_interrupted_move_of_readings_continues_and_keeps_ids_and_cursors() {
     crate::site::open(dir.path()).await.close().await;
 
     assert_eq!((stored(dir.path(), "acme-berlin").await, listing().await), before);
-    assert_eq!(received(send(&mut link, from_site::What::Batch(batch(DEVICES + 1, rows()))).await), 2 * DEVICES);
+    assert_eq!(
+        received(send(&mut link, from_site::What::Batch(batch(DEVICES + 1, rows()))).await),
+        2 * DEVICES
+    );
     assert_eq!(admin.store.count_readings(None).await.unwrap(), DEVICES, "each id is recognised");
     admin.stop().await;
 }

@@ -129,7 +129,8 @@ fn cents(amount: Money) -> i64 {
 impl Charged {
     /// Adds a line, with its days before `until`. Its base fee must be that of its days in months of 28 to 31.
     fn add(&mut self, price: &LinePrice, until: Millis) {
-        let fee: i64 = price.charges.iter().filter(|it| it.kind == ChargeKind::BaseFee).map(|it| cents(it.amount)).sum();
+        let fee: i64 =
+            price.charges.iter().filter(|it| it.kind == ChargeKind::BaseFee).map(|it| cents(it.amount)).sum();
         let days = i64::from(price.days);
         // A cent for each of the machine's lines on the bill.
         let allowed = BASE_FEE_CENTS * days / 31 - 3..=BASE_FEE_CENTS * days / 28 + 3;

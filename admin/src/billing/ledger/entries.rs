@@ -181,7 +181,8 @@ impl LedgerSource {
             entries.push(LedgerEntry {
                 span: Period { from, to: if is_listed { Millis(end_ms) } else { from } },
                 late_customer: self.sales.iter().find(|sale| end_ms <= sale.0).map(|sale| sale.1),
-                timing: self.timing(of, is_held.then_some(Period { from: Millis(from_ms), to: Millis(end_ms) })),
+                timing: self
+                    .timing(of, is_held.then_some(Period { from: Millis(from_ms), to: Millis(end_ms) })),
                 ..self.entry(std::mem::replace(&mut start, end.clone()), end, state)
             });
         }

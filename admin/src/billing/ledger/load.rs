@@ -6,7 +6,6 @@ use futures::TryStreamExt as _;
 use quire_proto::store::Tally;
 use sqlx::AnyConnection;
 
-use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::history::MeterHistory;
 use crate::billing::ledger::typed_chain::TypedMeterFacts;
 use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
@@ -15,6 +14,7 @@ use crate::equipment::terms::ContractState;
 use crate::model::device::decode_reading;
 use crate::model::packed_reading::unpack;
 use crate::model::tally;
+use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::tally_sql;
 
 /// The placements of device `$2` of site `$1`, or of all its devices if that is empty, each with the tallies around it.
@@ -52,7 +52,11 @@ const TYPED_SQL: &str = concat!(
     tally_sql!("> m.at_ms", "ASC", "m.device", "$1"),
     " AS later, ",
     tally_sql!(
-        concat!("> (SELECT min(n.at_ms) FROM readings n WHERE ", of_device_sql!("$1", "m.device"), " AND n.at_ms > m.at_ms)"),
+        concat!(
+            "> (SELECT min(n.at_ms) FROM readings n WHERE ",
+            of_device_sql!("$1", "m.device"),
+            " AND n.at_ms > m.at_ms)"
+        ),
         "ASC",
         "m.device",
         "$1"

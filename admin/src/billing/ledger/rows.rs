@@ -6,7 +6,6 @@ use futures::TryStreamExt as _;
 use quire_proto::id::Millis;
 use sqlx::AnyConnection;
 
-use crate::store::reading_origins::of_device_sql;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::entries::{ClosedPeriod, EntryTiming, LedgerEntry, LedgerPeriod, LedgerSource};
 use crate::billing::ledger::load;
@@ -17,6 +16,7 @@ use crate::database::{AdminStoreError, int, uint};
 use crate::equipment::terms::ContractState;
 use crate::model::period::{DAY_MS, Period, TYPED_LISTING_MS};
 use crate::model::tally;
+use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::{kept_sql, tally_sql};
 
 /// How long the devices of a replaced collector are expected to be found by the new one.
@@ -121,7 +121,8 @@ const LATE_SQL: &str = concat!(
 );
 
 /// The devices of site `$1` that have expired since its last bill, which ended at `$2`, or had a price on it.
-const STILL_PRICED_SQL: &str = "SELECT d.id FROM device_list d WHERE d.site = $1 AND d.expired_at_ms > 0 AND (d.expired_at_ms > $2
+const STILL_PRICED_SQL: &str =
+    "SELECT d.id FROM device_list d WHERE d.site = $1 AND d.expired_at_ms > 0 AND (d.expired_at_ms > $2
      OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = $2 AND b.site = $1 AND b.device = d.id))";
 
 /// The input of a site's entries in an open period, beside the rows of its devices.
@@ -266,7 +267,10 @@ impl<'a> SiteLedger<'a> {
         row.metered_at_ms
             .is_some_and(|read_ms| uint(read_ms) > row.through_ms.map_or(self.period.since_ms, uint))
             || self.of.site.revoked_at_ms.is_none_or(|revoked_ms| uint(revoked_ms) > from_ms)
-                && (left_ms == 0 || left_ms.saturating_add(more_ms) > from_ms || is_typed || self.still_priced.contains(&row.labels.id))
+                && (left_ms == 0
+                    || left_ms.saturating_add(more_ms) > from_ms
+                    || is_typed
+                    || self.still_priced.contains(&row.labels.id))
     }
 
     fn rows(&mut self, row: OpenDbRow) -> impl Iterator<Item = LedgerRow> + use<> {

@@ -104,7 +104,11 @@ impl SumsRow {
 }
 
 /// Each period's row, unless that is missing or from before an edit. `sums` is the expression for that column.
-async fn load_rows(store: &AdminStore, periods: &[SitePeriod], sums: &str) -> Result<Vec<Option<SumsRow>>, sqlx::Error> {
+async fn load_rows(
+    store: &AdminStore,
+    periods: &[SitePeriod],
+    sums: &str,
+) -> Result<Vec<Option<SumsRow>>, sqlx::Error> {
     let range = |of: fn((i64, i64, i64)) -> i64| {
         let keys = periods.iter().map(key_of).map(of);
         [keys.clone().min().unwrap_or(0), keys.max().unwrap_or(0)]
@@ -117,7 +121,8 @@ async fn load_rows(store: &AdminStore, periods: &[SitePeriod], sums: &str) -> Re
     let rows = bounds.fold(sqlx::query_as(AssertSqlSafe(sql)), |rows, bound| rows.bind(bound));
     let rows: Vec<SumsRow> = rows.fetch_all(&mut *store.reader().await?).await?;
 
-    let mut rows: BTreeMap<_, _> = rows.into_iter().map(|row| ((row.until_ms, row.site, row.customer), row)).collect();
+    let mut rows: BTreeMap<_, _> =
+        rows.into_iter().map(|row| ((row.until_ms, row.site, row.customer), row)).collect();
     Ok(periods.iter().map(|of| rows.remove(&key_of(of)).filter(|row| row.stamp == stamp_of(of))).collect())
 }
 
@@ -132,7 +137,8 @@ pub(crate) async fn load(
         let row = row.filter(|row| row.outdated_since(of).is_none_or(is_recent))?;
         Some(PeriodSums { outdated_since: row.outdated_since(of), ..serde_json::from_str(&row.sums).ok()? })
     };
-    let mut all: Vec<Option<PeriodSums>> = periods.iter().zip(load_rows(store, periods, "sums").await?).map(decode).collect();
+    let mut all: Vec<Option<PeriodSums>> =
+        periods.iter().zip(load_rows(store, periods, "sums").await?).map(decode).collect();
 
     let outdated = all.iter().flatten().filter(|sums| sums.outdated_since.is_some());
     if outdated.map(|sums| sums.usage.devices).sum::<u64>() <= MAX_COMPUTED_LINES {
@@ -158,7 +164,11 @@ async fn compute(store: &AdminStore, of: &SitePeriod) -> Result<PeriodSums, Admi
 }
 
 /// Computes and stores the sums of those periods that have none since their last edit, or have lacked readings for some minutes.
-pub(crate) async fn store_outdated(store: &AdminStore, periods: &[SitePeriod], now: Millis) -> Result<(), AdminStoreError> {
+pub(crate) async fn store_outdated(
+    store: &AdminStore,
+    periods: &[SitePeriod],
+    now: Millis,
+) -> Result<(), AdminStoreError> {
     let mut outdated = Vec::new();
     for (of, row) in periods.iter().zip(load_rows(store, periods, "''").await?) {
         let is_old = |since: Millis| now.0.abs_diff(since.0) >= REFRESH_MS;

@@ -8,7 +8,6 @@ use quire_proto::reading::{Counters, Reading};
 
 use sqlx::{Any, AnyConnection, Transaction};
 
-use crate::store::reading_origins::of_device_sql;
 use crate::billing::ledger::load::{self, PlacementRow};
 use crate::billing::ledger::marks;
 use crate::billing::machine::placement::{
@@ -20,6 +19,7 @@ use crate::equipment::terms::{ContractState, ContractTerms, NewTerm, apply_due_t
 use crate::model::period::DAY_MS;
 use crate::model::tally;
 use crate::store::machine_sources::{self, CopiedRecord, mark_copied};
+use crate::store::reading_origins::of_device_sql;
 use crate::store::sites::lock_site;
 
 /// A serial number at more devices than this is a placeholder. Further ones stay machines of their own.

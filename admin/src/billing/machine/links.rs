@@ -134,8 +134,9 @@ pub(crate) async fn unlink_merge(
     site: i64,
     device: &str,
 ) -> Result<Vec<(i64, String)>, sqlx::Error> {
-    let delete =
-        sqlx::query_as("DELETE FROM machine_links WHERE site = $1 AND device = $2 RETURNING customer, machine");
+    let delete = sqlx::query_as(
+        "DELETE FROM machine_links WHERE site = $1 AND device = $2 RETURNING customer, machine",
+    );
 
     delete.bind(site).bind(device).fetch_all(db).await
 }
@@ -151,14 +152,18 @@ mod tests {
         let mut links = MachineLinks::default();
         let swaps = [("loan", "small", 5), ("small", "loan", 10), ("loan", "large", 15), ("loan", "", 25)];
         for (key, (machine, predecessor, day)) in (1..).zip(swaps) {
-            let link = MachineLink { key, predecessor: predecessor.to_owned(), first_day: Some(date(2027, 1, day)) };
+            let link =
+                MachineLink { key, predecessor: predecessor.to_owned(), first_day: Some(date(2027, 1, day)) };
             links.0.entry(machine.to_owned()).or_default().push(link);
         }
         let chain = |machine, day| {
             Vec::from_iter(links.chain(machine, date(2027, 1, day)).iter().map(|it| it.id)).join(" ")
         };
 
-        assert_eq!([4, 5, 15, 25].map(|day| chain("loan", day)), ["loan", "loan small", "loan large", "loan"]);
+        assert_eq!(
+            [4, 5, 15, 25].map(|day| chain("loan", day)),
+            ["loan", "loan small", "loan large", "loan"]
+        );
         assert_eq!(chain("small", 20), "small loan small");
     }
 }

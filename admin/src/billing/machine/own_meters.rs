@@ -45,8 +45,13 @@ pub(crate) async fn copy(
 }
 
 /// Removes those that a machine has from a predecessor.
-pub(crate) async fn remove_copy(db: &mut AnyConnection, customer: i64, machine: &str) -> Result<(), sqlx::Error> {
-    let delete = sqlx::query("DELETE FROM machine_meters WHERE machine = $1 AND customer = $2 AND is_copy = 1");
+pub(crate) async fn remove_copy(
+    db: &mut AnyConnection,
+    customer: i64,
+    machine: &str,
+) -> Result<(), sqlx::Error> {
+    let delete =
+        sqlx::query("DELETE FROM machine_meters WHERE machine = $1 AND customer = $2 AND is_copy = 1");
 
     delete.bind(machine).bind(customer).execute(db).await.map(drop)
 }

@@ -4,8 +4,8 @@ use quire_proto::input::fold_word;
 use sqlx::AnyConnection;
 
 use crate::billing::ledger::accounts;
-use crate::billing::machine::{links, own_meters};
 use crate::billing::machine::placement::derived_id;
+use crate::billing::machine::{links, own_meters};
 use crate::model::device::decode_reading;
 use crate::model::serial::as_labelled;
 use crate::store::machine_sources::{self, SourceRegistration};
@@ -36,7 +36,9 @@ impl NewSource {
     /// Without a serial number, a site's next collector finds the machine by its model and the end of its MAC address.
     /// Two bytes of that identify nothing, so they stay if the site masks MAC addresses.
     fn family(&self) -> Option<String> {
-        if let Some(serial) = self.serial.as_deref().map(as_labelled).map(fold_word).filter(|serial| !serial.is_empty()) {
+        if let Some(serial) =
+            self.serial.as_deref().map(as_labelled).map(fold_word).filter(|serial| !serial.is_empty())
+        {
             return Some(derived_id(&serial));
         }
         let reading = decode_reading(self.reading.as_deref()?);

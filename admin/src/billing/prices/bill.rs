@@ -13,7 +13,9 @@ use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::days::LineDays;
 use crate::billing::money::Money;
 use crate::billing::prices::lookup::CustomerPlans;
-use crate::billing::prices::rating::{ChargeKind, LinePrice, PriceCharge, RatedLine, charge, rate, rate_late};
+use crate::billing::prices::rating::{
+    ChargeKind, LinePrice, PriceCharge, RatedLine, charge, rate, rate_late,
+};
 use crate::billing::usage::{LatePages, UsageLine};
 use crate::database::{AdminStoreError, insert_all, int};
 use crate::model::period::Period;
@@ -73,7 +75,11 @@ struct BilledLine {
 
 impl BilledLine {
     /// The lines of a customer's bills that end after a time.
-    async fn load(db: &mut AnyConnection, customer: i64, after: Millis) -> Result<Vec<Self>, AdminStoreError> {
+    async fn load(
+        db: &mut AnyConnection,
+        customer: i64,
+        after: Millis,
+    ) -> Result<Vec<Self>, AdminStoreError> {
         let rows = sqlx::query_as::<_, (i64, i64, String, i64, String)>(
             "SELECT until_ms, site, device, late_customer, price FROM bill_prices WHERE customer = $1 AND until_ms > $2",
         );
@@ -83,7 +89,13 @@ impl BilledLine {
             rows.bind(customer).bind(int(after.0)?).fetch_all(db).await?
         {
             let until = Millis(until_ms.cast_unsigned());
-            lines.push(BilledLine { until, site, device, is_late: late_customer > 0, price: decode_price(&json)? });
+            lines.push(BilledLine {
+                until,
+                site,
+                device,
+                is_late: late_customer > 0,
+                price: decode_price(&json)?,
+            });
         }
         Ok(lines)
     }
@@ -95,7 +107,11 @@ impl BilledLine {
             of_period.clone().filter(|it| kinds.contains(&it.kind)).map(|it| it.pages).sum()
         };
 
-        [sum([ChargeKind::MonoIncluded, ChargeKind::Mono]), sum([ChargeKind::ColorIncluded, ChargeKind::Color]), 0]
+        [
+            sum([ChargeKind::MonoIncluded, ChargeKind::Mono]),
+            sum([ChargeKind::ColorIncluded, ChargeKind::Color]),
+            0,
+        ]
     }
 }
 
@@ -203,12 +219,19 @@ impl BillPricing<'_> {
 
                 let days = billed_days.get(line.machine.as_str()).copied().filter(|_| late.days.count == 0);
                 let pages = [late.pages[0], late.pages[1], 0];
-                lines.push(RatedLine { machine: line.machine.clone(), days: days.unwrap_or(late.days), pages });
+                lines.push(RatedLine {
+                    machine: line.machine.clone(),
+                    days: days.unwrap_or(late.days),
+                    pages,
+                });
             }
 
-            for ((n, _), found) in members.iter().zip(rate_late(self.plans, self.billing_day, &lines, &billed)) {
+            for ((n, _), found) in
+                members.iter().zip(rate_late(self.plans, self.billing_day, &lines, &billed))
+            {
                 let due = found.into_iter().filter(|it| it.pages != 0 || it.amount.0 != 0);
-                charges[*n].extend(due.map(|it| PriceCharge { late_period: Some(last_day.to_string()), ..it }));
+                charges[*n]
+                    .extend(due.map(|it| PriceCharge { late_period: Some(last_day.to_string()), ..it }));
             }
         }
         charges
@@ -221,7 +244,8 @@ impl BillPricing<'_> {
 
         for ((charges, late), line) in charges.iter_mut().zip(late).zip(self.lines) {
             charges.extend(late);
-            charges.extend(line.adjusted.map(|amount| charge(ChargeKind::Adjustment, 0, None, amount.0.into())));
+            charges
+                .extend(line.adjusted.map(|amount| charge(ChargeKind::Adjustment, 0, None, amount.0.into())));
         }
 
         let has_plan = rated.iter().any(|line| self.plans.plan_on(&line.machine, line.days.last()).is_some());
@@ -260,13 +284,15 @@ pub(super) async fn price_bill(
 
     let stored = billed.iter().filter(|line| !line.is_late).map(|line| (line.until, &line.price));
     let all = stored.chain(open.iter().map(|(until, price)| (*until, price)));
-    let within = all.filter(|(until, _)| !first.is_late && first.period.from < *until && *until <= first.period.to);
+    let within =
+        all.filter(|(until, _)| !first.is_late && first.period.from < *until && *until <= first.period.to);
     let closing: Vec<LinePrice> = within.map(|(_, price)| price.clone()).collect();
 
     let sites = lines.iter().map(|line| line.site).chain(billed.iter().map(|line| line.site));
     let machines = DeviceMachines::load(db, sites.collect()).await?;
 
-    Ok(BillPricing { plans, billing_day: first.billing_day, lines, machines, billed, was_billed }.prices(&closing))
+    Ok(BillPricing { plans, billing_day: first.billing_day, lines, machines, billed, was_billed }
+        .prices(&closing))
 }
 
 /// Stores the prices of the lines that become final together: a customer's bill, and the late bills of its sites.
@@ -294,4 +320,3 @@ pub(crate) async fn store_final(
     }
     Ok(())
 }
-

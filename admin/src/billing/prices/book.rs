@@ -116,7 +116,8 @@ impl PriceBook {
         let rows = rows.bind(int(of.period.to.0)?).bind(of.site.key).bind(of.late_customer().unwrap_or(0));
         let rows: Vec<(String, i64, String)> = rows.fetch_all(db).await?;
         for (device, part, json) in rows {
-            self.prices.insert((of.period.to, of.site.key, of.customer_key, device, part), decode_price(&json)?);
+            self.prices
+                .insert((of.period.to, of.site.key, of.customer_key, device, part), decode_price(&json)?);
         }
         Ok(())
     }

@@ -48,14 +48,18 @@ pub(crate) async fn cost_centres(scope: &ListScope) -> Result<Vec<CostCentreLine
 
     let mut lines = Vec::new();
     for MachineLine { id, title, serial, customer, site, .. } in machines(scope).await? {
-        let cost_centre = customers.get(&customer).and_then(|it| it.cost_centre_on(&id, jiff::civil::Date::MAX));
+        let cost_centre =
+            customers.get(&customer).and_then(|it| it.cost_centre_on(&id, jiff::civil::Date::MAX));
         lines.push(CostCentreLine { customer, site, machine: id, title, serial, cost_centre });
     }
     Ok(lines)
 }
 
 /// Sets or removes the cost centres of some machines: all of them, or none. Final bills keep theirs.
-pub(crate) async fn set_cost_centres(store: &AdminStore, changes: &[CostCentreChange]) -> Result<(), ActionError> {
+pub(crate) async fn set_cost_centres(
+    store: &AdminStore,
+    changes: &[CostCentreChange],
+) -> Result<(), ActionError> {
     let mut checked = Vec::new();
     for of_customer in changes.chunk_by(|one, next| one.customer == next.customer) {
         let customer = store.customer(&of_customer[0].customer).await?;
@@ -87,7 +91,8 @@ pub(crate) async fn set_cost_centres(store: &AdminStore, changes: &[CostCentreCh
     }
 
     // An empty name is needed only to hide that of a predecessor.
-    let unused = "DELETE FROM cost_centres WHERE name = '' AND machine NOT IN (SELECT machine FROM machine_links)";
+    let unused =
+        "DELETE FROM cost_centres WHERE name = '' AND machine NOT IN (SELECT machine FROM machine_links)";
     sqlx::query(unused).execute(&mut *tx).await?;
     Ok(tx.commit().await?)
 }

@@ -77,14 +77,21 @@ pub(super) fn machine_name(machine: &MachineLine) -> String {
     machine.serial.clone().unwrap_or_else(|| machine.title.clone())
 }
 
-pub(super) async fn customer_machines(store: &AdminStore, customer: &str) -> Result<Vec<MachineLine>, ActionError> {
+pub(super) async fn customer_machines(
+    store: &AdminStore,
+    customer: &str,
+) -> Result<Vec<MachineLine>, ActionError> {
     let filter = ListFilter { site: None, customer: Some(customer.to_owned()), managed: None };
 
     Ok(machines(&ListScope::of(store, &filter).await?).await?)
 }
 
 /// One of a customer's machines by its id, its serial number or its equipment ID.
-pub(super) fn find_machine(machines: &[MachineLine], customer: &str, wanted: &str) -> Result<MachineLine, ActionError> {
+pub(super) fn find_machine(
+    machines: &[MachineLine],
+    customer: &str,
+    wanted: &str,
+) -> Result<MachineLine, ActionError> {
     let folded = fold_case(wanted);
     let is_wanted = |it: &&MachineLine| {
         it.id == wanted
@@ -105,7 +112,11 @@ pub(super) fn find_machine(machines: &[MachineLine], customer: &str, wanted: &st
 }
 
 /// The day on which a plan without one begins. A month that has ended keeps its plan, even while its bill is open.
-async fn default_first_day(store: &AdminStore, customer: &CustomerLine, now: Millis) -> Result<Date, sqlx::Error> {
+async fn default_first_day(
+    store: &AdminStore,
+    customer: &CustomerLine,
+    now: Millis,
+) -> Result<Date, sqlx::Error> {
     let mut db = store.read.acquire().await?;
     let mut sites = every_site(store, &mut db).await?;
     sites.retain(|site| site.is_paid_by(customer.key));
@@ -140,7 +151,9 @@ pub(crate) async fn has_prices(store: &AdminStore) -> Result<bool, AdminStoreErr
 }
 
 /// The plans, cost centres and links of the customers in scope that have any for a machine, by name.
-pub(super) async fn plans_by_customer(store: &AdminStore) -> Result<BTreeMap<String, CustomerPlans>, sqlx::Error> {
+pub(super) async fn plans_by_customer(
+    store: &AdminStore,
+) -> Result<BTreeMap<String, CustomerPlans>, sqlx::Error> {
     let mut db = store.read.acquire().await?;
     let customers = sqlx::query_as::<_, (i64, String)>(store.scoped(
         "SELECT key, name FROM customers
@@ -169,8 +182,13 @@ pub(crate) async fn price_plans(store: &AdminStore) -> Result<Vec<PricePlanLine>
         let customers = plans_by_customer(store).await?;
         for machine in machines(&ListScope::new(store, None)).await? {
             let plan = customers.get(&machine.customer).and_then(|it| it.plan_on(&machine.id, Date::MAX));
-            if let Some(owner) = plan.and_then(|plan| plan.0.owner).filter(|owner| machine.managed && *owner != machine.id) {
-                successors.entry((machine.customer.clone(), owner.to_owned())).or_default().push(machine_name(&machine));
+            if let Some(owner) =
+                plan.and_then(|plan| plan.0.owner).filter(|owner| machine.managed && *owner != machine.id)
+            {
+                successors
+                    .entry((machine.customer.clone(), owner.to_owned()))
+                    .or_default()
+                    .push(machine_name(&machine));
             }
             names.insert((machine.customer.clone(), machine.id.clone()), machine_name(&machine));
         }
@@ -226,7 +244,9 @@ pub(crate) async fn save_plan(
     let customer = store.customer(&new.customer).await?;
     let terms = checked(&new.terms, new.machine.is_some())?;
     let machine = match &new.machine {
-        Some(wanted) => Some(find_machine(&customer_machines(store, &customer.name).await?, &customer.name, wanted)?),
+        Some(wanted) => {
+            Some(find_machine(&customer_machines(store, &customer.name).await?, &customer.name, wanted)?)
+        }
         None => None,
     };
     let day = match &new.first_day {
@@ -280,9 +300,7 @@ pub(crate) async fn save_plan(
         terms,
     };
     let (detail, concerns) = (&line.describe(), &CustomerScope::one(customer.key));
-    store
-        .audit_in(tx, AuditEvent { action: "price.set", target: &line.customer, detail, concerns })
-        .await?;
+    store.audit_in(tx, AuditEvent { action: "price.set", target: &line.customer, detail, concerns }).await?;
 
     Ok(SavedPricePlan { plan: line, effects: bills.finish(new.preview).await? })
 }
@@ -327,4 +345,3 @@ pub(crate) async fn remove_plan(store: &AdminStore, customer: &str, id: &str) ->
         .await?;
     Ok(tx.commit().await?)
 }
-

@@ -134,7 +134,14 @@ fn parts_of(day: Date, billing_day: i8) -> i128 {
 
 pub(super) fn charge(kind: ChargeKind, pages: i128, price: Option<Money>, millionths: i128) -> PriceCharge {
     let pages = i64::try_from(pages).unwrap_or(i64::MAX);
-    PriceCharge { kind, pages, price, amount: Money::from_millionths(millionths), shared_plan: None, late_period: None }
+    PriceCharge {
+        kind,
+        pages,
+        price,
+        amount: Money::from_millionths(millionths),
+        shared_plan: None,
+        late_period: None,
+    }
 }
 
 struct Pool<'a> {

@@ -124,4 +124,3 @@ pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms,
     }
     Ok(PlanTerms { currency, ..terms.clone() })
 }
-

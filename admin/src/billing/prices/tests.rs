@@ -22,14 +22,23 @@ fn plans(terms: PlanTerms) -> CustomerPlans {
 }
 
 fn line(machine: &str, first: i8, days: u32, mono: i64) -> RatedLine {
-    RatedLine { machine: machine.to_owned(), days: LineDays { first: date(2026, 11, first), count: days }, pages: [mono, 0, 0] }
+    RatedLine {
+        machine: machine.to_owned(),
+        days: LineDays { first: date(2026, 11, first), count: days },
+        pages: [mono, 0, 0],
+    }
 }
 
 fn prices(plans: &CustomerPlans, lines: &[RatedLine], charges: Vec<Vec<PriceCharge>>) -> Vec<LinePrice> {
     lines.iter().zip(charges).map(|(line, charges)| LinePrice::new(plans, line, charges)).collect()
 }
 
-fn rate(plans: &CustomerPlans, billing_day: i8, lines: &[RatedLine], closing: &[LinePrice]) -> Vec<LinePrice> {
+fn rate(
+    plans: &CustomerPlans,
+    billing_day: i8,
+    lines: &[RatedLine],
+    closing: &[LinePrice],
+) -> Vec<LinePrice> {
     prices(plans, lines, rating::rate(plans, billing_day, lines, closing))
 }
 
@@ -76,7 +85,8 @@ fn a_typed_amount_may_have_thousands_and_a_currency() {
             assert_eq!(Money::parse_typed(typed).unwrap().to_string(), amount, "{typed}");
         }
     }
-    for typed in ["", "€", "-", ".", "0,85 ct", "500 0.05", "1.23,50", "1.000 €", "1,234.567,8", "0.008.5"] {
+    for typed in ["", "€", "-", ".", "0,85 ct", "500 0.05", "1.23,50", "1.000 €", "1,234.567,8", "0.008.5"]
+    {
         assert!(Money::parse_typed(typed).is_err(), "{typed}");
     }
 }

@@ -269,7 +269,8 @@ async fn adjust_pages(
         let sign = if input.text("way") == Some("add") { 1 } else { -1 };
         let [mono, color] = [input.count("mono")?, input.count("color")?]
             .map(|pages| pages.map(|it| sign * units::signed(it)));
-        let amount = input.text("amount").map(Money::parse_typed).transpose().map_err(ActionError::Invalid)?;
+        let amount =
+            input.text("amount").map(Money::parse_typed).transpose().map_err(ActionError::Invalid)?;
         if amount.is_some_and(|amount| amount < Money::default()) {
             return Err(ActionError::Invalid("type the amount without a sign, and choose Credit".to_owned()));
         }
@@ -287,7 +288,11 @@ async fn adjust_pages(
         ChangeField::select("way", "Adjustment", [("credit", "Credit"), ("add", "Further charge")]),
         ChangeField::text("mono", "Monochrome pages", ""),
         ChangeField::text("color", "Colour pages", ""),
-        ChangeField::text("amount", "Amount", "Money before taxes, for example to correct a final bill. It needs a price plan."),
+        ChangeField::text(
+            "amount",
+            "Amount",
+            "Money before taxes, for example to correct a final bill. It needs a price plan.",
+        ),
         ChangeField::text("reason", "Reason", "The bill and the statement show it."),
     ];
     form_of(&device, "Credit or charge", "The adjustment goes on the next bill.", fields).respond(

@@ -6,9 +6,11 @@ use quire_web::Notice;
 use quire_web::columns::Column;
 use serde::Deserialize;
 
-use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
 use crate::billing::money::Money;
-use crate::billing::prices::cost_centres::{CostCentreChange, CostCentreLine, cost_centres, set_cost_centres};
+use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
+use crate::billing::prices::cost_centres::{
+    CostCentreChange, CostCentreLine, cost_centres, set_cost_centres,
+};
 use crate::billing::prices::plans::{NewPricePlan, PricePlanLine, price_plans, remove_plan, save_plan};
 use crate::billing::prices::terms::{PagePrices, PlanTerms};
 use crate::clock;
@@ -102,20 +104,37 @@ async fn plan_form(store: &AdminStore) -> Result<ChangeForm, PageError> {
 
     let fields = vec![
         ChangeField::select("customer", "Customer", customers),
-        ChangeField::text("machine", "Machine", "Its serial number or equipment ID. Empty for all machines without a plan of their own."),
-        ChangeField::day("first_day", "First day", "Empty for this billing month. A customer's first plan then prices all that is not billed."),
-        ChangeField::day("last_day", "Last day", "Only to end the plan of one machine. It then has the customer's plan."),
+        ChangeField::text(
+            "machine",
+            "Machine",
+            "Its serial number or equipment ID. Empty for all machines without a plan of their own.",
+        ),
+        ChangeField::day(
+            "first_day",
+            "First day",
+            "Empty for this billing month. A customer's first plan then prices all that is not billed.",
+        ),
+        ChangeField::day(
+            "last_day",
+            "Last day",
+            "Only to end the plan of one machine. It then has the customer's plan.",
+        ),
         ChangeField::text("currency", "Currency", "Three letters, such as EUR or USD."),
         ChangeField::text("base_fee", "Base fee", "For one month, before taxes."),
         ChangeField::text("mono_included", "Included monochrome pages", "In one month."),
-        ChangeField::text("mono_steps", "Price of a further monochrome page", "One price, such as 0.0085, or steps: 500 at 0.05; 0.02"),
+        ChangeField::text(
+            "mono_steps",
+            "Price of a further monochrome page",
+            "One price, such as 0.0085, or steps: 500 at 0.05; 0.02",
+        ),
         ChangeField::text("color_included", "Included colour pages", "In one month."),
         ChangeField::text("color_steps", "Price of a further colour page", "One price, or steps."),
         ChangeField::select("shared", "Base fee and included pages", sharing),
     ];
     Ok(ChangeForm {
         title: "Price plan".to_owned(),
-        about: "A plan holds until the first day of the next one, and replaces one with the same first day.".to_owned(),
+        about: "A plan holds until the first day of the next one, and replaces one with the same first day."
+            .to_owned(),
         fields,
         back: PLANS_PATH.to_owned(),
         ..ChangeForm::default()
@@ -222,7 +241,8 @@ impl CentresPage {
     }
 
     fn typed<'a>(&'a self, line: &'a CostCentreLine) -> &'a str {
-        let is_own = |it: &&CostCentreChange| it.machine == line.machine || line.serial.as_ref() == Some(&it.machine);
+        let is_own =
+            |it: &&CostCentreChange| it.machine == line.machine || line.serial.as_ref() == Some(&it.machine);
         let unsaved = self.unsaved.iter().find(is_own).map(|it| &it.cost_centre);
 
         unsaved.or(line.cost_centre.as_ref()).map_or("", String::as_str)
@@ -257,7 +277,8 @@ async fn set_centres(caller: AdminCaller, list: ListRequest, input: ChangeInput)
     }
 
     let saved = quire_web::counted(&(changes.len() as u64), "cost centre");
-    Ok(Notice::success(format!("Saved {saved}. Final bills keep theirs.")).redirect(&list.address.current_href()))
+    Ok(Notice::success(format!("Saved {saved}. Final bills keep theirs."))
+        .redirect(&list.address.current_href()))
 }
 
 #[derive(Template)]

@@ -8,8 +8,12 @@ use quire_web::routes;
 
 use crate::billing::month_end::{DoneMark, mark_done};
 use crate::billing::prices::book::AmountSum;
-use crate::billing::prices::cost_centres::{CostCentreChange, CostCentreLine, cost_centres, set_cost_centres};
-use crate::billing::prices::plans::{NewPricePlan, PricePlanLine, SavedPricePlan, price_plans, remove_plan, save_plan};
+use crate::billing::prices::cost_centres::{
+    CostCentreChange, CostCentreLine, cost_centres, set_cost_centres,
+};
+use crate::billing::prices::plans::{
+    NewPricePlan, PricePlanLine, SavedPricePlan, price_plans, remove_plan, save_plan,
+};
 use crate::clock;
 use crate::console::billing::UsageParams;
 use crate::console::billing::prices::amounts;

@@ -166,12 +166,8 @@ async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
                 &billed,
             ))?;
         }
-        lines = statement(
-            (report, &prices),
-            Some((last.usage.id.clone(), last.usage.position)),
-            PAGE_ROWS,
-        )
-        .await?;
+        lines = statement((report, &prices), Some((last.usage.id.clone(), last.usage.position)), PAGE_ROWS)
+            .await?;
     }
     file.finish("statement")
 }

@@ -21,7 +21,8 @@ const STEP_READINGS: i64 = 4_096;
 const MAX_CACHED_ORIGINS: usize = 1_500_000;
 
 /// The next `$2` readings after the key `$1`.
-const NEXT_SQL: &str = "SELECT r.*, b.content FROM (SELECT * FROM former_readings WHERE key > $1 ORDER BY key LIMIT $2) r
+const NEXT_SQL: &str =
+    "SELECT r.*, b.content FROM (SELECT * FROM former_readings WHERE key > $1 ORDER BY key LIMIT $2) r
      LEFT JOIN reading_bases b ON b.site = r.site AND b.hash = r.base ORDER BY r.key";
 
 #[derive(sqlx::FromRow)]
@@ -78,11 +79,16 @@ impl FormerReading {
 }
 
 /// Moves the next readings, and returns the last key; `None` if none was left.
-async fn move_step(tx: &mut Transaction<'_, Any>, cache: &mut OriginCache) -> Result<Option<i64>, sqlx::Error> {
+async fn move_step(
+    tx: &mut Transaction<'_, Any>,
+    cache: &mut OriginCache,
+) -> Result<Option<i64>, sqlx::Error> {
     // The row's lock makes several processes take turns.
     tx.execute("UPDATE history SET ended_ms = ended_ms").await?;
-    let after: i64 = sqlx::query_scalar("SELECT coalesce(max(key), 0) FROM readings").fetch_one(&mut **tx).await?;
-    let former: Vec<FormerReading> = sqlx::query_as(NEXT_SQL).bind(after).bind(STEP_READINGS).fetch_all(&mut **tx).await?;
+    let after: i64 =
+        sqlx::query_scalar("SELECT coalesce(max(key), 0) FROM readings").fetch_one(&mut **tx).await?;
+    let former: Vec<FormerReading> =
+        sqlx::query_as(NEXT_SQL).bind(after).bind(STEP_READINGS).fetch_all(&mut **tx).await?;
     let Some(last) = former.last().map(|last| last.key) else { return Ok(None) };
 
     let mut rows = Vec::new();
@@ -97,10 +103,12 @@ async fn move_step(tx: &mut Transaction<'_, Any>, cache: &mut OriginCache) -> Re
         rows.push((row, keys));
     }
 
-    let into = "readings (key, at_ms, received_at_ms, seq, id_number, origin, site, series, reading, tally, id)";
+    let into =
+        "readings (key, at_ms, received_at_ms, seq, id_number, origin, site, series, reading, tally, id)";
     insert_all(tx, (into, ""), &rows, |insert, (row, keys)| {
         let id = SplitReadingId::new(&row.cluster_id, &row.id);
-        let numbers = [row.key, row.at_ms, row.received_at_ms, row.seq, id.number, keys.origin, row.site, keys.series];
+        let numbers =
+            [row.key, row.at_ms, row.received_at_ms, row.seq, id.number, keys.origin, row.site, keys.series];
         let insert = numbers.into_iter().fold(insert, |insert, number| insert.bind(number));
         insert.bind(&row.reading).bind(&row.tally).bind(id.text_at(row.at_ms).map(str::to_owned))
     })

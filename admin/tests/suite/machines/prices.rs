@@ -8,8 +8,8 @@ use quire_admin::sites::change_site_on;
 use quire_admin::store::accounts::AdminRole;
 use serde_json::json;
 
-use crate::site::{AdminFixture, database};
 use crate::site::http::ConsoleClient;
+use crate::site::{AdminFixture, database};
 use crate::suite::bills::{BillingFixture, at};
 
 async fn client(admin: &AdminFixture, customers: &[&str]) -> ConsoleClient {
@@ -228,7 +228,8 @@ async fn a_first_bill_has_the_days_since_the_imported_meter_in_any_time_zone() {
     import_file(&world.store, file.as_bytes(), at("2023-12-08")).await.unwrap();
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
-    let west = ScheduleChange { own_time_zone: Some("America/Chicago".to_owned()), ..ScheduleChange::default() };
+    let west =
+        ScheduleChange { own_time_zone: Some("America/Chicago".to_owned()), ..ScheduleChange::default() };
     set_billing_schedule(&world.store, "Default", &west, at("2023-12-09")).await.unwrap();
 
     save_allowance(&world, &root, "2023-12-01").await;
@@ -292,7 +293,8 @@ async fn a_credit_in_money_is_previewed_billed_and_exported() {
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
     let credit = |amount: &str, preview: bool| {
-        json!({"site": "acme", "device": "d", "amount": amount, "reason": "Goodwill", "preview": preview}).to_string()
+        json!({"site": "acme", "device": "d", "amount": amount, "reason": "Goodwill", "preview": preview})
+            .to_string()
     };
     root.expect(400, "POST /api/v1/billing/adjustments", &credit("-5.50", false)).await;
     save_plan(&root, "31").await;
