@@ -12,6 +12,7 @@ use quire_admin::store::ListScope;
 use quire_proto::upstream::{Batch, from_site, to_site};
 use sqlx::Executor as _;
 
+use crate::site::receivers::eventually;
 use crate::site::{self, AdminFixture, MockSiteCluster, database, enrolled, entries, received};
 use crate::suite;
 
@@ -83,6 +84,62 @@ async fn two_servers_send_each_alert_once() {
     let repeated = world.hook.requests.wait_for(requests.len() + 1).await.pop().unwrap();
     assert!(ids.contains(repeated.json()["id"].as_str().unwrap()));
     second.stop().await;
+}
+
+#[apply(test_on_postgres)]
+async fn one_of_two_servers_makes_the_daily_backup() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let url = database::migrated_url_for(dirs[0].path()).await;
+    let start = async |dir: &tempfile::TempDir| {
+        let mut options = site::options(dir.path(), url.clone());
+        options.backups.dir = Some(dir.path().join("backups"));
+        options.backups.keep = 2;
+        AdminFixture::start_with(&options).await
+    };
+    let backups = |dir: &tempfile::TempDir| {
+        let files = std::fs::read_dir(dir.path().join("backups")).into_iter().flatten().flatten();
+        files.filter(|file| file.file_name().to_string_lossy().starts_with("daily-")).count()
+    };
+    // A server removes this file when it has dealt with the day's backup.
+    let marker = dirs[1].path().join("backup-failed");
+    let run_second = async || {
+        std::fs::write(&marker, "").unwrap();
+        let second = start(&dirs[1]).await;
+        eventually("the second server's decision", async || (!marker.exists()).then_some(())).await;
+        second.stop().await;
+    };
+
+    let first = start(&dirs[0]).await;
+    eventually("the first backup", async || (backups(&dirs[0]) == 1).then_some(())).await;
+    std::fs::copy(dirs[0].path().join("ca.pem"), dirs[1].path().join("ca.pem")).unwrap();
+    run_second().await;
+    assert_eq!(backups(&dirs[1]), 0);
+
+    // As after a server that died during its backup.
+    first.stop().await;
+    database::execute(dirs[0].path(), "UPDATE daily_backup SET until_ms = 1").await;
+    run_second().await;
+    assert_eq!(backups(&dirs[1]), 1);
+}
+
+#[apply(test_on_postgres)]
+async fn a_server_on_a_read_only_database_is_not_ready() {
+    let (dir, admin, _) = enrolled().await;
+    assert!(admin.get("/readyz").await.starts_with("HTTP/1.1 200"));
+
+    let read_only = "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database()); END $$";
+    let reconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE datname = current_database() AND application_name LIKE 'quire-admin-%'";
+    let mut other = database::connect(dir.path()).await;
+    other.execute(read_only).await.unwrap();
+    other.execute(reconnect).await.unwrap();
+
+    let answer = eventually("the reason", async || {
+        Some(admin.get("/readyz").await).filter(|answer| answer.contains("read-only"))
+    })
+    .await;
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    admin.stop().await;
 }
 
 /// Whoever reads page after page, while sites report at the same time, gets everything.

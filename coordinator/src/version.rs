@@ -21,5 +21,6 @@ pub const VERSION_10: u32 = 10;
 /// and the exposure report.
 pub const VERSION_11: u32 = 11;
 
-/// Release 0.5.0. Adds hints and heard networks, `status_every`, readings of nodes that stand in, and stopped nodes in the claim.
+/// Release 0.5.0. Adds hints and heard networks, `status_every`, readings of nodes that stand in, stopped nodes in the claim,
+/// counters that wrap at a power of ten or two, and the identity rules for serial numbers with a suffix and shared IPP UUIDs.
 pub const VERSION_12: u32 = 12;

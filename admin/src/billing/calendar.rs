@@ -589,6 +589,7 @@ mod tests {
                     schedule: schedule(day, months),
                     zone: TimeZone::UTC,
                     own_zone: None,
+                    has_plans: false,
                     meters: BillingMeters::default(),
                     rescheduled_ms: at(changed).0.cast_signed(),
                     until: None,

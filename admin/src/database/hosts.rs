@@ -98,8 +98,11 @@ pub(crate) async fn connect_postgres<T>(url: &Url, open: OpenPostgres<T>) -> Res
     let wanted = setting(url, "target_session_attrs").unwrap_or_default();
     let passes = if wanted == "prefer-standby" { vec!["standby", "any"] } else { vec![wanted.as_str()] };
 
+    let attempts =
+        Vec::from_iter(passes.iter().flat_map(|wanted| hosts.iter().map(move |host| (wanted, host))));
+
     let mut failures = Vec::new();
-    for (wanted, host) in passes.iter().flat_map(|wanted| hosts.iter().map(move |host| (wanted, host))) {
+    for (wanted, host) in attempts {
         let options = driver_options(host)?;
         let name = format!("{}:{}", options.get_host(), options.get_port());
         let attempt = tokio::time::timeout(limit, Box::pin(connect_secured(host, options, open))).await;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use sqlx::postgres::{PgConnectOptions, PgListener, PgPool, PgPoolOptions};
-use sqlx::{Any, ConnectOptions as _, Transaction};
+use sqlx::{Any, Transaction};
 use tokio_util::sync::CancellationToken;
 
 use crate::database::PostgresRole;

@@ -219,7 +219,9 @@ async fn compute_device(
     id: String,
     mut new: Vec<EncodedReading>,
 ) -> Result<ComputedDevice, AdminStoreError> {
-    let row: Option<(i64, Vec<u8>, Option<Vec<u8>>, Option<i64>)> = sqlx::query_as(
+    type DeviceAndHistory = (i64, Vec<u8>, Option<Vec<u8>>, Option<i64>);
+
+    let row: Option<DeviceAndHistory> = sqlx::query_as(
         "SELECT d.metered_at_ms, d.reading, h.history, h.rows_hash FROM devices d
          LEFT JOIN supply_histories h ON h.site = d.site AND h.device = d.id WHERE d.site = $1 AND d.id = $2",
     )

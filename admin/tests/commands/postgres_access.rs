@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls_pki_types::PrivatePkcs8KeyDer;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,6 +37,83 @@ async fn serve_tls(mut client: TcpStream, acceptor: TlsAcceptor, socket: PathBuf
     tokio::io::copy_bidirectional(&mut client, &mut UnixStream::connect(socket).await?).await.map(drop)
 }
 
+/// Returns the port, and the name of the test's database.
+async fn start_tls_server(
+    dir: &Path,
+    certificate: CertificateDer<'static>,
+    key: PrivateKeyDer<'static>,
+) -> (u16, String) {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let certified =
+        CertifiedKey::new(vec![certificate], provider.key_provider.load_private_key(key).unwrap());
+    let config =
+        rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let config = config.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+
+    let real: PgConnectOptions = database::url(dir).parse().unwrap();
+    let socket = real.get_socket().unwrap().join(".s.PGSQL.5432");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            client.set_nodelay(true).unwrap();
+            tokio::spawn(serve_tls(client, acceptor.clone(), socket.clone()));
+        }
+    });
+    (port, real.get_database().unwrap().to_owned())
+}
+
+#[apply(test_on_postgres)]
+async fn a_certificate_of_version_1_is_accepted_where_no_name_is_checked() {
+    let dir = tempfile::tempdir().unwrap();
+    let openssl = |line: &str| {
+        std::process::Command::new("openssl").args(line.split(' ')).current_dir(&dir).output().unwrap()
+    };
+    for name in ["own", "other"] {
+        openssl(&format!("req -x509 -nodes -subj /CN=root -out {name}.pem -keyout {name}.key"));
+    }
+    openssl("req -new -nodes -subj /CN=localhost -out server.csr -keyout server.key");
+    // OpenSSL 3.2 and later make version 1 only when `req` is asked to.
+    if !openssl("req -x509v1 -in server.csr -CA own.pem -CAkey own.key -out server.pem").status.success() {
+        openssl("x509 -req -in server.csr -CA own.pem -CAkey own.key -CAcreateserial -out server.pem");
+    }
+    assert!(String::from_utf8_lossy(&openssl("x509 -text -in server.pem").stdout).contains("Version: 1 "));
+
+    let certificate = CertificateDer::from_pem_file(dir.path().join("server.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(dir.path().join("server.key")).unwrap();
+    let (port, name) = start_tls_server(dir.path(), certificate, key).await;
+    for (query, refusal) in [
+        ("sslmode=require", None),
+        ("sslmode=verify-ca&sslrootcert=own.pem", None),
+        ("sslmode=require&sslrootcert=other.pem", Some("UnknownIssuer")),
+        ("sslmode=verify-full&sslrootcert=own.pem", Some("subjectAltName")),
+        ("sslmode=require&channel_binding=require", Some("sslmode=verify-full")),
+    ] {
+        let (is_done, said) =
+            outcome(dir.path(), &format!("postgres://quire@127.0.0.1:{port}/{name}?{query}"), "site list")
+                .await;
+        assert!(is_done == refusal.is_none() && said.contains(refusal.unwrap_or("")), "{query}: {said}");
+    }
+}
+
+#[apply(test_on_postgres)]
+async fn the_first_host_that_answers_and_fits_is_used() {
+    let dir = tempfile::tempdir().unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let hosts = format!("@{},", silent.local_addr().unwrap());
+    let url = database::url(dir.path()).replace('@', &hosts) + "?connect_timeout=2&target_session_attrs=";
+
+    let (is_done, said) = outcome(dir.path(), &format!("{url}read-write"), "site list").await;
+    assert!(is_done, "{said}");
+
+    let (is_done, said) = outcome(dir.path(), &format!("{url}standby"), "site list").await;
+    assert!(
+        !is_done && said.contains("no answer within 2 s") && said.contains("target_session_attrs=standby"),
+        "{said}"
+    );
+}
+
 #[apply(test_on_postgres)]
 async fn each_sslmode_verifies_what_libpq_does() {
     let dir = tempfile::tempdir().unwrap();
@@ -48,23 +127,12 @@ async fn each_sslmode_verifies_what_libpq_does() {
     let (own, _, key) = (authority("own.pem"), authority("other.pem"), rcgen::KeyPair::generate().unwrap());
     let leaf =
         rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &own).unwrap();
-    let config =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![leaf.der().clone()], PrivatePkcs8KeyDer::from(key.serialize_der()).into());
-    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
-    let real: PgConnectOptions = database::url(dir.path()).parse().unwrap();
-    let socket = real.get_socket().unwrap().join(".s.PGSQL.5432");
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (port, name) = (listener.local_addr().unwrap().port(), real.get_database().unwrap());
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            client.set_nodelay(true).unwrap();
-            tokio::spawn(serve_tls(client, acceptor.clone(), socket.clone()));
-        }
-    });
+    let (port, name) = start_tls_server(
+        dir.path(),
+        leaf.der().clone(),
+        PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+    )
+    .await;
 
     for (host, query, refusal) in [
         ("127.0.0.1", "sslmode=require&sslrootcert=other.pem", Some("UnknownIssuer")),

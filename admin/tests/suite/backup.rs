@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::site::http::ConsoleClient;
 use crate::site::receivers::eventually;
-use crate::site::{self, AdminFixture, database, enrolled, entries, now, received};
+use crate::site::{self, AdminFixture, MockSiteCluster, database, enrolled, entries, now, received};
 
 const PASSPHRASE: &str = "a long passphrase";
 const SERVE: &str = "serve --listen 127.0.0.1:0 --console 127.0.0.1:0";
@@ -89,7 +89,7 @@ impl Installation {
             Some(_) => {
                 "SELECT CAST(table_name AS TEXT), string_agg('t.' || column_name, ', ' ORDER BY column_name)
                  FROM information_schema.columns JOIN pg_tables ON (schemaname, tablename) = (table_schema, table_name)
-                 WHERE table_schema = 'public' AND table_name <> 'authority'
+                 WHERE table_schema = 'public' AND table_name NOT IN ('authority', 'daily_backup') AND is_generated = 'NEVER'
                    AND (table_name, column_name) <> ('links', 'server') GROUP BY 1"
             }
         });
@@ -169,6 +169,23 @@ async fn a_backup_during_intake_restores_a_server_that_its_site_reports_to() {
     assert_eq!(admin.store.count_readings(None).await.unwrap(), through, "all tables are of one moment");
     assert_eq!(received(link.batch(6, through + 1, entries(through + 1, sent + 5)).await), sent + 5);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), sent + 5);
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn a_code_that_was_used_after_the_backup_enrols_no_second_cluster() {
+    let scratch = scratch();
+    let old = Installation::new(scratch.path(), "old").await;
+    let admin = AdminFixture::start(&old.dir).await;
+    let code = admin.add_site("Berlin").await;
+    old.expect("backup file --passphrase @secret", 0, "bytes").await;
+    MockSiteCluster::new(1, 1).enroll(&admin, &code).await;
+    admin.stop().await;
+
+    let new = Installation::new(scratch.path(), "new").await;
+    new.expect("restore file --passphrase @secret", 0, "restored").await;
+    let admin = AdminFixture::start(&new.dir).await;
+    assert!(MockSiteCluster::new(2, 1).try_enroll(&admin, &code).await.is_err());
     admin.stop().await;
 }
 

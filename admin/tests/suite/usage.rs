@@ -607,3 +607,27 @@ async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
     );
     assert!(page.contains("<dt>Sheets</dt><dd>200 <small>100&nbsp;monochrome<"), "{page}");
 }
+
+#[apply(test_on_both)]
+async fn only_the_usage_page_of_a_large_fleet_shows_sums_that_lack_readings() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let (now, mut next) = (crate::site::now(), 1);
+    let devices = Vec::from_iter((0..2_001).map(|n| format!("d{n}")));
+    let first = Millis(now.0 - 1_000).rfc3339();
+    for part in devices.chunks(500) {
+        send(&mut link, &mut next, &Vec::from_iter(part.iter().map(|device| (&**device, &*first, 100))))
+            .await;
+    }
+    quire_admin::sim::store_sums(&admin.store, now).await.unwrap();
+    let month = &now.rfc3339()[..7];
+    assert!(!admin.get(&format!("/usage?month={month}")).await.contains("Sums as of"));
+
+    send(&mut link, &mut next, &[("d7", &now.rfc3339(), 177)]).await;
+
+    let page = admin.get(&format!("/usage?month={month}")).await;
+    assert!(page.contains("Sums as of") && page.contains("<dt>Pages</dt><dd>0<"), "{page}");
+    let sums = admin.get(&format!("/api/v1/usage/sums?month={month}")).await;
+    assert!(sums.contains(r#""used":{"total":77,"#), "{sums}");
+    admin.stop().await;
+}

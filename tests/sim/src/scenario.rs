@@ -57,7 +57,9 @@ pub async fn run(world: SimWorld) {
     apply_settings(&world, plan::settings(&mut dice)).await;
     sleep_ms(20_000).await;
     let end = elapsed() + Duration::from_secs(world.plan.seconds);
-    while elapsed() < end && world.checks.violation().is_none() {
+    // A short run may draw only operators' actions.
+    let lacks_faults = || world.checks.counts().get("faults").copied().unwrap_or(0) < world.plan.seconds / 60;
+    while (elapsed() < end || lacks_faults()) && world.checks.violation().is_none() {
         faults::inject_next(&world, &mut dice).await;
         let pause = match dice.random_range(0..10) {
             // Now and then long enough for everything to settle.

@@ -4,8 +4,10 @@
 
 use std::net::SocketAddr;
 
+use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Condition, Reading, Supply, SupplyKind, SupplyState};
+use quire_proto::store::ReadingRow;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -59,6 +61,21 @@ fn rated_pages(supply: &Supply) -> f64 {
 }
 
 impl HistoryPrinter {
+    /// What all its readings have in common.
+    pub(crate) fn row(&self) -> ReadingRow {
+        let address = self.address.to_string();
+        let face = DeviceEvidence::new(&self.latest.facts, &self.zone, &address).face().unwrap_or_default();
+        let network = ipnet::IpNet::new_assert(self.address.ip(), 24).trunc();
+
+        ReadingRow {
+            device: self.id.clone(),
+            unit: format!("{}:{network}", self.zone),
+            address,
+            face,
+            ..ReadingRow::default()
+        }
+    }
+
     /// The times of its readings, latest first.
     fn times(&self) -> Vec<u64> {
         let (Millis(first), Millis(last)) = self.seen;

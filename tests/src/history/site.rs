@@ -7,7 +7,6 @@ use bytes::Bytes;
 use prost::Message as _;
 use quire_admin::sim::EnrolledSite;
 use quire_admin::store::AdminStore;
-use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::settings::JOB_KINDS;
 use quire_proto::convert;
 use quire_proto::id::{Millis, NodeId, reading_id};
@@ -88,23 +87,11 @@ impl HistorySite {
 
     /// A printer's readings, its alerts for low toner, and what the site reports when it falls silent.
     fn entries_of(&self, printer: &HistoryPrinter) -> Vec<(u64, OutboxEntry)> {
-        let (readings, address) = (printer.readings(), printer.address.to_string());
-        let face =
-            DeviceEvidence::new(&printer.latest.facts, &printer.zone, &address).face().unwrap_or_default();
-        let network = ipnet::IpNet::new_assert(printer.address.ip(), 24).trunc();
+        let readings = printer.readings();
+        let shared = ReadingRow { node: NODE, epoch: EPOCH, ..printer.row() };
         let mut entries = Vec::new();
         for (at_ms, reading) in &readings {
-            let row = ReadingRow {
-                device: printer.id.clone(),
-                unit: format!("{}:{network}", printer.zone),
-                at_ms: *at_ms,
-                node: NODE,
-                epoch: EPOCH,
-                reading: convert::encode(reading),
-                address: address.clone(),
-                face: face.clone(),
-                ..ReadingRow::default()
-            };
+            let row = ReadingRow { at_ms: *at_ms, reading: convert::encode(reading), ..shared.clone() };
             let (zone, first_seen_ms) = (printer.zone.clone(), readings[0].0);
             entries.push((
                 *at_ms,
@@ -115,7 +102,13 @@ impl HistorySite {
         let last_read_ms = printer.seen.1.0;
         if last_read_ms + SILENT_AFTER_MS < self.connected.1.0 {
             let (device, status) = (printer.id.clone(), "offline".to_owned());
-            let news = DeviceNews { device, faces: vec![face], status, address, ..DeviceNews::default() };
+            let news = DeviceNews {
+                device,
+                faces: vec![shared.face],
+                status,
+                address: shared.address,
+                ..DeviceNews::default()
+            };
             entries
                 .push((last_read_ms + HOUR_MS, OutboxEntry { news: Some(news), ..OutboxEntry::default() }));
             let what = format!("{}: silent for 3d", label(printer));

@@ -81,6 +81,14 @@ impl Postgres {
         format!("postgres://quire@{}/{name}", self.dir.display().to_string().replace('/', "%2F"))
     }
 
+    /// The server's log so far.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn log(&self) -> io::Result<String> {
+        std::fs::read_to_string(self.dir.join("log"))
+    }
+
     /// The path of the server's `psql`.
     pub fn psql(&self) -> PathBuf {
         self.dir.join("bin/psql")

@@ -175,6 +175,21 @@ async fn a_link_ends_with_its_time_its_withdrawal_its_author_and_its_customer() 
 }
 
 #[apply(test_on_both)]
+async fn the_link_of_a_revoked_site_stays_ended_when_the_site_is_added_again() {
+    let (world, _) = two_unread().await;
+    world.root.expect(200, REQUEST, r#"{"site": "Berlin"}"#).await;
+    let (_, path) = mail(&world, 1).await;
+    let contact = ConsoleClient::new(&world.admin);
+    contact.expect(200, &format!("GET {path}"), "").await;
+
+    assert!(quire_admin::sites::revoke_site(&world.admin.store, "Berlin", now()).await.unwrap());
+    world.root.expect(201, "POST /api/v1/sites", r#"{"site": "Berlin", "customer": "Acme"}"#).await;
+
+    contact.expect(404, &format!("GET {path}"), "").await;
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn the_schedule_asks_once_in_a_period_and_a_refused_mail_is_shown() {
     let (world, _) = two_unread().await;
     // The period ends within two days, whatever day it is.

@@ -223,7 +223,7 @@ async fn an_expired_machine_keeps_its_base_fee_until_it_is_removed() {
 
 #[apply(test_on_both)]
 async fn a_first_bill_has_the_days_since_the_imported_meter_in_any_time_zone() {
-    let world = BillingFixture::new().await;
+    let mut world = BillingFixture::new().await;
     let file = "Customer,Site,Serial Number,Meter Date,Total\nDefault,hall,SN100200,2023-10-31,5000\n";
     import_file(&world.store, file.as_bytes(), at("2023-12-08")).await.unwrap();
     let admin = world.serve().await;
@@ -289,7 +289,7 @@ async fn a_loan_machine_has_the_plan_of_each_machine_that_it_replaces() {
 
 #[apply(test_on_both)]
 async fn a_credit_in_money_is_previewed_billed_and_exported() {
-    let world = BillingFixture::with_machine().await;
+    let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
     let credit = |amount: &str, preview: bool| {
@@ -317,7 +317,7 @@ async fn a_credit_in_money_is_previewed_billed_and_exported() {
 
 #[apply(test_on_both)]
 async fn a_plan_without_a_first_day_leaves_an_open_month_that_has_ended_alone() {
-    let world = BillingFixture::with_machine().await;
+    let mut world = BillingFixture::with_machine().await;
     let admin = world.serve().await;
     let root = client(&admin, &[]).await;
 

@@ -526,7 +526,7 @@ mod tests {
             text += &format!("1.3.6.1.2.1.43.11.1.1.9.1.{row}|2|{level}\n");
         }
 
-        let mut responder = MemoryResponder::parse(&text);
+        let responder = MemoryResponder::parse(&text);
         let (first, _) = responder.read(Via::SnmpV2c, None);
         let (again, _) = responder.read(Via::SnmpV2c, Some(first.plan));
         assert_eq!(again.reading, first.reading);

@@ -127,6 +127,12 @@ impl AdminProcess {
         Ok(post.send().await?.error_for_status()?.json().await?)
     }
 
+    /// A new code for a site, in the form of [`Self::add_site`].
+    pub(super) async fn renew_code(&self, name: &str) -> Result<Value> {
+        let post = self.request(Method::POST, &format!("/api/v1/sites/{name}/code"));
+        Ok(post.send().await?.error_for_status()?.json().await?)
+    }
+
     /// Enrols a cluster as a new site.
     pub(super) async fn enroll(&self, cluster: &TestCluster, site: &str) -> Result<()> {
         let connect = cluster.scratch("connect");
@@ -137,14 +143,15 @@ impl AdminProcess {
         cluster.quire_any(&["enroll", "--connect", &format!("@{}", connect.display())])?.ok().map(drop)
     }
 
-    /// The disk space of the readings and their bases, with all indexes.
+    /// The disk space of the readings and what they refer to, with all indexes.
     pub(super) async fn reading_bytes(&self) -> Result<i64> {
         Ok(if self.database.starts_with("sqlite:") {
             let sql = "SELECT sum(pgsize) FROM dbstat
-                WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name IN ('readings', 'reading_bases'))";
+                WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name IN ('readings', 'reading_bases', 'reading_origins', 'reading_series'))";
             sqlx::query_scalar(sql).fetch_one(&mut SqliteConnection::connect(&self.database).await?).await?
         } else {
-            let sql = "SELECT pg_total_relation_size('readings') + pg_total_relation_size('reading_bases')";
+            let sql = "SELECT CAST(sum(pg_total_relation_size(oid)) AS BIGINT) FROM pg_class
+                WHERE relname IN ('readings', 'reading_bases', 'reading_origins', 'reading_series')";
             sqlx::query_scalar(sql).fetch_one(&mut PgConnection::connect(&self.database).await?).await?
         })
     }

@@ -1,6 +1,7 @@
 //! A simulated site: it enrols, and then speaks the link's protocol with a node's compression, pings and check-ins.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use quire_proto::id::{DeviceId, NodeId, reading_id};
+use quire_proto::reading::{Counters, Facts};
 use quire_proto::store::{OutboxEntry, ReadingRow};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::from_site::What as Up;
@@ -33,6 +35,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::server::AdminProcess;
 use crate::bench::{RUN_TIMEOUT, store};
+use crate::history::HistoryPrinter;
 
 const SERVER_NAME: &str = "quire-admin";
 const NODE: u64 = 1;
@@ -92,46 +95,104 @@ impl HourlyFleet {
         HourlyFleet { uses_supplies: false, cluster_id, random, last, next_seq: 1, hour_ms }
     }
 
+    /// Continues the history of a site from now on. `rename` gives the printers the texts that they have there.
+    pub(super) fn continuing(
+        site: u32,
+        printers: &[HistoryPrinter],
+        rename: impl Fn(&mut Facts),
+    ) -> HourlyFleet {
+        let entry = |printer: &HistoryPrinter| {
+            let mut reading = printer.latest.clone();
+            rename(&mut reading.facts);
+
+            let row =
+                ReadingRow { node: NODE, epoch: EPOCH, reading: convert::encode(&reading), ..printer.row() };
+            OutboxEntry {
+                row: Some(row),
+                zone: printer.zone.clone(),
+                first_seen_ms: printer.seen.0.0,
+                ..OutboxEntry::default()
+            }
+        };
+
+        HourlyFleet {
+            uses_supplies: false,
+            cluster_id: u128::from(site).to_be_bytes(),
+            random: StdRng::seed_from_u64(site.into()),
+            last: printers.iter().map(entry).collect(),
+            next_seq: 1,
+            hour_ms: now_ms(),
+        }
+    }
+
+    /// The time between two readings.
+    pub(super) fn slot(&self) -> Duration {
+        Duration::from_millis((HOUR_MS / self.last.len() as u64).max(1))
+    }
+
     /// The next hour's readings, spread over it, in batches of at most `size`.
     pub(super) fn next_hour(&mut self, size: usize, form: BatchForm) -> Result<Vec<Up>> {
-        let slot_ms = (HOUR_MS / self.last.len() as u64).max(1);
-        let mut batches = Vec::new();
-        for devices in self.last.chunks_mut(size) {
-            let mut batch = Batch { first_seq: self.next_seq, entries: Vec::new() };
-            let mut bases = Vec::new();
-            for entry in devices {
-                let row = entry.row.as_mut().context("an entry without a row")?;
-                bases.push(Some(row.clone()).filter(|_| entry.seq > 0 && form == BatchForm::Delta));
-                let mut reading = convert::decode(&row.reading)?;
-                let [prints, copies, scans] = [120, 40, 30].map(|most| self.random.random_range(1..most));
-                let counters = &mut reading.counters;
-                let color = counters.color.map_or(0, |_| self.random.random_range(0..prints));
-                for (counter, pages) in [
-                    (&mut counters.total, prints + copies),
-                    (&mut counters.mono, prints + copies - color),
-                    (&mut counters.color, color),
-                    (&mut counters.prints, prints),
-                    (&mut counters.copies, copies),
-                    (&mut counters.scans, scans),
-                ] {
-                    *counter = counter.map(|count| count + pages);
-                }
-                for supply in reading.supplies.iter_mut().filter(|_| self.uses_supplies) {
-                    supply.level = supply.level.map(|level| level.saturating_sub(1));
-                    supply.percent = supply.percent.map(|percent| percent.saturating_sub(1));
-                }
-                row.reading = convert::encode(&reading);
-                row.at_ms = self.hour_ms + self.random.random_range(0..slot_ms);
-                row.id = reading_id(&self.cluster_id, NodeId(NODE), self.next_seq, row.at_ms);
-                entry.seq = self.next_seq;
-                batch.entries.push(entry.encode_to_vec().into());
-                (self.next_seq, self.hour_ms) = (self.next_seq + 1, self.hour_ms + slot_ms);
+        let devices = self.last.len();
+
+        (0..devices)
+            .step_by(size)
+            .map(|first| self.next_batch(first..devices.min(first + size), form))
+            .collect()
+    }
+
+    /// The next device's reading, taken now.
+    pub(super) fn next_alone(&mut self) -> Result<Up> {
+        let device = self.next_seq as usize % self.last.len();
+        self.hour_ms = now_ms() - self.slot().as_millis() as u64;
+
+        self.next_batch(device..device + 1, BatchForm::Delta)
+    }
+
+    fn next_batch(&mut self, devices: Range<usize>, form: BatchForm) -> Result<Up> {
+        let slot_ms = self.slot().as_millis() as u64;
+        let mut batch = Batch { first_seq: self.next_seq, entries: Vec::new() };
+        let mut bases = Vec::new();
+
+        for entry in &mut self.last[devices] {
+            let row = entry.row.as_mut().context("an entry without a row")?;
+            bases.push(Some(row.clone()).filter(|_| entry.seq > 0 && form == BatchForm::Delta));
+
+            let mut reading = convert::decode(&row.reading)?;
+            print_pages(&mut reading.counters, &mut self.random);
+            for supply in reading.supplies.iter_mut().filter(|_| self.uses_supplies) {
+                supply.level = supply.level.map(|level| level.saturating_sub(1));
+                supply.percent = supply.percent.map(|percent| percent.saturating_sub(1));
             }
-            let mut bases = bases.into_iter();
-            let delta = delta::encode(&batch, |_| bases.next().flatten());
-            batches.push(delta.map_or(Up::Batch(batch), Up::DeltaBatch));
+
+            row.reading = convert::encode(&reading);
+            row.at_ms = self.hour_ms + self.random.random_range(0..slot_ms);
+            row.id = reading_id(&self.cluster_id, NodeId(NODE), self.next_seq, row.at_ms);
+            entry.seq = self.next_seq;
+            batch.entries.push(entry.encode_to_vec().into());
+            self.next_seq += 1;
+            self.hour_ms += slot_ms;
         }
-        Ok(batches)
+
+        let mut bases = bases.into_iter();
+        let delta = delta::encode(&batch, |_| bases.next().flatten());
+        Ok(delta.map_or(Up::Batch(batch), Up::DeltaBatch))
+    }
+}
+
+/// Adds the work of an hour.
+fn print_pages(counters: &mut Counters, random: &mut StdRng) {
+    let [prints, copies, scans] = [120, 40, 30].map(|most| random.random_range(1..most));
+    let color = counters.color.map_or(0, |_| random.random_range(0..prints));
+
+    for (counter, pages) in [
+        (&mut counters.total, prints + copies),
+        (&mut counters.mono, prints + copies - color),
+        (&mut counters.color, color),
+        (&mut counters.prints, prints),
+        (&mut counters.copies, copies),
+        (&mut counters.scans, scans),
+    ] {
+        *counter = counter.map(|count| count + pages);
     }
 }
 
@@ -167,7 +228,21 @@ impl SimulatedSite {
         address: SocketAddr,
     ) -> Result<SimulatedSite> {
         let name = format!("site-{}", data_encoding::HEXLOWER.encode(&fleet.cluster_id[..8]));
-        let code = admin.add_site(&name).await?["code"].as_str().context("no code")?.to_owned();
+        let added = admin.add_site(&name).await?;
+
+        SimulatedSite::enrol(admin, fleet, address, &added).await
+    }
+
+    /// Enrols the fleet with the code in an answer of the API, and opens its stream through `address`.
+    pub(super) async fn enrol(
+        admin: &AdminProcess,
+        fleet: &HourlyFleet,
+        address: SocketAddr,
+        answer: &serde_json::Value,
+    ) -> Result<SimulatedSite> {
+        let name = answer["site"].as_str().context("no site")?.to_owned();
+        let code = answer["code"].as_str().context("no code")?.to_owned();
+
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(admin.data.join("ca.pem")).context("read the CA")?)?;
         let tls = ClientConfig::builder().with_root_certificates(roots);

@@ -7,17 +7,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use nix::sched::{CloneFlags, unshare};
-use quire_test_support::{Need, skip};
-use quire_tests::cluster::{COMMAND_TIMEOUT, Ports, ProgramPlacement, TRANSITION_TIMEOUT, TestCluster};
-use quire_tests::lab::ip;
-use quire_tests::process::{ChildProcess, run, wait};
+use quire_tests::cluster::{Ports, ProgramPlacement, TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::process::{ChildProcess, wait};
 
-use super::BASE_SETTINGS;
+use super::{BASE_SETTINGS, enter_namespaces, mount};
 
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 10);
 const MOVED_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -46,18 +42,6 @@ fn fail_over_and_restart_do_not_depend_on_dns() -> Result<()> {
 #[test]
 fn the_link_moves_past_a_frozen_server_and_one_without_the_database() -> Result<()> {
     std::thread::spawn(try_three_servers).join().unwrap()
-}
-
-/// Returns false if the test is skipped.
-fn enter_namespaces() -> Result<bool> {
-    if unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS).is_err() {
-        skip(Need::Root, "no namespaces");
-        return Ok(false);
-    }
-
-    ip("link set lo up")?;
-    mount(&["--make-rprivate", "/"])?;
-    Ok(true)
 }
 
 fn try_three_servers() -> Result<()> {
@@ -201,10 +185,6 @@ fn run_in_namespaces() -> Result<()> {
     cluster.kill(&second)?;
     await_link_of_another(&cluster, &second)?;
     cluster.stop_all().map(drop)
-}
-
-fn mount(args: &[&str]) -> Result<()> {
-    run(Path::new("mount"), args, COMMAND_TIMEOUT)?.ok().map(drop)
 }
 
 fn dns_findings(cluster: &TestCluster) -> Result<String> {

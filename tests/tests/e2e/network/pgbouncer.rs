@@ -29,6 +29,7 @@ fn a_site_reports_to_a_web_admin_behind_pgbouncer() -> Result<()> {
         &config,
         format!(
             "[databases]\npostgres = host={socket_dir} dbname={database}\n\
+             shared = host={socket_dir} dbname={database} pool_mode=transaction\n\
              [pgbouncer]\nlisten_addr = {host}\nlisten_port = {port}\n\
              unix_socket_dir =\nauth_type = trust\nauth_file = {users}\npool_mode = session\n{user}\n"
         ),
@@ -42,6 +43,10 @@ fn a_site_reports_to_a_web_admin_behind_pgbouncer() -> Result<()> {
     let mut cluster = TestCluster::empty(host, Ports::Free)?;
     let (program, data) =
         (cluster.programs().path("quire-admin"), cluster.scratch("admin").display().to_string());
+    let shared = format!("--database=postgres://quire@{pooler}/shared");
+    let refused = run(&program, &["--data-dir", &data, &shared, "site", "list"], COMMAND_TIMEOUT)?.ok();
+    ensure!(format!("{refused:?}").contains("set `pool_mode = session`"), "{refused:?}");
+
     let common = ["--data-dir", &data, "--database", &format!("postgres://quire@{pooler}/postgres")];
     let (on, people, public) = (listen.to_string(), console.to_string(), format!("https://{listen}/"));
     let serve = ["serve", "--listen", &on, "--console", &people, "--public-address", &public];

@@ -13,10 +13,11 @@ use quire_admin::database::DatabaseUrl;
 use quire_admin::sim::EnrolledSite;
 use quire_admin::store::AdminStore;
 use quire_admin::supplies::refresh_supplies;
+use quire_proto::reading::Facts;
 use sqlx::{AnyConnection, AssertSqlSafe, Connection as _};
 
 use super::DealerBenchSizes;
-use crate::history::{HistorySite, days_before, import_contracts, now, past_printers};
+use crate::history::{HistoryPrinter, HistorySite, days_before, import_contracts, now, past_printers};
 
 const SITES_PER_CUSTOMER: u32 = 5;
 /// The key of the site that is copied.
@@ -24,8 +25,18 @@ const ORIGINAL: u32 = 1;
 /// What makes a copy's text its own. No such ending is the beginning of another.
 const SUFFIX_SQL: &str = "'-' || CAST(s.key AS TEXT) || 'x'";
 /// Tables that triggers keep or the server derives, and the readings, which are copied site by site.
-const NOT_COPIED: [&str; 5] =
-    ["device_list", "ledger_sums", "machine_progress", "machine_sources", "readings"];
+const NOT_COPIED: [&str; 8] = [
+    "device_list",
+    "ledger_sums",
+    "machine_progress",
+    "machine_sources",
+    "former_readings",
+    "reading_series",
+    "reading_origins",
+    "readings",
+];
+/// How far apart the keys of two sites' series and origins are.
+const KEY_STEP: u32 = 100_000;
 /// The columns of `sites` that tell sites apart.
 const OWN_SITE_COLUMNS: [&str; 9] = [
     "key",
@@ -43,6 +54,8 @@ const OWN_SITE_COLUMNS: [&str; 9] = [
 pub(super) struct FilledDatabase {
     /// A serial number that only the last site has.
     pub(super) serial: String,
+    /// The printers of the first site.
+    pub(super) printers: Vec<HistoryPrinter>,
     /// Seconds for the first forecasts of one site.
     pub(super) forecast_seconds: f64,
 }
@@ -91,7 +104,15 @@ pub(super) async fn fill(data: &Path, url: Option<&str>, sizes: DealerBenchSizes
     }
     let serial =
         original.printers[0].latest.facts.serial.as_deref().context("a printer has no serial number")?;
-    Ok(FilledDatabase { serial: format!("{serial}-{}x", sizes.dealer_sites), forecast_seconds })
+    let serial = format!("{serial}-{}x", sizes.dealer_sites);
+    Ok(FilledDatabase { serial, printers: original.printers, forecast_seconds })
+}
+
+/// Gives a printer of the first site the texts of its copy at another.
+pub(super) fn rename_for_site(facts: &mut Facts, site: u32) {
+    for text in [&mut facts.serial, &mut facts.name, &mut facts.location].into_iter().flatten() {
+        text.push_str(&format!("-{site}x"));
+    }
 }
 
 struct SiteCopier<'a> {
@@ -108,7 +129,10 @@ async fn execute(connection: &mut AnyConnection, sql: &str) -> Result<()> {
 fn copied_value(table: &str, column: &str) -> String {
     match (table, column) {
         (_, "site") => "s.key".to_owned(),
-        ("readings", "cluster_id") | ("bill_periods", "customer") => format!("s.{column}"),
+        ("reading_series" | "reading_origins", "key")
+        | ("reading_origins" | "readings", "series" | "origin") => format!("t.{column} + s.key * {KEY_STEP}"),
+        ("reading_origins", "id_offset") | ("readings", "id_number") => format!("t.{column} + (s.key << 32)"),
+        ("reading_origins", "cluster_id") | ("bill_periods", "customer") => format!("s.{column}"),
         ("devices" | "bills", "serial" | "name" | "location")
         | ("equipment" | "bills", "equipment_id")
         | ("equipment", "search")
@@ -134,7 +158,7 @@ impl SiteCopier<'_> {
                  SET enable_seqscan = off; SET jit = off",
                 "SELECT CAST(t.tablename AS TEXT), CAST(c.column_name AS TEXT) FROM pg_tables t
                  JOIN information_schema.columns c ON c.table_name = t.tablename AND c.table_schema = t.schemaname
-                 WHERE t.schemaname = current_schema() ORDER BY 1, 2",
+                 WHERE t.schemaname = current_schema() AND c.is_generated = 'NEVER' ORDER BY 1, 2",
                 "ANALYZE",
             ),
             false => (
@@ -148,14 +172,16 @@ impl SiteCopier<'_> {
         let schema: Vec<(String, String)> = sqlx::query_as(list).fetch_all(&mut connection).await?;
         let columns = |table: &str| -> Vec<&str> {
             let own = schema.iter().filter(|column| column.0 == table);
-            own.map(|column| column.1.as_str()).filter(|column| *column != "key").collect()
+            let keeps_key = matches!(table, "reading_series" | "reading_origins");
+            own.map(|column| column.1.as_str()).filter(|column| keeps_key || *column != "key").collect()
         };
+        let overriding = if self.is_postgres { "OVERRIDING SYSTEM VALUE" } else { "" };
         let insert = |table: &str, sites: &str| {
             let values: Vec<String> =
                 columns(table).iter().map(|column| copied_value(table, column)).collect();
             let (names, values) = (columns(table).join(", "), values.join(", "));
             format!(
-                "INSERT INTO {table} ({names}) SELECT {values} FROM sites s CROSS JOIN {table} t
+                "INSERT INTO {table} ({names}) {overriding} SELECT {values} FROM sites s CROSS JOIN {table} t
                  WHERE t.site = {ORIGINAL} AND s.key {sites}"
             )
         };
@@ -174,11 +200,18 @@ impl SiteCopier<'_> {
                 execute(&mut connection, &format!("VACUUM {table}")).await?;
             }
         }
+        for table in ["reading_series", "reading_origins"] {
+            execute(&mut connection, &insert(table, &format!("<> {ORIGINAL}"))).await?;
+            if self.is_postgres {
+                execute(&mut connection, &format!("SELECT setval('{table}_key_seq', max(key)) FROM {table}"))
+                    .await?;
+            }
+        }
         let statements: Vec<String> =
             (ORIGINAL + 1..=self.sites).map(|site| insert("readings", &format!("= {site}"))).collect();
         self.copy_readings(&mut connection, &statements).await?;
         let caught_up = "UPDATE supply_progress
-             SET through_key = (SELECT max(key) FROM readings WHERE site = supply_progress.site)";
+             SET through_key = (SELECT key FROM readings WHERE site = supply_progress.site ORDER BY key >> 13 DESC, key DESC LIMIT 1)";
         for sql in [after, caught_up] {
             execute(&mut connection, sql).await?;
         }

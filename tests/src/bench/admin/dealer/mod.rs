@@ -1,8 +1,9 @@
-//! Dealer benchmark: the daily pages and a month's usage, from a real `quire-admin serve` with a large fleet.
+//! Dealer benchmark: the daily pages and a month's usage, from a real `quire-admin serve` with a large fleet that reports.
 //!
 //! Each answer is checked for its rows, so that a fast empty page does not count.
 
 mod fill;
+mod traffic;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -15,7 +16,7 @@ use super::server::AdminProcess;
 use crate::bench::measure::memory_of;
 use crate::bench::{BenchRow, goal, median, with_commas};
 use crate::history::{days_before, now};
-use crate::process::print_stderr;
+use crate::process::{print_stderr, raise_file_limit};
 
 /// Requests of each page after the first.
 const REPEATS: usize = 9;
@@ -69,42 +70,22 @@ pub fn rows(sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
 
 async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
     let who = if postgres.is_some() { "quire-admin, PostgreSQL" } else { "quire-admin, SQLite" };
+    raise_file_limit(u64::from(sizes.dealer_sites) + 1_024);
     let began = Instant::now();
     let (admin, filled) =
         AdminProcess::start_on(postgres, async |data, url| fill::fill(data, url, sizes).await).await?;
     print_stderr(&format!("{who}: filling the database took {:.0} s", began.elapsed().as_secs_f64()));
     let devices = (sizes.dealer_sites * sizes.dealer_site_devices) as usize;
     let on = format!(
-        "{} devices at {} sites, {} daily readings each",
+        "{} devices at {} sites, {} daily readings each, now reporting hourly",
         with_commas(devices as f64),
         sizes.dealer_sites,
         sizes.dealer_days
     );
-    let (any, full) = (1..=usize::MAX, devices.min(20)..=usize::MAX);
-    let mut rows = summary_pages(&admin).await?;
-    for (what, path, shown, text) in [
-        ("device list", "/devices", full, "site-"),
-        ("search for make and model", "/devices?q=m605+hp", any.clone(), "LaserJet M605"),
-        ("search for a part number", "/devices?q=Q5942X", any.clone(), "LaserJet 4250"),
-        ("search for a condition", "/devices?q=low+toner", any.clone(), "site-"),
-        ("search for one serial number", &format!("/devices?q={}", filled.serial), 1..=1, "site-"),
-        ("supplies list", "/supplies", any.clone(), "site-"),
-        ("supplies that are due", "/supplies?show=due", any.clone(), "site-"),
-        ("search in supplies", "/supplies?q=CF281X", any.clone(), "LaserJet M605"),
-        ("replaced cartridges", "/supplies/cartridges", any, "site-"),
-    ] {
-        rows.push(
-            page_time(&admin, what, path, shown, text).await.with_context(|| format!("{who}: {path}"))?,
-        );
-    }
-    for (what, day) in
-        [("a final month's usage", days_before(now(), FINAL_AFTER_DAYS)), ("this month's usage", now())]
-    {
-        let month = &day.rfc3339()[..7];
-        rows.extend(
-            usage_cost(&admin, what, month, devices).await.with_context(|| format!("{who}: {what}"))?,
-        );
-    }
+    let pages = Box::pin(page_rows(&admin, &filled.serial, devices));
+    let rows = traffic::measure_under_load(&admin, sizes.dealer_sites, &filled.printers, pages)
+        .await
+        .context(who)?;
     admin.finish()?;
     let mut rows: Vec<BenchRow> =
         rows.into_iter().map(|row| BenchRow { who: who.to_owned(), on: on.clone(), ..row }).collect();
@@ -115,6 +96,31 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
         format!("{per_device:.1} ms a device"),
         "the first site",
     ));
+    Ok(rows)
+}
+
+async fn page_rows(admin: &AdminProcess, serial: &str, devices: usize) -> Result<Vec<BenchRow>> {
+    let (any, full) = (1..=usize::MAX, devices.min(20)..=usize::MAX);
+    let mut rows = summary_pages(admin).await?;
+    for (what, path, shown, text) in [
+        ("device list", "/devices", full, "site-"),
+        ("search for make and model", "/devices?q=m605+hp", any.clone(), "LaserJet M605"),
+        ("search for a part number", "/devices?q=Q5942X", any.clone(), "LaserJet 4250"),
+        ("search for a condition", "/devices?q=low+toner", any.clone(), "site-"),
+        ("search for one serial number", &format!("/devices?q={serial}"), 1..=1, "site-"),
+        ("supplies list", "/supplies", any.clone(), "site-"),
+        ("supplies that are due", "/supplies?show=due", any.clone(), "site-"),
+        ("search in supplies", "/supplies?q=CF281X", any.clone(), "LaserJet M605"),
+        ("replaced cartridges", "/supplies/cartridges", any, "site-"),
+    ] {
+        rows.push(page_time(admin, what, path, shown, text).await.with_context(|| path.to_owned())?);
+    }
+    for (what, day) in
+        [("a final month's usage", days_before(now(), FINAL_AFTER_DAYS)), ("this month's usage", now())]
+    {
+        let month = &day.rfc3339()[..7];
+        rows.extend(usage_cost(admin, what, month, devices).await.context(what)?);
+    }
     Ok(rows)
 }
 
