@@ -6,7 +6,8 @@
 
 pub use crate::cluster::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, HealthHost, StoppedNodeDump, check_introduction,
-    dump_stopped_node, raft_config, reply_counts, run_health, should_remember, store_uncommitted_key,
+    dump_stopped_node, followed_beat_ms, raft_config, reply_counts, run_health, should_remember,
+    store_uncommitted_key,
 };
 pub use crate::collector::Handover;
 pub use crate::leader::task::{COMMIT_TIMEOUT, LeaderHost, MemberContact, run_leader};

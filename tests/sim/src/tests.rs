@@ -23,6 +23,11 @@ const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
         "a leader's own directory was not known to be older: nobody remembered what it had acknowledged itself",
     ),
     (214, 4, "the same"),
+    (
+        653,
+        1,
+        "entries that had waited for a slow disk set a follower's heartbeat back, and it began an election",
+    ),
     (7, 10, "a leader that was asked to hand over to itself took no more writes"),
     (2069, 10, "a rightful node was shut out by what was said of its predecessor before a partition"),
     (

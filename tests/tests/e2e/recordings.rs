@@ -124,7 +124,12 @@ fn compare(expected: &Value, device: &Value, differ: &mut impl FnMut(&str, Strin
         }
     }
     if let Some(serial) = wanted("serial") {
-        let serials = [Some(serial), wanted("serial_derived"), wanted("serial_peer")];
+        let serials = [
+            Some(serial),
+            quire_proto::reading::serial_without_suffix(serial),
+            wanted("serial_derived"),
+            wanted("serial_peer"),
+        ];
         let got = device["serial"].as_str();
         if !serials.contains(&got) {
             differ("serial", format!("{got:?}, not {serial:?}"));

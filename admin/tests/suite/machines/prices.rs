@@ -310,8 +310,10 @@ async fn a_credit_in_money_is_previewed_billed_and_exported() {
 
     let plan = root.expect(200, "GET /api/v1/billing/prices", "").await[0]["id"].clone();
     root.expect(409, &format!("DELETE /api/v1/billing/prices/Default/{}", plan.as_str().unwrap()), "").await;
-    let checks = root.expect(200, "GET /api/v1/billing/checks?kind=unpriced", "").await;
-    assert!(checks[0]["what"].as_str().unwrap().starts_with("100 pages have no price"), "{checks}");
+    let checks = root.expect(200, "GET /api/v1/billing/checks", "").await;
+    let checks =
+        Vec::from_iter(checks.as_array().unwrap().iter().filter(|check| check["kind"] == "unpriced"));
+    assert!(checks[0]["what"].as_str().unwrap().starts_with("100 pages have no price"), "{checks:?}");
     admin.stop().await;
 }
 

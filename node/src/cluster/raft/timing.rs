@@ -30,6 +30,14 @@ use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 /// Interval between adjustments. Each at most doubles the heartbeat interval.
 const ADJUST_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A follower's interval after it has handled a message of the leader. `before_ms` was in force when that arrived, and `now_ms` is now.
+///
+/// Entries wait for the disk while heartbeats overtake them, so they must not undo an interval that has grown meanwhile.
+#[must_use]
+pub fn followed_beat_ms(told_ms: u64, before_ms: u64, now_ms: u64) -> u64 {
+    if now_ms > before_ms { told_ms.max(now_ms) } else { told_ms }
+}
+
 /// The disk latency and the clock time in a peer's reply; 0 if the reply lacks them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerMeasurements {

@@ -36,7 +36,7 @@ use crate::cluster::pki::cluster_key::ClusterKeys;
 use crate::cluster::raft::propose::stamp_leader_time;
 use crate::cluster::raft::snapshot::{IncomingSnapshot, SnapshotPayload, SnapshotStaging, StagedSnapshot};
 use crate::cluster::raft::status::RaftStatus;
-use crate::cluster::raft::timing::RaftTiming;
+use crate::cluster::raft::timing::{RaftTiming, followed_beat_ms};
 use crate::cluster::raft::{Proposal, Raft, SnapshotMeta, TypeConfig, run_blocking};
 use crate::cluster::raft::{transfer_leader, wire};
 use crate::cluster::storage::db::NodeDb;
@@ -363,6 +363,7 @@ impl Service for RaftService {
         self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
 
         use proto::append_reply::Result as Kind;
+        let beat_before_ms = self.timing.heartbeat.beat_ms();
         let (kind, vote) = match self.raft.append_entries(rpc).await.map_err(unavailable)? {
             Ok(_) => (Kind::Success, None),
             Err(AppendError::Conflict { .. }) => (Kind::Conflict, None),
@@ -371,7 +372,11 @@ impl Service for RaftService {
 
         let mut is_settled = false;
         if kind != Kind::HigherVote {
-            self.timing.heartbeat.set(beat_ms);
+            self.timing.heartbeat.set(followed_beat_ms(
+                beat_ms,
+                beat_before_ms,
+                self.timing.heartbeat.beat_ms(),
+            ));
             self.timing.record_commit_delay(commit_delay_ms);
             let mut health = self.net.health();
             is_settled = health.handle_leader_message(pause_ms, clock::monotonic_millis());

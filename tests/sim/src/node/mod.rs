@@ -37,8 +37,8 @@ use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::MemoryTables;
 use quire_node::sim::{
-    AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, raft_config, run_health,
-    should_remember,
+    AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, followed_beat_ms, raft_config,
+    run_health, should_remember,
 };
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
@@ -310,6 +310,7 @@ impl SimNode {
         if *self.admission.borrow() != AdmissionState::Open {
             return SimReply::Refused("this process is not yet known to other members".to_owned());
         }
+        let beat_before_ms = self.process.beat_ms();
         let broken = |fatal: String| SimReply::Refused(fatal);
         let vote_reply = |reply| SimReply::Vote(reply, self.timing.own());
         match ask {
@@ -318,7 +319,11 @@ impl SimNode {
                     let mut is_settled = false;
                     if !matches!(reply, Err(AppendError::HigherVote(_))) {
                         *lock(&self.last_word) = Some((monotonic(), envelope.from));
-                        self.process.set_beat(told.beat_ms);
+                        self.process.set_beat(followed_beat_ms(
+                            told.beat_ms,
+                            beat_before_ms,
+                            self.process.beat_ms(),
+                        ));
                         self.timing.record_commit_delay(told.commit_delay_ms);
                         is_settled = lock(&self.health).handle_leader_message(told.pause_ms, monotonic_ms());
                     }
