@@ -190,10 +190,19 @@ fn notes_sql(scope: &ListScope) -> &'static str {
 const JOINS: &str = "JOIN sites s ON s.key = a.site JOIN customers c ON c.key = s.customer
     LEFT JOIN device_list l ON l.site = a.site AND l.id = a.device";
 
+/// Whether the device of the alert `a` is not managed. Test it with `IS`: as a join, PostgreSQL expects almost no rows, and sorts all alerts.
+const UNMANAGED_SQL: &str =
+    "EXISTS (SELECT 1 FROM equipment u WHERE u.site = a.site AND u.device = a.device AND u.managed = 0)";
+
 impl AlertFilter {
     /// The conditions without `state`, and the placeholder of the time.
     fn conditions(&self, scope: &ListScope, now_ms: i64) -> (SqlConditions, String) {
-        let mut conditions = scope.conditions("a.site", "coalesce(l.managed, 1)");
+        let mut conditions = scope.site_conditions("a.site");
+        match scope.managed.unwrap_or_default() {
+            ManagedFilter::All => {}
+            ManagedFilter::Yes => conditions.and(format!("{UNMANAGED_SQL} IS FALSE")),
+            ManagedFilter::No => conditions.and(UNMANAGED_SQL),
+        }
         conditions.and_if("a.device = ?", given(&self.device));
         conditions.and_if("lower(a.name) = lower(?)", given(&self.rule));
         for term in quire_web::search::terms(given(&self.q).unwrap_or_default()) {
@@ -370,8 +379,7 @@ pub(crate) async fn count_alert_work(
     let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
         .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql(&now)));
     // In an aggregate, SQLite looks up each alert's device even if no condition needs it.
-    let needs_devices = given(&filter.q).is_some() || scope.managed.unwrap_or_default() != ManagedFilter::All;
-    let joins = if needs_devices { JOINS } else { "JOIN sites s ON s.key = a.site" };
+    let joins = if given(&filter.q).is_some() { JOINS } else { "JOIN sites s ON s.key = a.site" };
     let sql = format!(
         "SELECT {} FROM alerts a {joins} WHERE a.open = 1 AND {}",
         counts.join(", "),
@@ -390,8 +398,7 @@ pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo,
     let scope = ListScope { managed: Some(ManagedFilter::Yes), ..ListScope::new(store, None) };
     let filter = AlertFilter { state: Some(AlertView::Todo), ..AlertFilter::default() };
     let count = sqlx::query_scalar(store.scoped(format!(
-        "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND NOT EXISTS
-             (SELECT 1 FROM equipment e WHERE e.site = a.site AND e.device = a.device AND e.managed = 0)",
+        "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND {UNMANAGED_SQL} IS FALSE",
         AlertView::Todo.sql("$1")
     )));
     let count: i64 = count.bind(int(now.0)?).fetch_one(&store.read).await?;

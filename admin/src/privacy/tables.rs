@@ -23,7 +23,7 @@ use crate::{alerts, supplies};
 
 /// Rows that one transaction examines.
 const BATCH_ROWS: i64 = 200;
-/// Readings after which a transaction renames no further face.
+/// Origins of readings after which a transaction renames no further face.
 const MAX_RENAMED_ORIGINS: u64 = 2_000;
 /// Replaces the result of a job that ended before the mask was set.
 pub(crate) const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";

@@ -62,11 +62,17 @@ impl ListScope {
     /// The conditions for rows whose site's key is the expression `site`, and for whose device `managed` is 1 or 0. The
     /// statement must pass [`AdminStore::scoped`] and join `sites`.
     pub(crate) fn conditions(&self, site: &str, managed: &str) -> SqlConditions {
+        let mut conditions = self.site_conditions(site);
+        self.managed.unwrap_or_default().narrow(&mut conditions, managed);
+        conditions
+    }
+
+    /// The same without `managed`, which the caller must apply.
+    pub(crate) fn site_conditions(&self, site: &str) -> SqlConditions {
         let mut conditions = SqlConditions::new(self.store.kind);
         // A subquery, so that an index that begins with the site is used.
         let of_site = format!("{site} IN (SELECT key FROM sites WHERE folded = ?)");
         conditions.and_if(&of_site, self.site.as_deref().map(fold_case).as_deref());
-        self.managed.unwrap_or_default().narrow(&mut conditions, managed);
         conditions
     }
 

@@ -47,6 +47,8 @@ fn options(dir: &Path) -> ServerOptions {
 async fn fill(store: &AdminStore) -> Result<()> {
     let began = at("2023-11-20");
     store.add_customer("Acme", began).await?;
+    let details = r#"{"account_number": "K-100", "address": "1 Main Street\nBerlin"}"#;
+    store.set_customer_details("Acme", serde_json::from_str(details)?).await?;
     let rights = AccountRights { role: AdminRole::Operator, customers: None };
     store.add_user("clerk@example.com", &rights, Some(PASSWORD), began).await?;
     for (cluster, (site, serial, mono, color)) in (1_u8..).zip(MACHINES) {
@@ -130,6 +132,8 @@ fn a_clerk_enters_a_shared_allowance_gets_the_right_statement_and_closes_the_mon
     let printed = browser.printout("priced-statement").split_whitespace().collect::<Vec<_>>().join(" ");
     for text in [
         "As of",
+        "Acme 1 Main Street Berlin",
+        "K-100",
         "Cost centre Sales",
         "41.00 EUR",
         "24.00 EUR",

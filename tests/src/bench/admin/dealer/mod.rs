@@ -41,8 +41,8 @@ pub struct DealerBenchSizes {
     /// Devices at each of them.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(10..=2_000))]
     pub dealer_site_devices: u32,
-    /// Days with one reading of each device.
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(40..=90))]
+    /// Days with one reading of each device. A final month needs 40.
+    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(10..=90))]
     pub dealer_days: u32,
     /// Only this database [default: both]
     #[arg(long, value_enum)]
@@ -82,7 +82,7 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
         sizes.dealer_sites,
         sizes.dealer_days
     );
-    let pages = Box::pin(page_rows(&admin, &filled.serial, devices));
+    let pages = Box::pin(page_rows(&admin, &filled.serial, sizes));
     let rows = traffic::measure_under_load(&admin, sizes.dealer_sites, &filled.printers, pages)
         .await
         .context(who)?;
@@ -99,7 +99,8 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
     Ok(rows)
 }
 
-async fn page_rows(admin: &AdminProcess, serial: &str, devices: usize) -> Result<Vec<BenchRow>> {
+async fn page_rows(admin: &AdminProcess, serial: &str, sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
+    let devices = (sizes.dealer_sites * sizes.dealer_site_devices) as usize;
     let (any, full) = (1..=usize::MAX, devices.min(20)..=usize::MAX);
     let mut rows = summary_pages(admin).await?;
     for (what, path, shown, text) in [
@@ -115,9 +116,10 @@ async fn page_rows(admin: &AdminProcess, serial: &str, devices: usize) -> Result
     ] {
         rows.push(page_time(admin, what, path, shown, text).await.with_context(|| path.to_owned())?);
     }
-    for (what, day) in
-        [("a final month's usage", days_before(now(), FINAL_AFTER_DAYS)), ("this month's usage", now())]
-    {
+
+    let months = [("a final month's usage", FINAL_AFTER_DAYS), ("this month's usage", 0)];
+    for (what, days_ago) in months.into_iter().filter(|(_, days_ago)| *days_ago < sizes.dealer_days) {
+        let day = days_before(now(), days_ago);
         let month = &day.rfc3339()[..7];
         rows.extend(usage_cost(admin, what, month, devices).await.context(what)?);
     }
