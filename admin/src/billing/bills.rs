@@ -126,7 +126,10 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
     let customers: BTreeSet<i64> = due.map(|of| of.customer_key).collect();
     let mut any = false;
     for customer in customers {
-        any |= Box::pin(store_bills(store, customer, times)).await?;
+        if Box::pin(store_bills(store, customer, times)).await? {
+            store.bill_queued.notify_one();
+            any = true;
+        }
     }
     store_missing_statements(store, 0).await?;
     Ok(any)

@@ -73,7 +73,9 @@ pub(crate) async fn run(
             if let Err(error) = &polled {
                 tracing::warn!(%error, "cannot read the queue of mail and webhooks: trying again");
             }
-            tokio::time::sleep(if polled.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
+
+            let pause = if polled.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE };
+            drop(tokio::time::timeout(pause, sender.store.bill_queued.notified()).await);
         }
     };
     stop.run_until_cancelled(futures::future::join(polling, meter_requests::run(&sender.store, &sender.key)))

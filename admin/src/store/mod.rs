@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use jiff::tz::TimeZone;
 use sqlx::AnyPool;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub use self::list_scope::ListScope;
 use crate::database::{self, AdminStoreError, DatabaseKind, DatabasePools, DatabaseUrl};
@@ -68,6 +68,8 @@ pub struct AdminStore {
     changes: watch::Sender<u64>,
     /// Rises with each batch that this process stores.
     batches: watch::Sender<u64>,
+    /// Tells the sender of this process that a bill is in its queue.
+    pub(crate) bill_queued: Arc<Notify>,
     /// The customers that this handle sees.
     scope: Arc<CustomerScope>,
     /// The customers whose time at a sold site it sees. A list's filter narrows only `scope`.
@@ -111,6 +113,7 @@ impl AdminStore {
             customer_view: None,
             changes: watch::Sender::new(0),
             batches: watch::Sender::new(0),
+            bill_queued: Arc::default(),
         };
         store.reload_zone().await?;
         store.move_former_readings().await?;
