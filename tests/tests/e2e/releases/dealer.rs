@@ -61,7 +61,7 @@ fn a_dealers_data_in_sqlite_opens_whole() -> Result<()> {
 fn a_dealers_backup_restores_whole_into_both_databases() -> Result<()> {
     for release in RELEASES_WITH_BACKUPS {
         restore_into_both_databases(release, release.portal_time, "portal/backup", |site, data| {
-            compare(site, data, "portal/expected.json")
+            compare_rows(site, data, "portal/expected.json", true)
         })?;
     }
     Ok(())
@@ -89,6 +89,10 @@ fn a_dealers_data_in_postgres_of_v9_opens_whole() -> Result<()> {
 
 /// Checks that every row of the release is still there, with its values.
 fn compare(site: &FixtureSite, data: &str, file: &str) -> Result<()> {
+    compare_rows(site, data, file, false)
+}
+
+fn compare_rows(site: &FixtureSite, data: &str, file: &str, is_restored: bool) -> Result<()> {
     let Expected { facts, mut rows } = serde_json::from_str(&fs::read_to_string(site.fixture(file))?)?;
     let server = site.start_admin(data)?;
     // The rest of this test's thread runs where it reaches the server.
@@ -102,6 +106,10 @@ fn compare(site: &FixtureSite, data: &str, file: &str) -> Result<()> {
             old.as_object_mut()
                 .context("a row is an object")?
                 .retain(|key, _| !LIVE_KEYS.contains(&key.as_str()));
+            // A restore ends the codes that were not used by the time of the backup.
+            if is_restored && old["state"] == "waiting" {
+                old.as_object_mut().context("a row is an object")?.remove("code_expires_at");
+            }
             let at = new_rows.iter().position(|new| contains(new, &old));
             new_rows.remove(at.with_context(|| {
                 format!("{question}: no row like {old} in {:.2000}", json!(new_rows).to_string())
