@@ -253,9 +253,12 @@ async fn store_cartridges(
 }
 
 fn bind_supply<'q>(sql: Statement<'q>, device: &ComputedDevice, computed: &ComputedSupply) -> Statement<'q> {
-    let (supply, forecast) = (&computed.supply, computed.forecast);
-    let (name, color) = (strip_nul(&supply.name), supply.color.as_deref().map(strip_nul));
-    let (state, kind) = (supply.state.word(), supply.kind.word());
+    let supply = &computed.supply;
+    let forecast = computed.forecast;
+    let name = strip_nul(&supply.name);
+    let color = supply.color.as_deref().map(strip_nul);
+    let state = supply.state.word();
+    let kind = supply.kind.word();
     let search = format!(" {state} {kind} {} {}", color.as_deref().unwrap_or_default(), fold_case(&name));
     sql.bind(&device.id)
         .bind(i64::from(supply.index))

@@ -612,7 +612,8 @@ async fn sheets_and_feet_are_in_the_sums_as_their_own_figures() {
 async fn only_the_usage_page_of_a_large_fleet_shows_sums_that_lack_readings() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    let (now, mut next) = (crate::site::now(), 1);
+    let now = crate::site::now();
+    let mut next = 1;
     let devices = Vec::from_iter((0..2_001).map(|n| format!("d{n}")));
     let first = Millis(now.0 - 1_000).rfc3339();
     for part in devices.chunks(500) {

@@ -96,7 +96,7 @@ pub(crate) async fn link_replacement(
     insert.bind(customer).bind(day.to_string()).execute(db).await.map(drop)
 }
 
-/// Records that a machine which was replaced itself is back from a day on, in nobody's place.
+/// Records that a replaced machine returns on a day. From then on it inherits no other machine's plan or cost centre.
 pub(crate) async fn link_return(
     db: &mut AnyConnection,
     customer: i64,
