@@ -26,25 +26,25 @@ pub mod text;
 pub mod usm;
 
 /// The stored form of a reading (`schema/reading.proto`).
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 pub mod reading_wire {
     include!(concat!(env!("OUT_DIR"), "/quire.reading.v1.rs"));
 }
 
 /// Commands, outcomes and rows (`schema/store.proto`).
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 pub mod store {
     include!(concat!(env!("OUT_DIR"), "/quire.store.v1.rs"));
 }
 
 /// Between nodes (`schema/cluster.proto`).
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 pub mod cluster {
     include!(concat!(env!("OUT_DIR"), "/quire.cluster.v1.rs"));
 }
 
 /// Between a site and the Web Admin (`schema/upstream.proto`).
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 pub mod upstream {
     include!(concat!(env!("OUT_DIR"), "/quire.upstream.v1.rs"));
 }

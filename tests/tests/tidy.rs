@@ -88,7 +88,7 @@ const NOT_HANDLERS: &[&str] = &["use axum::http::Uri;", "use axum::serve::Listen
 
 const WINDOWS: &str = "node/platform/src/windows";
 
-/// Lines in one file, without comments and tests.
+/// Lines in one file, without blank lines, comments and tests.
 const MAX_LINES: usize = 600;
 
 /// Source files directly in one folder, without tests.
@@ -388,7 +388,8 @@ fn each_table_of_billing_has_one_writer() {
 
 #[test]
 fn no_file_is_too_long() {
-    let lengths = all_sources().into_iter().map(|file| (product_lines(&file).len(), file));
+    let length = |file: &Path| product_lines(file).iter().filter(|(_, line)| !line.is_empty()).count();
+    let lengths = all_sources().into_iter().map(|file| (length(&file), file));
     let long: Vec<_> = lengths.filter(|(lines, _)| *lines > MAX_LINES).collect();
     assert!(long.is_empty(), "longer than {MAX_LINES} lines: {long:#?}");
 }

@@ -38,7 +38,6 @@ pub const EXPOSURE: Columns = Columns {
 
 /// One security finding about one device.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-#[allow(missing_docs, reason = "the other keys are those of a device")]
 pub struct ExposureLine {
     /// The device's id.
     pub device: String,

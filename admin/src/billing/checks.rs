@@ -87,7 +87,6 @@ impl CheckKind {
 
 /// One finding about one device.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct CheckLine {
     pub kind: CheckKind,
     pub customer: String,
@@ -148,7 +147,6 @@ pub struct MissingMeters {
 
 /// A device that lacks a meter.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct MissingMeter {
     pub site: String,
     pub id: String,

@@ -25,7 +25,6 @@ const MAX_PERIODS: usize = 6;
 
 /// The managed pages of one site and period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct BilledPages {
     pub total: i64,
     pub mono: i64,
@@ -34,7 +33,6 @@ pub struct BilledPages {
 
 /// A bill that a change alters.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct BillEffect {
     pub customer: String,
     pub site: String,
@@ -58,7 +56,6 @@ pub struct BillEffect {
 
 /// What the managed lines of one site and period cost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct BilledAmount {
     pub amount: Money,
     pub currency: String,

@@ -38,7 +38,6 @@ pub struct NewManualDevice {
 
 /// A device that no site reports.
 #[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct ManualDeviceLine {
     pub customer: String,
     pub site: String,

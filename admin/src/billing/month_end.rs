@@ -42,7 +42,6 @@ pub enum BillState {
 
 /// One customer's month.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct MonthEndLine {
     pub customer: String,
     /// The days of its periods that end in the month.

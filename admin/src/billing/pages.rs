@@ -12,7 +12,6 @@ use crate::model::units;
 /// The pages of a period. Total, mono and colour are negative where a credit exceeds them.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[allow(missing_docs, reason = "the names are those of a reading's counters")]
 pub struct UsedCounters {
     pub total: Option<i64>,
     pub mono: Option<i64>,
@@ -106,7 +105,6 @@ impl UsedCounters {
 
 /// The sum of a line's adjustments. A credit is negative.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct AdjustedPages {
     pub total: i64,
     pub mono: i64,

@@ -47,7 +47,6 @@ pub enum UsageSubset {
 
 /// The selection of a report.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct UsageQuery {
     pub period: UsagePeriod,
     pub site: Option<String>,

@@ -33,7 +33,6 @@ const LINES_PER_TRANSACTION: u32 = 500;
 
 /// A line of a bill, and the meters from its start to its end.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct StatementLine {
     pub usage: UsageLine,
     /// Its start, the last reading of each day, all typed meters, and its end.
@@ -44,7 +43,6 @@ pub struct StatementLine {
 
 /// What a machine showed at one time.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct StatementMeter {
     #[schema(format = DateTime)]
     pub at: String,
@@ -55,7 +53,6 @@ pub struct StatementMeter {
 
 /// Pages of a line that have one cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct StatementEntry {
     pub kind: StatementEntryKind,
     /// The time of the meter with which they count.
@@ -69,7 +66,6 @@ pub struct StatementEntry {
 /// Why pages are on a line, or are taken off it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[allow(missing_docs, reason = "`explain` describes them")]
 pub enum StatementEntryKind {
     Meters,
     Reset,

@@ -31,7 +31,6 @@ use crate::model::units::{self, UsageByUnit};
 /// Why mono and colour do not add up to a device's total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "`explain` describes them")]
 pub enum UnclassifiedReason {
     TotalOnly,
     NoColorCounter,
@@ -84,7 +83,6 @@ impl UnclassifiedReason {
 
 /// What a device used in a period.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct UsageLine {
     pub site: String,
     pub id: String,

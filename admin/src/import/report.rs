@@ -75,7 +75,6 @@ impl ImportFinding {
 /// An imported machine beside what its site reports.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct ImportComparison {
     pub customer: String,
     pub site: String,

@@ -19,7 +19,6 @@ use crate::model::period::DAY_MS;
 
 /// A device with its latest reading.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-#[allow(missing_docs, reason = "the names of the other keys explain them")]
 pub struct DeviceLine {
     pub id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -95,7 +94,6 @@ pub struct DeviceLine {
 
 /// One reading.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-#[allow(missing_docs, reason = "the names of the other keys explain them")]
 pub struct ReadingLine {
     pub id: String,
     pub device: String,

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 /// What a column holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "`noun` names them")]
 pub enum SheetColumn {
     Unused,
     Customer,

@@ -19,7 +19,6 @@ pub(crate) const MAX_CONTACTS: usize = 20;
 /// A person at a customer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct ContactPerson {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,

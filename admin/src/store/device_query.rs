@@ -60,7 +60,6 @@ pub struct DeviceQuery {
 
 /// By what a list of devices is ordered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
 pub enum DeviceOrder {
     #[default]
     Id,

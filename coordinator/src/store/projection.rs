@@ -137,7 +137,6 @@ impl ReadingView {
 
 /// The fields of a `reading::Supply` that replacement detection needs.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[allow(missing_docs, reason = "the fields are those of `reading::Supply`")]
 pub struct SupplyView {
     /// The supply's number in its device.
     #[prost(uint32, tag = "1")]

@@ -30,7 +30,7 @@ pub mod script;
 pub mod web;
 
 #[cfg(any(test, feature = "test-support"))]
-#[allow(missing_docs, clippy::unwrap_used, reason = "test code")]
+#[allow(clippy::unwrap_used, reason = "test code")]
 pub mod responder;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,6 @@ use crate::PublisherKey;
 
 /// Why a release, or a key, is refused.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each variant's message describes it")]
 pub enum ManifestError {
     #[error("a publisher key has 64 hexadecimal digits, as in the release's file publisher.pub")]
     Key,

@@ -14,7 +14,6 @@ use crate::store::{AdminStore, ListScope};
 
 /// A machine where it stands now.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct MachineLine {
     /// It stays the same when the machine moves or its collector is replaced.
     pub id: String,

@@ -21,7 +21,6 @@ const MONTH_PARTS: i128 = 377_580;
 /// What a charge is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "`explain` describes them")]
 pub enum ChargeKind {
     BaseFee,
     MonoIncluded,
@@ -49,7 +48,6 @@ impl ChargeKind {
 
 /// A base fee, pages at one price, or an adjustment in money.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct PriceCharge {
     pub kind: ChargeKind,
     /// Negative for a credit, and 0 for a base fee.
@@ -75,7 +73,6 @@ impl PriceCharge {
 
 /// What a line of a bill costs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct LinePrice {
     pub currency: String,
     /// The sum of its charges.

@@ -66,7 +66,6 @@ pub struct NewTypedMeter {
 
 /// A typed meter.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[allow(missing_docs, reason = "docs/billing.md describes the keys")]
 pub struct TypedMeterLine {
     pub customer: String,
     pub site: String,
