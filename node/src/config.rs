@@ -69,24 +69,17 @@ impl NodeOptions {
 }
 
 /// The file of `--config`, and the one in the data directory that remembers the console.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConfigFile {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) zone: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) listen: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) advertise: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) console: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) setup: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) login: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) vote: Option<VoteOption>,
 }
 

@@ -145,6 +145,7 @@ pub(crate) struct DiscoverSummary {
 }
 
 /// The traffic that a scan would cause, computed without sending anything.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
 pub(crate) struct DiscoverEstimate {
     /// Addresses that would be asked.
@@ -171,7 +172,6 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) without_snmp_ports: Vec<u16>,
     /// What would be explored before, with `--hops`. The numbers above have this machine's own links; what routers name comes
     /// on top.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) explore: Option<hops::HopEstimate>,
 }
 

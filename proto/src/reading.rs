@@ -142,44 +142,33 @@ pub struct Facts {
 }
 
 /// Lifetime totals; never deltas.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct Counters {
     /// Everything printed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<u64>,
     /// The part of the total in black only.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mono: Option<u64>,
     /// The part of the total in colour.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub color: Option<u64>,
     /// From print jobs.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub prints: Option<u64>,
     /// Copies.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<u64>,
     /// Received faxes put on paper.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub faxes: Option<u64>,
     /// Scanned images.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub scans: Option<u64>,
     /// Two-sided.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub duplex: Option<u64>,
     /// Large format.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub large: Option<u64>,
     /// Large format in black only.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub large_mono: Option<u64>,
     /// Large format in colour.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub large_color: Option<u64>,
     /// What `total` counts where it is not impressions: `sheets`, `feet`, `meters`, `hours`...
     /// (prtMarkerCounterUnit, RFC 3805).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
 }
 
@@ -191,6 +180,7 @@ impl Counters {
 }
 
 /// One supply or receptacle.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
 pub struct Supply {
     /// prtMarkerSuppliesIndex, or the position where there is none.
@@ -201,21 +191,16 @@ pub struct Supply {
     /// The kind of supply.
     pub kind: SupplyKind,
     /// `black`, `cyan`, `magenta`, `yellow`...
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub color: Option<SharedStr>,
     /// What is left, in `unit`; of a receptacle the room that is left (RFC 3805).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<u64>,
     /// When full, in `unit`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
     /// `percent`, `impressions`, `grams/10`...
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub unit: Option<SharedStr>,
     /// What is left, from level and max or as the device reports it. For a waste box, the free capacity.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub percent: Option<u8>,
     /// The level as a keyword. A full waste box is `empty`; `some` means that an unknown amount is left.
     pub state: SupplyState,

@@ -46,16 +46,16 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 12] = [
 ];
 
 /// A rule, and the sites that have it in this form.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct AlertRuleLine {
     pub(crate) name: String,
     /// What it watches, in words.
     pub(crate) description: String,
     /// Its condition. Absent for a built-in rule.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) when: Option<String>,
     /// How long the condition must hold.
-    #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "for")]
     pub(crate) delay: Option<String>,
     pub(crate) builtin: bool,
     /// Whether its alerts reach the Web Admin.
@@ -67,15 +67,14 @@ pub(crate) struct AlertRuleLine {
 }
 
 /// What one site got of a change.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AlertRuleDispatch {
     /// The site's name.
     pub(crate) site: String,
     /// The id of its settings job.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<String>,
     /// Why it got none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
 }
 

@@ -36,15 +36,13 @@ pub(crate) struct AlertRulePreview {
 }
 
 /// An alert that a rule would open.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct PreviewedAlert {
     pub(crate) site: String,
     /// The device's id, where it is about one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) device: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) serial: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) location: Option<String>,
     /// The alert's text.
     pub(crate) what: String,

@@ -107,6 +107,7 @@ impl AlertAction {
 }
 
 /// The result of an action.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct AlertActionResult {
     /// Alerts that were changed.
@@ -114,7 +115,6 @@ pub(crate) struct AlertActionResult {
     /// Alerts that have cleared, and so were not acknowledged, snoozed or reset. They still got the note.
     pub(crate) cleared: u64,
     /// The end of a snooze, RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) until: Option<String>,
 }

@@ -86,6 +86,7 @@ impl CheckKind {
 }
 
 /// One finding about one device.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct CheckLine {
     pub kind: CheckKind,
@@ -94,9 +95,7 @@ pub struct CheckLine {
     pub device: String,
     /// Make and model.
     pub title: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
     /// What was found, and what is billed if nothing is done.
     pub what: String,
@@ -106,13 +105,11 @@ pub struct CheckLine {
     #[schema(format = DateTime)]
     pub final_at: String,
     /// The user who accepted it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub accepted_by: Option<String>,
     /// The site lists it among its own duplicates.
     #[serde(skip)]
     pub is_site_case: bool,
     /// The other site that it concerns.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub other_site: Option<String>,
 }
 
@@ -146,16 +143,15 @@ pub struct MissingMeters {
 }
 
 /// A device that lacks a meter.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct MissingMeter {
     pub site: String,
     pub id: String,
     /// Make and model.
     pub title: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
     /// Of its latest meter, read or typed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub last_at: Option<String>,
 }

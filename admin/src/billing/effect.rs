@@ -32,6 +32,7 @@ pub struct BilledPages {
 }
 
 /// A bill that a change alters.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct BillEffect {
     pub customer: String,
@@ -39,18 +40,13 @@ pub struct BillEffect {
     /// The days of the period.
     pub days: String,
     /// Its days until now, if the change alters them.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub days_before: Option<String>,
     /// Absent if the change creates this period.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<BilledPages>,
     /// Absent if the change replaces this period.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<BilledPages>,
     /// Absent without prices.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub amount_before: Option<BilledAmount>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub amount_after: Option<BilledAmount>,
 }
 

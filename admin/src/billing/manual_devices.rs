@@ -37,18 +37,16 @@ pub struct NewManualDevice {
 }
 
 /// A device that no site reports.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
 pub struct ManualDeviceLine {
     pub customer: String,
     pub site: String,
     pub device: String,
     pub serial: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
     /// The day of its latest typed meter.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_typed: Option<String>,
 }
 

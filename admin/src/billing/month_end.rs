@@ -41,6 +41,7 @@ pub enum BillState {
 }
 
 /// One customer's month.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct MonthEndLine {
     pub customer: String,
@@ -49,19 +50,15 @@ pub struct MonthEndLine {
     #[serde(flatten)]
     pub pages: BilledPages,
     /// The total of the period before.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_total: Option<i64>,
     pub open_checks: u64,
     pub overdue_sites: u64,
     pub missing_equipment_ids: u64,
     pub bill: BillState,
     /// Absent without prices, and if its bills have several currencies.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub amount: Option<Money>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub currency: Option<String>,
     /// Pages that the amount lacks, because they have no price.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unpriced_pages: Option<i64>,
 }
 

@@ -104,13 +104,14 @@ impl UsedCounters {
 }
 
 /// The sum of a line's adjustments. A credit is negative.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AdjustedPages {
     pub total: i64,
     pub mono: i64,
     pub color: i64,
     /// In the currency of the line's price.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub amount: Option<Money>,
     /// Several reasons are separated by semicolons.
     pub reason: String,

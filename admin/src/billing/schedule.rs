@@ -53,6 +53,7 @@ pub struct ScheduleChange {
 }
 
 /// A customer's schedule and its first period that is not final.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ScheduleLine {
     /// The customer's name.
@@ -75,7 +76,6 @@ pub struct ScheduleLine {
     #[schema(format = DateTime)]
     pub final_at: String,
     /// Absent if the customer has the Web Admin's time zone.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub own_time_zone: Option<String>,
     /// For machines without their own.
     pub billing_meters: BillingMeters,

@@ -340,6 +340,7 @@ pub(super) fn device_title(vendor: Option<&str>, model: Option<&str>, fallback: 
 }
 
 /// The total usage of a site's devices.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SiteUsage {
     /// Its name; empty for all sites.
@@ -353,10 +354,8 @@ pub struct SiteUsage {
     /// The totals of all devices, each unit apart.
     pub by_unit: UsageByUnit,
     /// The sheets of black-only printers: a part of `by_unit.sheets`, and none of `used.mono`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mono_sheets: Option<u64>,
     /// Who is billed; absent for several customers.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub customer: Option<String>,
     /// Devices whose start or end was typed in.
     pub typed: u64,

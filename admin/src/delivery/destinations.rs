@@ -71,6 +71,7 @@ pub(crate) enum DeliveryTopic {
 }
 
 /// A destination, without its URL and secret.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub(crate) struct DestinationLine {
     pub(crate) id: String,
@@ -79,7 +80,6 @@ pub(crate) struct DestinationLine {
     /// The recipients, the host of the webhook, or the folder.
     pub(crate) address: String,
     /// Of a webhook.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) payload: Option<WebhookPayload>,
     #[serde(flatten)]
     pub(crate) granted: GrantedCustomers,
@@ -87,31 +87,24 @@ pub(crate) struct DestinationLine {
     /// Whether alerts that clear are sent, too.
     pub(crate) cleared: bool,
     /// The hour of the daily digest in the server's time zone; left out if alerts are sent at once.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) digest_hour: Option<u8>,
     /// Of a bill.
     pub(crate) format: ExportFormat,
     /// The id of a bill's layout; left out for the standard columns.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) layout: Option<String>,
     /// Left out if the layout's delimiter is used.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delimiter: Option<CsvDelimiter>,
     /// Of a meter feed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) feed: Option<FeedSettings>,
     /// When the meter feed is due next, in RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) next_feed_at: Option<String>,
     /// Messages in its queue.
     pub(crate) pending: u64,
     /// RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) last_sent_at: Option<String>,
     /// Why the last attempt failed; left out if it succeeded.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_error: Option<String>,
     #[serde(skip)]
     pub(super) webhook: EncryptedWebhook,

@@ -10,6 +10,7 @@ use crate::store::AdminStore;
 use crate::store::accounts::users::UserLine;
 
 /// A one-time link with which a user sets a password or connects a company account. It is returned only once.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, ToSchema)]
 pub(crate) struct UserLink {
     pub(crate) email: String,
@@ -20,7 +21,6 @@ pub(crate) struct UserLink {
     /// Whether the mail relay accepted a mail with the link. If not, pass the link on.
     pub(crate) mailed: bool,
     /// Why it was not mailed although there is a relay.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) mail_error: Option<String>,
 }
 

@@ -50,6 +50,7 @@ pub(crate) enum DeliveryState {
 }
 
 /// One alert, bill or test for one destination.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct DeliveryLine {
     /// Later ones have higher numbers.
@@ -67,15 +68,12 @@ pub(crate) struct DeliveryLine {
     #[schema(format = DateTime)]
     pub(crate) queued_at: String,
     /// RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) next_attempt_at: Option<String>,
     /// When it was sent or given up, in RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) closed_at: Option<String>,
     /// Why it is not sent.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
 }
 

@@ -39,6 +39,7 @@ pub(crate) struct RelayLine {
 }
 
 /// A login by OAuth (XOAUTH2), with a token from the client credentials grant.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RelayOAuth {
@@ -46,7 +47,6 @@ pub(crate) struct RelayOAuth {
     pub(crate) token_url: String,
     pub(crate) client_id: String,
     /// By default that of Microsoft 365.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) scope: Option<String>,
 }
 
@@ -78,11 +78,11 @@ impl RelayOAuth {
 }
 
 /// Whether mail can be sent.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct RelayStatus {
     pub(crate) configured: bool,
     /// Only for an admin of all customers.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) relay: Option<RelayLine>,
 }
 

@@ -29,6 +29,7 @@ const MAX_ID_CHARS: usize = 64;
 const AUDITED_DEVICES: usize = 20;
 
 /// A device with the dealer's record of it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct EquipmentLine {
     /// The site's name.
@@ -36,15 +37,12 @@ pub struct EquipmentLine {
     /// The device's id.
     pub device: String,
     /// As the device reports it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
     /// As the device reports it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
     /// Whether the dealer bills and supplies it.
     pub managed: bool,
     /// Its number in the dealer's accounting system.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
     #[serde(skip)]
     pub(crate) site_key: i64,

@@ -57,10 +57,10 @@ pub(crate) enum DecimalMark {
 }
 
 /// The options of a layout beside its columns.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct CellOptions {
     /// Such as `DD.MM.YYYY`; left out for ISO 8601.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) date_pattern: Option<String>,
     /// The decimals of numbers in CSV.
     pub(crate) decimals: u8,

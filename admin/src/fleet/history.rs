@@ -49,18 +49,15 @@ pub(crate) fn period_days(word: Option<&str>) -> Result<i32, ActionError> {
 }
 
 /// What a device used in a day or a month. The numbers are absent if it was not read in that time.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PagesUsed {
     /// `2026-12-24` or `2026-12`.
     pub(crate) period: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) total: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) mono: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) color: Option<u64>,
     /// `total` less `mono` and `color`. It is negative where those count more than the total.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unclassified: Option<i64>,
     #[serde(skip)]
     pub(crate) first_day: Date,
@@ -75,11 +72,11 @@ pub(crate) struct LevelPoint {
 }
 
 /// One supply of the latest reading over time.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct LevelHistory {
     pub(crate) index: u32,
     pub(crate) name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) color: Option<String>,
     /// Oldest first.
     pub(crate) levels: Vec<LevelPoint>,
@@ -88,6 +85,7 @@ pub(crate) struct LevelHistory {
 }
 
 /// One device over a period. Days and months are those of the Web Admin's time zone.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct DeviceHistory {
     #[schema(format = DateTime)]
@@ -95,10 +93,8 @@ pub(crate) struct DeviceHistory {
     #[schema(format = DateTime)]
     pub(crate) to: String,
     /// Why the device does not report; absent if it does.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why_silent: Option<String>,
     /// What the total counts, unless that is impressions.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unit: Option<String>,
     /// Every day of the period, oldest first.
     pub(crate) days: Vec<PagesUsed>,

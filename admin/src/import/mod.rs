@@ -103,6 +103,7 @@ pub struct FleetImport {
 }
 
 /// A row that changes something or is not used.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub struct FleetImportRow {
     /// The sheet of a workbook.
@@ -123,19 +124,14 @@ pub struct FleetImportRow {
     /// As the file has it.
     pub serial: String,
     /// What it changes, in words.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
     /// Why it is not used.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// In the equipment import, the device with its values before.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<Box<EquipmentLine>>,
     /// In the equipment import, the new value if it changes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub managed: Option<bool>,
     /// In the equipment import, the new value if it changes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
 }
 

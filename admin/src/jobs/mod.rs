@@ -51,6 +51,7 @@ const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
 const MAX_WAIT_PAUSE: Duration = Duration::from_millis(500);
 
 /// A job, with its result once it has ended.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct JobLine {
     /// The job's id, which is never reused.
@@ -69,24 +70,18 @@ pub struct JobLine {
     #[schema(format = DateTime)]
     pub created_at: String,
     /// When it was last sent to the site.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub sent_at: Option<String>,
     /// When it ended.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub closed_at: Option<String>,
     /// The result in words, or the reason for the failure.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
     /// The code of `detail`, if the site sent one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub coded: Option<CodedMessage>,
     /// The user or token that created it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The meters of a read that is done. A site of the first release reports none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<JobMeters>,
     #[serde(skip)]
     merge: bool,

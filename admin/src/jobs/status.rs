@@ -126,6 +126,7 @@ pub(crate) fn job_label(kind: &str) -> &str {
 }
 
 /// A site's connection and its latest report. Times are RFC 3339.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct SiteStatus {
     /// The site's name.
@@ -133,27 +134,21 @@ pub struct SiteStatus {
     /// Whether its stream is open now.
     pub connected: bool,
     /// `service` (always connected) or `normal` (check-ins).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
     /// The version of its leader's program.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// When its last message arrived.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub last_contact: Option<String>,
     /// When it is due again, in normal mode.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub next_check_in: Option<String>,
     /// When the report last changed. It was still valid at `last_contact`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub reported_at: Option<String>,
     /// Which jobs it takes.
     pub jobs: JobAvailability,
     /// Absent if the site has never connected, or runs the first release.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub report: Option<SiteReport>,
 }
 

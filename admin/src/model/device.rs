@@ -18,6 +18,7 @@ use serde_json::{Map, Value};
 use crate::model::period::DAY_MS;
 
 /// A device with its latest reading.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct DeviceLine {
     pub id: String,
@@ -29,26 +30,16 @@ pub struct DeviceLine {
     pub node: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub via: Vec<Via>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vendor: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mac: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub firmware: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub asset: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<Status>,
     pub conditions: Vec<Condition>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub display: Option<String>,
     pub counters: Counters,
     pub supplies: Vec<Supply>,
@@ -72,13 +63,11 @@ pub struct DeviceLine {
     #[schema(format = DateTime)]
     pub metered_at: String,
     /// When it expired, after going unread for too long. Lists include expired devices only with `all`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub expired_at: Option<String>,
     pub site: String,
     pub customer: String,
     pub managed: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
     /// Offline, or not read for three days, at a site that is not revoked.
     pub silent: bool,
@@ -93,6 +82,7 @@ pub struct DeviceLine {
 }
 
 /// One reading.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct ReadingLine {
     pub id: String,
@@ -108,7 +98,6 @@ pub struct ReadingLine {
     pub seq: u64,
     pub counters: Counters,
     pub supplies: Vec<Supply>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<Status>,
     /// True if it came from a node that no longer owned the address range.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

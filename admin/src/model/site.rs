@@ -41,6 +41,7 @@ impl SiteFault {
 }
 
 /// A site.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct SiteLine {
     /// The site's id, as in its certificates.
@@ -51,12 +52,10 @@ pub struct SiteLine {
     /// `waiting` for its cluster to use the code, `enrolled` or `revoked`.
     pub state: &'static str,
     /// The cluster's name.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     /// True while it is connected.
     pub connected: bool,
     /// Its last reported mode: `service` (always connected) or `normal` (check-ins).
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<&'static str>,
     /// True if it missed a check-in or lost its permanent connection, so that its state is unknown.
     pub overdue: bool,
@@ -64,37 +63,27 @@ pub struct SiteLine {
     #[schema(format = DateTime)]
     pub created_at: String,
     /// When its unused enrolment code expires.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub code_expires_at: Option<String>,
     /// When its cluster used the code.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub enrolled_at: Option<String>,
     /// When its last message arrived.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub last_message: Option<String>,
     /// The version of the node that last connected.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// The highest connection epoch accepted from it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
     /// The sequence number of the last entry received from it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<u64>,
     /// Cluster members at the last check-in.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<u64>,
     /// The members that were online at the last check-in.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<u64>,
     /// Entries not yet uploaded at the last check-in.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pending: Option<u64>,
     /// The offset of its clock from the Web Admin's, such as `2 h behind`. Absent if they agree.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub clock: Option<String>,
     /// The number of devices, without expired ones.
     pub devices: u64,
@@ -114,24 +103,19 @@ pub struct SiteLine {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
     /// Why its readings do not arrive, where more is known than that it is overdue.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub fault: Option<SiteFault>,
     /// The Web Admin was restored, and the site has not sent all its readings again yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub catching_up: bool,
     /// When two copies of one of its nodes were last seen, until that is dismissed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub copies_seen_at: Option<String>,
     /// When it reported older settings than before, until that is dismissed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub settings_lost_at: Option<String>,
     /// Where it reaches the Web Admin. Sites report it from release 0.3.0 on.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub web_admin_address: Option<String>,
     /// The address to which it moves once that works.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub next_web_admin_address: Option<String>,
     /// It stays when the site is enrolled again.
     #[serde(skip)]

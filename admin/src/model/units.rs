@@ -43,13 +43,12 @@ const FIRST_UNIT: u32 = 100;
 const MONO_SHEETS: u32 = 99;
 
 /// The usage of a total, or of several, by what was counted.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UsageByUnit {
     /// Printed sides. A credit can make them negative.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub impressions: Option<i64>,
     /// Sheets, printed on one side or on both.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub sheets: Option<u64>,
     /// Usage that is not counted in pages, by unit, such as `feet`, `lines` or `hours`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -25,6 +25,7 @@ const FOLDER: &str = "releases";
 const MAX_CHUNK_BYTES: u32 = 256 << 10;
 
 /// A release for one platform.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ReleaseLine {
     /// Such as `0.3.0`.
@@ -45,7 +46,6 @@ pub struct ReleaseLine {
     /// The size of the program.
     pub bytes: u64,
     /// The name of the package for a first installation.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub installer: Option<String>,
     /// RFC 3339.
     #[schema(format = DateTime)]

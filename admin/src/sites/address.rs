@@ -9,15 +9,14 @@ use crate::model::ActionError;
 use crate::store::AdminStore;
 
 /// The result of sending the new address to one site.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AddressJobLine {
     /// The site's name.
     pub(crate) site: String,
     /// The id of its job.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<String>,
     /// Why it got none.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
 }
 

@@ -17,14 +17,13 @@ use crate::store::removals::Removal;
 use crate::store::scope::CustomerScope;
 
 /// What is left to do after a restore. Empty for a caller that sees only some customers.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct RecoveryState {
     /// When the restore was noticed. Absent if there was none, or an admin has finished the recovery.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) noticed_at: Option<String>,
     /// The time of the backup, where `quire-admin restore` was used.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) backup_at: Option<String>,
     /// Whether billing periods wait for the sites in the next two lists.

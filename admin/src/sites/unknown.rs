@@ -39,6 +39,7 @@ struct UnknownRow {
 }
 
 /// A site that waits to be accepted.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct UnknownSiteLine {
     /// The site's id, as in its certificates.
@@ -46,7 +47,6 @@ pub(crate) struct UnknownSiteLine {
     /// Its name. Without `customer`, this is only what the site calls itself.
     pub(crate) site: String,
     /// Its customer before the restore.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) customer: Option<String>,
     /// When it was enrolled. Without `customer`, when it was first refused.
     #[schema(format = DateTime)]

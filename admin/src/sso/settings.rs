@@ -19,6 +19,7 @@ const GOOGLE_ISSUER: &str = "https://accounts.google.com";
 const ENTRA_PREFIX: &str = "https://login.microsoftonline.com/";
 
 /// The OpenID provider, and how its claims become roles.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SsoSettings {
@@ -34,23 +35,18 @@ pub(crate) struct SsoSettings {
         value_name = "@FILE",
         help = "A file that holds the client secret, or @- for standard input"
     )]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) client_secret: Option<String>,
     /// The claim of the ID token that decides the role at each login; without it, admins set roles
     #[arg(long, value_name = "NAME")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) role_claim: Option<String>,
     /// The claim's value for admins, if not `admin`
     #[arg(long, value_name = "TEXT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) admin_value: Option<String>,
     /// The claim's value for operators, if not `operator`
     #[arg(long, value_name = "TEXT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) operator_value: Option<String>,
     /// The claim's value for viewers, if not `viewer`
     #[arg(long, value_name = "TEXT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) viewer_value: Option<String>,
     /// Add everybody who has a role at their first login, for all customers
     #[arg(long)]
@@ -158,11 +154,11 @@ impl SsoProvider {
 }
 
 /// Whether users can log in with a company account.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, ToSchema)]
 pub(crate) struct SsoStatus {
     pub(crate) configured: bool,
     /// Only for an admin of all customers.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) provider: Option<SsoSettings>,
 }
 

@@ -45,6 +45,7 @@ pub(crate) struct AuditEvent<'a> {
 }
 
 /// An entry of the audit log.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct AuditLine {
     /// Later entries have higher numbers.
@@ -55,14 +56,12 @@ pub struct AuditLine {
     /// A user's email address, a token, or the command line.
     pub by: String,
     /// The client's IP address.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// Such as `site.add` or `login.failed`.
     pub action: String,
     /// The name that the site, customer, user or token had at the time.
     pub target: String,
     /// What changed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 

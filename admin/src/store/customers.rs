@@ -20,6 +20,7 @@ pub(crate) const DEFAULT_CUSTOMER: i64 = 1;
 pub(crate) const MAX_NAME_CHARS: usize = 64;
 
 /// A customer.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct CustomerLine {
     /// Its name, unique in any letter case.
@@ -35,13 +36,11 @@ pub struct CustomerLine {
     #[schema(format = DateTime)]
     pub created_at: String,
     /// The end of its contract.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub ends_at: Option<String>,
     /// Its last bill is final, and its sites are revoked.
     pub archived: bool,
     /// Its number in the accounting system.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub account_number: Option<String>,
     #[serde(skip)]
     pub(crate) zone: TimeZone,

@@ -17,32 +17,28 @@ use crate::store::scope::CustomerScope;
 pub(crate) const MAX_CONTACTS: usize = 20;
 
 /// A person at a customer.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ContactPerson {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub email: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub phone: Option<String>,
 }
 
 /// What the dealer records about a customer or a site.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccountDetails {
     /// Its number in the accounting system.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub account_number: Option<String>,
     /// The postal address, in one or more lines.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// The first one is the main contact.
     #[serde(default)]
     pub contacts: Vec<ContactPerson>,
     /// For the dealer's staff. Viewers do not get them.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub notes: Option<String>,
 }
 

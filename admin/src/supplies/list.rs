@@ -21,6 +21,7 @@ use crate::supplies::selection::{
 const DEVICE_ROWS: u32 = 200;
 
 /// A supply's place and description.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
 pub struct SupplyPlace {
     /// The customer's name.
@@ -30,19 +31,14 @@ pub struct SupplyPlace {
     /// The device's id.
     pub device: String,
     /// The device's make.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub vendor: Option<String>,
     /// The device's model.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
     /// The device's serial number.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
     /// Where the device stands.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
     /// The device's ID in the dealer's accounting system.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
     /// The supply's number within its device.
     #[sqlx(rename = "slot", try_from = "i64")]
@@ -50,13 +46,11 @@ pub struct SupplyPlace {
     /// The device's description of the supply.
     pub name: String,
     /// The dealer's number for the model, or else the one in the description.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[sqlx(rename = "part")]
     pub part_number: Option<String>,
     /// Such as `toner`, `drum` or `waste-toner`.
     pub kind: String,
     /// Such as `black` or `cyan`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub color: Option<String>,
 }
 
@@ -68,6 +62,7 @@ impl SupplyPlace {
 }
 
 /// A supply with its forecast and its open order.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct SupplyLine {
     /// Which supply it is.
@@ -76,36 +71,29 @@ pub struct SupplyLine {
     /// Whether the device is managed.
     pub managed: bool,
     /// The level in the latest reading.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub percent: Option<u64>,
     /// True for a waste box whose `percent` rises with use.
     pub fills: bool,
     /// `ok`, `low`, `empty`, `some`, `unknown` or `unlimited`.
     pub state: String,
     /// Whole days until `empty_at`; 0 once that has passed. Absent without a forecast.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub days_left: Option<u64>,
     /// When it is empty, or a waste box full.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub empty_at: Option<String>,
     /// The start of the forecast's range.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub empty_earliest: Option<String>,
     /// The end of the forecast's range.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub empty_latest: Option<String>,
     /// The time of the latest reading.
     #[schema(format = DateTime)]
     pub read_at: String,
     /// When it was marked as ordered. Absent once it is replaced.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub ordered_at: Option<String>,
     /// The user, token or command that marked it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ordered_by: Option<String>,
 }
 
@@ -129,6 +117,7 @@ impl SupplyLine {
 }
 
 /// A cartridge that was replaced.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct CartridgeLine {
     /// The supply that it was, by its current description.
@@ -146,10 +135,8 @@ pub struct CartridgeLine {
     /// False if it was in the device before its first reading. It then gave more than `pages`.
     pub complete: bool,
     /// Printed between those two readings. A cyan, magenta or yellow one has colour pages, if the device counts them.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pages: Option<u64>,
     /// What was left at its last reading.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub percent_left: Option<u64>,
     /// True if 20 % or more was left.
     pub early: bool,

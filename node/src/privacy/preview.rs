@@ -22,6 +22,7 @@ use utoipa::ToSchema;
 use crate::net::traffic;
 
 /// The mask and the traffic of the upstream link.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PrivacySummary {
     /// The fields that stay on site.
@@ -31,7 +32,6 @@ pub(crate) struct PrivacySummary {
     /// Bytes that the cluster sent to the Web Admin, with TLS and HTTP/2.
     pub(crate) sent_bytes: u64,
     /// When the count began, RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub(crate) sent_since: Option<String>,
     /// Entries that the Web Admin does not have yet.

@@ -13,15 +13,14 @@ use crate::store::sold_sites::SaleCutoff;
 use crate::store::{AdminStore, ListScope};
 
 /// A machine where it stands now.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct MachineLine {
     /// It stays the same when the machine moves or its collector is replaced.
     pub id: String,
     /// Make and model.
     pub title: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
     pub customer: String,
     pub site: String,

@@ -30,13 +30,12 @@ pub(crate) enum AmountGroup {
 }
 
 /// The amount of a customer, of one of its sites, or of one of its cost centres.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub(crate) struct AmountSum {
     pub(crate) customer: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) site: Option<String>,
     /// Also absent for the machines without one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cost_centre: Option<String>,
     pub(crate) currency: String,
     pub(crate) amount: Money,

@@ -17,6 +17,7 @@ use crate::store::scope::CustomerScope;
 use crate::store::{AdminStore, ListScope};
 
 /// A machine and its cost centre.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct CostCentreLine {
     pub(crate) customer: String,
@@ -25,9 +26,7 @@ pub(crate) struct CostCentreLine {
     pub(crate) machine: String,
     /// Make and model.
     pub(crate) title: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) serial: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cost_centre: Option<String>,
 }
 

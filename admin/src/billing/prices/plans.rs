@@ -46,21 +46,19 @@ pub(crate) struct NewPricePlan {
 }
 
 /// A price plan. It holds until the first day of the next one, and not after its last day.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct PricePlanLine {
     pub(crate) id: String,
     pub(crate) customer: String,
     /// The id of its machine; absent for the customer's plan.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) machine: Option<String>,
     /// That machine's serial number, or else its model, while the customer has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) machine_name: Option<String>,
     /// The machines that have this plan because they replaced that one, or were merged with it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) successors: Vec<String>,
     pub(crate) first_day: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_day: Option<String>,
     pub(crate) terms: PlanTerms,
 }

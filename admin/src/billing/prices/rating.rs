@@ -47,20 +47,18 @@ impl ChargeKind {
 }
 
 /// A base fee, pages at one price, or an adjustment in money.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PriceCharge {
     pub kind: ChargeKind,
     /// Negative for a credit, and 0 for a base fee.
     pub pages: i64,
     /// That of a page, or the base fee of a whole month.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub price: Option<Money>,
     pub amount: Money,
     /// The first day of its plan, if it is a machine's part of a shared plan's charge.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub shared_plan: Option<String>,
     /// The last day of the final period that it belongs to, if its readings arrived after that bill.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub late_period: Option<String>,
 }
 
@@ -72,12 +70,12 @@ impl PriceCharge {
 }
 
 /// What a line of a bill costs.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinePrice {
     pub currency: String,
     /// The sum of its charges.
     pub amount: Money,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_centre: Option<String>,
     /// The first of its days, and their number.
     pub first_day: String,

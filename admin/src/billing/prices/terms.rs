@@ -41,11 +41,11 @@ pub(crate) struct PagePrices {
 }
 
 /// The price of each of some further pages.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PriceStep {
     /// How many; left out in the last step, which has the rest.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pages: Option<u32>,
     pub(crate) price: Money,
 }

@@ -65,6 +65,7 @@ pub struct NewTypedMeter {
 }
 
 /// A typed meter.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct TypedMeterLine {
     pub customer: String,
@@ -72,14 +73,11 @@ pub struct TypedMeterLine {
     pub device: String,
     /// Make and model.
     pub title: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub serial: Option<String>,
     /// The day of the reading.
     pub date: String,
     pub total: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mono: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub color: Option<u64>,
     pub restarted: bool,
     /// Its period is final, and it cannot be changed.

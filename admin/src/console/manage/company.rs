@@ -28,6 +28,7 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Admin, routes!(get_company, put_company))
 }
 
+#[serde_with::skip_serializing_none]
 #[derive(Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct CompanySettings {
@@ -38,7 +39,6 @@ struct CompanySettings {
     /// The time zone of days and billing periods, such as `Europe/Berlin`.
     time_zone: String,
     /// Where answers to mail go. An empty text removes it; without the key, it stays.
-    #[serde(skip_serializing_if = "Option::is_none")]
     reply_to: Option<String>,
 }
 

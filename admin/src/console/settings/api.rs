@@ -89,18 +89,16 @@ struct SettingsPreviewBody {
 }
 
 /// The result for one of several sites.
+#[serde_with::skip_serializing_none]
 #[derive(Serialize, ToSchema)]
 struct SiteSettingsResult {
     /// The site's name.
     site: String,
     /// The id of the job that was created.
-    #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
     /// In a preview: the changed lines, without secrets. Absent if the site's settings are not known.
-    #[serde(skip_serializing_if = "Option::is_none")]
     diff: Option<String>,
     /// Why the site does not take the change.
-    #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 

@@ -40,6 +40,7 @@ const REQUESTS_SQL: &str = "meter_requests r JOIN sites s ON s.key = r.site AND 
     JOIN customers c ON c.key = r.customer";
 
 /// A request to one site's contact.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct MeterRequestLine {
     pub(crate) id: String,
@@ -56,7 +57,6 @@ pub(crate) struct MeterRequestLine {
     #[schema(format = DateTime)]
     pub(crate) expires_at: String,
     /// Why its last mail was not sent.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
 }
 
