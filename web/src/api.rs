@@ -17,7 +17,7 @@ use utoipa::{PartialSchema as _, ToSchema};
 
 /// Size limit of a plain-text error that is converted to JSON.
 const MAX_ERROR_BYTES: usize = 64 << 10;
-/// The lowest role. Every token has its rights.
+/// The lowest role. Every token has at least its rights.
 const VIEWER: &str = "viewer";
 
 /// The body of every error response.
@@ -36,7 +36,7 @@ pub struct ApiTime(
 );
 
 impl ApiTime {
-    /// `None` for 0, which rows store for never.
+    /// `None` for 0, which stored rows use for "never".
     pub fn known(at_ms: u64) -> Option<Self> {
         (at_ms > 0).then_some(ApiTime(at_ms))
     }
@@ -61,7 +61,7 @@ impl<'de> Deserialize<'de> for ApiTime {
     }
 }
 
-/// `None` for an empty text, which rows store for an unknown value.
+/// `None` for an empty text, which stored rows use for an unknown value.
 pub fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
@@ -86,20 +86,23 @@ pub struct MeterSchema {
     pub used: u64,
 }
 
-/// Middleware that gives the API's form to the plain-text errors of axum's extractors and router.
+/// Middleware that turns the plain-text errors of axum's extractors and router into [`ApiErrorBody`].
 pub async fn errors_as_json(request: Request, next: Next) -> Response {
     let for_api = request.uri().path().starts_with("/api/");
     let response = next.run(request).await;
+
     let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
     if !for_api || is_json || response.status().as_u16() < 400 {
         return response;
     }
+
     let (mut parts, body) = response.into_parts();
     let text = axum::body::to_bytes(body, MAX_ERROR_BYTES).await.unwrap_or_default();
     let error = match String::from_utf8_lossy(&text).trim() {
         "" => parts.status.canonical_reason().unwrap_or_default().to_lowercase(),
         text => text.to_owned(),
     };
+
     if parts.status == StatusCode::UNPROCESSABLE_ENTITY {
         parts.status = StatusCode::BAD_REQUEST;
     }
@@ -108,16 +111,17 @@ pub async fn errors_as_json(request: Request, next: Next) -> Response {
     (parts, Json(ApiErrorBody { error })).into_response()
 }
 
-/// Middleware for routes without query parameters. Ignoring a filter would give a wrong answer.
+/// Middleware that refuses a query on routes that take none. Silently ignoring a filter would give a wrong answer.
 pub async fn refuse_parameters(request: Request, next: Next) -> Response {
     if request.uri().query().is_none_or(str::is_empty) {
         return next.run(request).await;
     }
+
     let error = format!("{} takes no parameters", request.uri().path());
     (StatusCode::BAD_REQUEST, Json(ApiErrorBody { error })).into_response()
 }
 
-/// Middleware for routes with a JSON body. serde would take an array for the fields of a struct, in their order.
+/// Middleware that refuses an array as a JSON body. serde would otherwise accept it as a struct's fields, in order.
 pub async fn refuse_array_body(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     match Bytes::from_request(Request::from_parts(parts.clone(), body), &()).await {
@@ -130,13 +134,15 @@ pub async fn refuse_array_body(request: Request, next: Next) -> Response {
     }
 }
 
-/// utoipa gives unsigned integers the signed formats, which have half their range.
+/// Rewrites `int32` and `int64` to `uint32` and `uint64` where the minimum is 0. utoipa gives unsigned integers the
+/// signed formats, which have half their range.
 fn correct_unsigned_formats(value: &mut Value) {
     if value["minimum"] == 0.0
         && let Some(format @ ("int32" | "int64")) = value["format"].as_str()
     {
         value["format"] = json!(format!("u{format}"));
     }
+
     match value {
         Value::Object(object) => object.values_mut().for_each(correct_unsigned_formats),
         Value::Array(items) => items.iter_mut().for_each(correct_unsigned_formats),
@@ -144,10 +150,9 @@ fn correct_unsigned_formats(value: &mut Value) {
     }
 }
 
-/// What a program adds to its handlers' declarations.
+/// The parts of a program's OpenAPI document that its handlers do not declare.
 #[derive(Clone, Copy, Debug)]
 pub struct ApiDescription {
-    /// The document's title.
     pub title: &'static str,
     /// The text below the title.
     pub about: &'static str,
@@ -163,6 +168,7 @@ impl ApiDescription {
     pub fn document(&self, declared: &OpenApi, role: impl Fn(&str, &str) -> Option<String>) -> Value {
         let mut document = json!(declared);
         correct_unsigned_formats(&mut document);
+
         document["info"] =
             json!({ "title": self.title, "description": self.about, "version": env!("CARGO_PKG_VERSION") });
         document["components"]["schemas"]["ApiErrorBody"] = json!(ApiErrorBody::schema());
@@ -170,10 +176,11 @@ impl ApiDescription {
             format!("A token from `{}`. The requirement names the lowest role.", self.token_command);
         document["components"]["securitySchemes"] =
             json!({ "token": { "type": "http", "scheme": "bearer", "description": description } });
+
         for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
             for (method, operation) in item.as_object_mut().into_iter().flatten() {
                 match role(method, path) {
-                    Some(role) => self.add_guard(operation, &role),
+                    Some(role) => self.add_role_and_errors(operation, &role),
                     None => operation["security"] = json!([]),
                 }
             }
@@ -181,22 +188,26 @@ impl ApiDescription {
         document
     }
 
-    fn add_guard(&self, operation: &mut Value, role: &str) {
+    /// Documents the role that an operation needs, and the error responses that it does not declare itself.
+    fn add_role_and_errors(&self, operation: &mut Value, role: &str) {
         operation["security"] = json!([{ "token": [role] }]);
+
         let mut parameters = operation["parameters"].as_array().into_iter().flatten();
-        let names_something =
-            parameters.any(|it| it["in"] == "path" || it["name"] == "site" || it["name"] == "customer");
+        let names_resource = parameters.any(|parameter| {
+            parameter["in"] == "path" || parameter["name"] == "site" || parameter["name"] == "customer"
+        });
         let has_body = operation["requestBody"].is_object();
-        let too_low = format!("The caller lacks the role {role}, or the right to these customers");
+        let forbidden = format!("The caller lacks the role {role}, or the right to these customers");
         let errors = [
             (true, "400", "A parameter or a field is unknown or invalid"),
             (true, "401", "The token is missing, unknown, revoked or expired"),
-            (role != VIEWER, "403", too_low.as_str()),
-            (names_something, "404", "What the request names does not exist, or is hidden from the caller"),
+            (role != VIEWER, "403", forbidden.as_str()),
+            (names_resource, "404", "What the request names does not exist, or is hidden from the caller"),
             (has_body, "413", "The body is too large"),
             (has_body, "415", "`Content-Type` is not `application/json`"),
             (true, self.failure.0, self.failure.1),
         ];
+
         let Some(responses) = operation["responses"].as_object_mut() else { return };
         let content =
             json!({ "application/json": { "schema": { "$ref": "#/components/schemas/ApiErrorBody" } } });

@@ -9,11 +9,11 @@ use quire_proto::id::Millis;
 
 use crate::{JsonRow, grouped};
 
-/// Labels on the horizontal axis, at most. A phone has room for these.
+/// Limit on the labels of the horizontal axis. A phone has room for this many.
 const MAX_X_TICKS: usize = 4;
 /// With a label that is longer than `30 Nov`, a phone has room for one fewer.
 const SHORT_LABEL_CHARS: usize = 6;
-/// Intervals on the vertical axis, at most.
+/// Limit on the intervals of the vertical axis.
 const MAX_Y_STEPS: u64 = 4;
 /// The part of its slot that a bar fills.
 const BAR_FILL: f64 = 0.8;
@@ -23,16 +23,15 @@ const BAR_FILL: f64 = 0.8;
 pub struct ChartTick {
     /// Its position along the axis.
     pub at: f64,
-    /// Its text.
     pub text: String,
 }
 
 /// The values of one bar.
 #[derive(Debug)]
 pub struct ChartColumn {
-    /// For the axis.
+    /// The bar's label on the axis.
     pub label: String,
-    /// Shown under the pointer.
+    /// The tooltip.
     pub title: String,
     /// CSS class and value of each part, from the bottom.
     pub parts: Vec<(&'static str, u64)>,
@@ -43,9 +42,8 @@ pub struct ChartColumn {
 pub struct ChartBar {
     /// Its left edge.
     pub x: f64,
-    /// Its width.
     pub width: f64,
-    /// Shown under the pointer.
+    /// The tooltip.
     pub title: String,
     /// CSS class, top edge and height of each part.
     pub parts: Vec<(&'static str, f64, f64)>,
@@ -60,11 +58,11 @@ pub struct Chart {
     pub y_ticks: Vec<ChartTick>,
     /// From the left.
     pub x_ticks: Vec<ChartTick>,
-    /// Of a bar chart.
+    /// Empty in a line chart.
     pub bars: Vec<ChartBar>,
-    /// Of a line chart: the points of its polyline.
+    /// The points of a line chart's polyline.
     pub points: String,
-    /// Of a line chart: moments that are marked.
+    /// The marked moments of a line chart.
     pub marks: Vec<ChartTick>,
 }
 
@@ -77,21 +75,20 @@ struct ValueAxis {
 }
 
 impl ValueAxis {
+    /// An axis that covers `lowest` to `highest`, with a step of 1, 2 or 5 times a power of ten.
     fn around(lowest: u64, highest: u64) -> ValueAxis {
-        let least = (highest - lowest).div_ceil(MAX_Y_STEPS).max(1);
-        let power = 10_u64.pow(least.ilog10());
+        let min_step = (highest - lowest).div_ceil(MAX_Y_STEPS).max(1);
+        let power = 10_u64.pow(min_step.ilog10());
         let mut steps = [1, 2, 5, 10].into_iter().map(|factor| power.saturating_mul(factor));
-        let step = steps.find(|step| *step >= least).unwrap_or(least);
+        let step = steps.find(|step| *step >= min_step).unwrap_or(min_step);
+
         let low = lowest / step * step;
-        ValueAxis {
-            low,
-            high: highest.div_ceil(step).saturating_mul(step).max(low.saturating_add(step)),
-            step,
-        }
+        let high = highest.div_ceil(step).saturating_mul(step).max(low.saturating_add(step));
+        ValueAxis { low, high, step }
     }
 
     fn y(self, value: u64) -> f64 {
-        100.0 - share(value.saturating_sub(self.low), self.high - self.low)
+        100.0 - percent(value.saturating_sub(self.low), self.high - self.low)
     }
 
     fn ticks(self, unit: &str) -> Vec<ChartTick> {
@@ -100,8 +97,8 @@ impl ValueAxis {
     }
 }
 
-/// A percentage, at most 100.
-fn share(part: u64, whole: u64) -> f64 {
+/// `part` as a percentage of `whole`, at most 100.
+fn percent(part: u64, whole: u64) -> f64 {
     (part as f64 / whole.max(1) as f64 * 100.0).min(100.0)
 }
 
@@ -112,7 +109,7 @@ pub struct TimeAxis<'z> {
     pub from: Millis,
     /// Its right end.
     pub to: Millis,
-    /// Of its labels.
+    /// The time zone of its labels.
     pub zone: &'z TimeZone,
 }
 
@@ -122,7 +119,7 @@ impl TimeAxis<'_> {
     }
 
     fn x(self, at: Millis) -> f64 {
-        share(at.0.saturating_sub(self.from.0), self.span())
+        percent(at.0.saturating_sub(self.from.0), self.span())
     }
 
     fn ticks(self) -> Vec<ChartTick> {
@@ -142,15 +139,19 @@ impl Chart {
         let height =
             |column: &ChartColumn| column.parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.1));
         let axis = ValueAxis::around(0, columns.iter().map(height).max().unwrap_or(0));
-        let is_long = columns.iter().any(|column| column.label.chars().count() > SHORT_LABEL_CHARS);
-        let ticks = MAX_X_TICKS - usize::from(is_long);
-        let (slot, every) = (100.0 / columns.len().max(1) as f64, columns.len().div_ceil(ticks).max(1));
+
+        let has_long_label = columns.iter().any(|column| column.label.chars().count() > SHORT_LABEL_CHARS);
+        let max_ticks = MAX_X_TICKS - usize::from(has_long_label);
+        let bars_per_tick = columns.len().div_ceil(max_ticks).max(1);
+        let slot = 100.0 / columns.len().max(1) as f64;
+
         let mut chart = Chart { label, y_ticks: axis.ticks(""), ..Chart::default() };
         for (index, column) in columns.into_iter().enumerate() {
             let middle = (index as f64 + 0.5) * slot;
-            if index % every == (every - 1) / 2 {
+            if index % bars_per_tick == (bars_per_tick - 1) / 2 {
                 chart.x_ticks.push(ChartTick { at: middle, text: column.label });
             }
+
             let mut top = 0_u64;
             let stack = |(class, value): (&'static str, u64)| {
                 let bottom = axis.y(top);
@@ -158,6 +159,7 @@ impl Chart {
                 (class, axis.y(top), bottom - axis.y(top))
             };
             let parts = column.parts.into_iter().filter(|part| part.1 > 0).map(stack).collect();
+
             let width = slot.min(20.0) * BAR_FILL;
             chart.bars.push(ChartBar { x: middle - width / 2.0, width, title: column.title, parts });
         }
@@ -172,33 +174,41 @@ impl Chart {
         marks: Vec<(Millis, String)>,
     ) -> Chart {
         let marks = marks.into_iter().map(|(at, text)| ChartTick { at: time.x(at), text }).collect();
-        Chart { marks, ..Chart::line(label, time, (ValueAxis { low: 0, high: 100, step: 50 }, " %"), levels) }
+        let axis = ValueAxis { low: 0, high: 100, step: 50 };
+        Chart { marks, ..Chart::line(label, time, axis, " %", levels) }
     }
 
-    /// The total of readings, which come latest first. `None` unless there are two totals at different times.
+    /// A line of the total counter. `readings` are newest first. `None` unless there are two totals at different
+    /// times.
     pub fn from_readings(readings: &[JsonRow]) -> Option<Chart> {
         let point = |reading: &JsonRow| {
             let at: Millis = reading.text("at").parse().ok()?;
             Some((at, reading.text("counters.total").parse().ok()?))
         };
         let totals: Vec<(Millis, u64)> = readings.iter().rev().filter_map(point).collect();
-        let (first, last) = (totals.first()?, totals.last()?);
+        let (from, first_total) = *totals.first()?;
+        let (to, last_total) = *totals.last()?;
+        if from >= to {
+            return None;
+        }
+
         let values = totals.iter().map(|(_, total)| *total);
         let axis = ValueAxis::around(values.clone().min()?, values.max()?);
-        let label = format!("Total from {} to {}", grouped(&first.1), grouped(&last.1));
-        let time = TimeAxis { from: first.0, to: last.0, zone: &crate::date::page_zone() };
-        (first.0 < last.0).then(|| Chart::line(label, time, (axis, ""), &totals))
+        let label = format!("Total from {} to {}", grouped(&first_total), grouped(&last_total));
+        let zone = crate::date::page_zone();
+        Some(Chart::line(label, TimeAxis { from, to, zone: &zone }, axis, "", &totals))
     }
 
     fn line(
         label: String,
         time: TimeAxis<'_>,
-        (axis, unit): (ValueAxis, &str),
+        axis: ValueAxis,
+        unit: &str,
         values: &[(Millis, u64)],
     ) -> Chart {
-        let place = |(at, value): &(Millis, u64)| format!("{:.1},{:.1}", time.x(*at), axis.y(*value));
+        let coordinates = |(at, value): &(Millis, u64)| format!("{:.1},{:.1}", time.x(*at), axis.y(*value));
         // The first point is doubled, so that a single one is drawn as a dot.
-        let points = values.first().into_iter().chain(values).map(place).collect::<Vec<_>>().join(" ");
+        let points = values.first().into_iter().chain(values).map(coordinates).collect::<Vec<_>>().join(" ");
         Chart { label, y_ticks: axis.ticks(unit), x_ticks: time.ticks(), points, ..Chart::default() }
     }
 }
@@ -213,20 +223,23 @@ mod tests {
     }
 
     #[test]
-    fn a_line_goes_from_the_oldest_reading_to_the_latest() {
+    fn line_runs_from_the_oldest_reading_to_the_latest() {
         let reading = |minute: u8, total: Option<u64>| {
             JsonRow(json!({"at": format!("2026-01-01T00:{minute:02}:00.000Z"), "counters": {"total": total}}))
         };
         let readings =
             [reading(40, Some(300)), reading(30, None), reading(20, Some(200)), reading(0, Some(100))];
+
         let chart = Chart::from_readings(&readings).unwrap();
         assert_eq!(chart.points, "0.0,100.0 0.0,100.0 50.0,50.0 100.0,0.0");
         assert_eq!(texts(&chart.y_ticks), ["100", "150", "200", "250", "300"]);
         assert_eq!(texts(&chart.x_ticks), ["00:05", "00:15", "00:25", "00:35"]);
+
         for (first, last) in [(5, 5), (0, u64::MAX), (u64::MAX, u64::MAX)] {
             let chart = Chart::from_readings(&[reading(2, Some(last)), reading(1, Some(first))]).unwrap();
             assert!(chart.y_ticks.iter().all(|tick| (0.0..=100.0).contains(&tick.at)), "{chart:?}");
         }
+
         assert_eq!(Chart::from_readings(&[reading(1, Some(5))]), None);
         assert_eq!(Chart::from_readings(&[]), None);
     }
@@ -248,6 +261,7 @@ mod tests {
             title: String::new(),
             parts: vec![("mono", day * 10), ("none", 0), ("color", day * 2)],
         };
+
         let chart = Chart::bars(String::new(), (1..=30).map(column).collect());
         assert_eq!(texts(&chart.y_ticks), ["0", "100", "200", "300", "400"]);
         assert_eq!(texts(&chart.x_ticks), ["4", "12", "20", "28"]);

@@ -3,12 +3,12 @@
 //! `quire` and `quire-admin` share them, so that a script that parses the files of one program also parses
 //! those of the other.
 
-/// A heading, which files write in lower case, and the path of the value in a line's JSON, its steps joined by dots.
+/// A heading and the dotted path of its value in a line's JSON. CSV writes the heading in lower case.
 pub type Column = (&'static str, &'static str);
 
-/// The headings of a table on a terminal. They use today's terms, while CSV keeps the names that scripts rely on.
+/// The headings of a table on a terminal. They use the current terms, while CSV keeps the names that scripts rely on.
 pub fn table_headings(columns: &[Column]) -> impl Iterator<Item = &'static str> {
-    // In other listings, a unit is a unit of measure.
+    // A listing that begins with `UNIT` lists address ranges. Elsewhere, a unit is a unit of measure.
     let lists_ranges = columns.first() == Some(&("UNIT", "unit"));
     columns.iter().map(move |(heading, _)| match *heading {
         "UNIT" if lists_ranges => "ADDRESS RANGE",
@@ -26,13 +26,12 @@ pub fn table_headings(columns: &[Column]) -> impl Iterator<Item = &'static str> 
 /// A listing's columns.
 #[derive(Clone, Copy, Debug)]
 pub struct Columns {
-    /// What a screen has room for.
+    /// The columns that fit on a screen.
     pub table: &'static [Column],
-    /// What files have.
     pub csv: &'static [Column],
 }
 
-/// Those that a screen has room for, and those that files have behind them.
+/// Builds [`Columns`] from the table's columns and the further ones that CSV appends.
 macro_rules! columns {
     ([$($both:expr),* $(,)?], [$($file:expr),* $(,)?] $(,)?) => {
         Columns { table: &[$($both),*], csv: &[$($both,)* $($file),*] }
@@ -73,11 +72,10 @@ pub const DEVICES: Columns = columns!(
     ],
 );
 
-/// The columns that a console's downloads have behind those of a device.
+/// The columns that a console's downloads append to those of a device.
 pub const NETWORK_LABELS: [Column; 3] =
     [("NETWORK", "network"), ("NETWORK NAME", "network_name"), ("NETWORK LOCATION", "network_location")];
 
-/// Readings.
 pub const READINGS: Columns = columns!(
     [
         ("AT", "at"),
@@ -108,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_say_unit_only_of_a_unit_of_measure() {
+    fn unit_heading_becomes_address_range_only_in_the_first_column() {
         let headings = |columns: &[Column]| table_headings(columns).collect::<Vec<_>>();
         assert_eq!(headings(&[("UNIT", "unit"), ("SEGMENT", "segment")]), ["ADDRESS RANGE", "NETWORK"]);
         assert_eq!(headings(&[("LEVEL", "level"), ("UNIT", "unit")]), ["LEVEL", "UNIT"]);
     }
 
     #[test]
-    fn files_begin_as_tables_do_and_hold_every_counter() {
+    fn csv_columns_start_with_the_table_columns_and_have_every_counter() {
         let counters = [
             "total",
             "mono",
@@ -130,6 +128,7 @@ mod tests {
             "large_color",
             "unit",
         ];
+
         for listing in [DEVICES, READINGS] {
             assert!(listing.csv.starts_with(listing.table));
             for counter in counters {

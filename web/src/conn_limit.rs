@@ -1,8 +1,8 @@
 //! Limit on unauthenticated connections. At the limit, a new connection evicts the oldest.
 //!
-//! Any peer that reaches a port can open connections and keep them. Without a limit, it could exhaust the
-//! program's memory and file descriptors. With a limit at which new connections wait, it could lock out
-//! all other clients.
+//! Any peer that reaches a port can open connections and keep them open. Without a limit, it could exhaust the
+//! program's memory and file descriptors. If new connections had to wait at the limit, it could lock out all other
+//! clients.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -28,19 +28,24 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A bounded set of connection slots. Clones share the slots.
 #[derive(Clone, Debug)]
 pub struct ConnLimit {
-    most: usize,
-    /// Oldest first. A connection has the other end, and is over when this one is dropped.
+    capacity: usize,
+    /// One sender for each taken slot, oldest first. The connection has the receiver, and dropping the sender evicts
+    /// it.
     taken: Arc<Mutex<VecDeque<Sender<Infallible>>>>,
 }
 
-/// A connection's slot. It keeps the [`ConnLimit`] alive, so that dropping the listener evicts no
-/// connection and a stopping server can still answer.
-type ConnSlot = (Receiver<Infallible>, ConnLimit);
+/// A connection's slot.
+#[derive(Debug)]
+struct ConnSlot {
+    /// Completes when the connection is evicted.
+    evicted: Receiver<Infallible>,
+    /// Keeps the senders alive, so that dropping the listener evicts no connection and a stopping server can still answer.
+    _limit: ConnLimit,
+}
 
 impl ConnLimit {
-    /// This many, and none is taken.
-    pub fn new(most: usize) -> Self {
-        ConnLimit { most, taken: Arc::default() }
+    pub fn new(capacity: usize) -> Self {
+        ConnLimit { capacity, taken: Arc::default() }
     }
 
     /// Aborts every connection that has a slot.
@@ -48,15 +53,18 @@ impl ConnLimit {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// Takes a slot, and evicts the oldest connection if none is free.
     fn acquire(&self) -> ConnSlot {
-        let (place, held) = oneshot::channel();
+        let (sender, evicted) = oneshot::channel();
+
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.retain(|place| !place.is_closed());
-        if taken.len() >= self.most {
+        taken.retain(|sender| !sender.is_closed());
+        if taken.len() >= self.capacity {
             taken.pop_front();
         }
-        taken.push_back(place);
-        (held, self.clone())
+        taken.push_back(sender);
+
+        ConnSlot { evicted, _limit: self.clone() }
     }
 }
 
@@ -64,22 +72,22 @@ impl ConnLimit {
 #[derive(Debug)]
 pub struct LimitedStream {
     stream: TcpStream,
-    place: ConnSlot,
+    slot: ConnSlot,
 }
 
 impl LimitedStream {
     /// Exchanges the slot for one of another limit, once the peer has authenticated.
-    pub fn move_to(&mut self, places: &ConnLimit) {
-        self.place = places.acquire();
+    pub fn move_to(&mut self, limit: &ConnLimit) {
+        self.slot = limit.acquire();
     }
 
     /// Fails if the connection was evicted; otherwise arranges for the task to wake when it is.
     fn check_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        let held = &mut self.place.0;
-        match held.is_terminated() || Pin::new(held).poll(cx).is_ready() {
-            true => Err(io::ErrorKind::ConnectionAborted.into()),
-            false => Ok(()),
+        let evicted = &mut self.slot.evicted;
+        if evicted.is_terminated() || Pin::new(evicted).poll(cx).is_ready() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
         }
+        Ok(())
     }
 }
 
@@ -103,10 +111,10 @@ impl AsyncWrite for LimitedStream {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_evicted(cx)?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -135,18 +143,17 @@ impl Connected for LimitedStream {
 #[derive(Debug)]
 pub struct LimitedListener {
     listener: TcpListener,
-    places: ConnLimit,
+    limit: ConnLimit,
 }
 
 impl LimitedListener {
-    /// With this many places.
-    pub fn new(listener: TcpListener, most: usize) -> Self {
-        LimitedListener { listener, places: ConnLimit::new(most) }
+    pub fn new(listener: TcpListener, capacity: usize) -> Self {
+        LimitedListener { listener, limit: ConnLimit::new(capacity) }
     }
 
     /// The slots of its connections.
     pub fn limit(&self) -> ConnLimit {
-        self.places.clone()
+        self.limit.clone()
     }
 }
 
@@ -159,7 +166,7 @@ impl Listener for LimitedListener {
             match self.listener.accept().await {
                 Ok((stream, peer)) => {
                     let _ = stream.set_nodelay(true);
-                    return (LimitedStream { stream, place: self.places.acquire() }, peer);
+                    return (LimitedStream { stream, slot: self.limit.acquire() }, peer);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept a connection");
@@ -182,21 +189,21 @@ mod tests {
 
     use super::*;
 
-    async fn entrance(most: usize) -> (LimitedListener, SocketAddr) {
+    async fn listen(capacity: usize) -> (LimitedListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        (LimitedListener::new(listener, most), address)
+        (LimitedListener::new(listener, capacity), address)
     }
 
     /// Sends the first line of a request.
-    async fn begin(address: SocketAddr) -> TcpStream {
+    async fn begin_request(address: SocketAddr) -> TcpStream {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
         stream
     }
 
     /// Sends the rest, and reads until the end of the connection.
-    async fn end(mut stream: TcpStream) -> String {
+    async fn finish_request(mut stream: TcpStream) -> String {
         stream.write_all(b"host: x\r\nconnection: close\r\n\r\n").await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
@@ -204,30 +211,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_keeps_connections_keeps_nobody_out() {
-        let (entrance, address) = entrance(2).await;
+    async fn new_connection_evicts_the_oldest_at_the_limit() {
+        let (listener, address) = listen(2).await;
         let router = Router::new().route("/", get(|| async { "here" }));
-        tokio::spawn(async move { axum::serve(entrance, router).await });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+
         let mut waiting = Vec::new();
         for _ in 0..4 {
-            waiting.push(begin(address).await);
+            waiting.push(begin_request(address).await);
         }
         let last = waiting.pop().unwrap();
-        assert!(end(begin(address).await).await.ends_with("here"), "a newcomer is let in");
+
+        assert!(
+            finish_request(begin_request(address).await).await.ends_with("here"),
+            "a new client is served"
+        );
         for mut stream in waiting {
             let read = tokio::time::timeout(Duration::from_secs(60), stream.read_u8()).await;
-            assert!(read.expect("it still has a place").is_err());
+            assert!(read.expect("an old connection was not evicted").is_err());
         }
-        assert!(end(last).await.ends_with("here"), "it was the last but one");
+        assert!(finish_request(last).await.ends_with("here"), "the second newest connection keeps its slot");
     }
 
     #[tokio::test]
-    async fn the_end_of_a_listener_cuts_nobody_off() {
-        let (mut entrance, address) = entrance(1).await;
-        let mut caller = TcpStream::connect(address).await.unwrap();
-        let (mut guest, _) = entrance.accept().await;
-        drop(entrance);
-        caller.write_all(b"x").await.unwrap();
-        assert_eq!(guest.read_u8().await.unwrap(), b'x');
+    async fn dropping_the_listener_keeps_its_connections_open() {
+        let (mut listener, address) = listen(1).await;
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (mut accepted, _) = listener.accept().await;
+
+        drop(listener);
+
+        client.write_all(b"x").await.unwrap();
+        assert_eq!(accepted.read_u8().await.unwrap(), b'x');
     }
 }

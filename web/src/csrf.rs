@@ -3,7 +3,7 @@
 //! Browsers name the source of a request in headers that a page cannot set, so forms need no token:
 //!
 //! - Over TLS and on loopback, `Sec-Fetch-Site` says whether the request comes from the same origin.
-//! - Over plain HTTP, browsers send only `Origin`, which must name the host that was asked.
+//! - Over plain HTTP, browsers send only `Origin`, which must name the requested host.
 //! - A request with neither header comes from a script. It holds no other user's cookie, and passes.
 
 use axum::extract::Request;
@@ -14,11 +14,12 @@ use axum::response::{IntoResponse as _, Response};
 const REFUSAL: &str = "This form was sent from another site, so nothing was changed. Open the page here and \
     send it again. A reverse proxy must pass on the Host header, or set X-Forwarded-Host.";
 
-/// Middleware that answers 403 to a cross-site request, unless its method only reads.
+/// Middleware that answers a cross-site request with 403, unless its method is safe, such as GET.
 pub async fn reject_cross_site(request: Request, next: Next) -> Response {
     if request.method().is_safe() {
         return next.run(request).await;
     }
+
     let mut headers = request.headers().clone();
     // HTTP/2 carries the host in the URI.
     if let Some(host) = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
@@ -27,6 +28,7 @@ pub async fn reject_cross_site(request: Request, next: Next) -> Response {
     if !is_cross_site(&headers) {
         return next.run(request).await;
     }
+
     if request.uri().path().starts_with("/api/") {
         return (StatusCode::FORBIDDEN, axum::Json(serde_json::json!({ "error": REFUSAL }))).into_response();
     }
@@ -38,17 +40,20 @@ pub fn is_cross_site(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site != "same-origin" && site != "none";
     }
+
     let Some(origin) = headers.get(header::ORIGIN) else { return false };
     let Some((scheme, source)) = origin.to_str().ok().and_then(|origin| origin.split_once("://")) else {
         return true;
     };
+
     let default_port = if scheme == "https" { ":443" } else { ":80" };
     // A foreign page cannot add `X-Forwarded-Host`: that needs a CORS preflight, which is never granted.
     let hosts = ["host", "x-forwarded-host"].into_iter().filter_map(|name| headers.get(name)?.to_str().ok());
-    !hosts
+    let is_own_host = hosts
         .filter_map(|list| list.split(',').next())
         .map(str::trim)
-        .any(|host| host.strip_suffix(default_port).unwrap_or(host).eq_ignore_ascii_case(source))
+        .any(|host| host.strip_suffix(default_port).unwrap_or(host).eq_ignore_ascii_case(source));
+    !is_own_host
 }
 
 #[cfg(test)]
@@ -61,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn fetch_metadata_decides_where_it_is_sent() {
+    fn sec_fetch_site_takes_precedence_over_origin() {
         for (site, cross) in
             [("same-origin", false), ("none", false), ("same-site", true), ("cross-site", true)]
         {
@@ -82,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_may_rewrite_the_host() {
+    fn origin_may_match_the_host_or_the_forwarded_host() {
         let origin = ("origin", "https://quire.example");
         assert!(!refused(&[origin, ("host", "Quire.Example:443")]));
         assert!(!refused(&[
@@ -94,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_pass() {
+    fn request_without_browser_headers_is_allowed() {
         assert!(!refused(&[("host", "10.1.0.7:7480"), ("cookie", "quire_token=a.b")]));
     }
 }

@@ -1,6 +1,6 @@
 //! The date format of pages and mails: `30 Nov 2026` and `30 Nov 2026, 23:58`.
 //!
-//! JSON and CSV have RFC 3339, which is also what the functions here take as text.
+//! JSON and CSV use RFC 3339, and so do the text arguments of these functions.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -34,7 +34,8 @@ pub fn civil(day: Date) -> String {
 
 /// `30 Nov 2026`, from a time or from `2026-11-30`. Empty for any other text.
 pub fn day(at: &str, zone: &TimeZone) -> String {
-    zoned(at, zone).map(|at| at.date()).or_else(|| at.parse().ok()).map(civil).unwrap_or_default()
+    let date = zoned(at, zone).map(|at| at.date()).or_else(|| at.parse().ok());
+    date.map(civil).unwrap_or_default()
 }
 
 /// `30 Nov 2026, 23:58`. Empty if `at` is not a time.
@@ -72,7 +73,7 @@ pub fn days(first: Date, last: Date) -> String {
     format!("{from} to {}", civil(last))
 }
 
-/// A label on a time axis that is `span_ms` long: the part of the format that tells its labels apart.
+/// A label on a time axis that is `span_ms` long. It has only the parts of the date that differ between labels.
 pub(crate) fn axis_label(at: &Zoned, span_ms: u64) -> String {
     const MINUTE_MS: u64 = 60_000;
     const DAY_MS: u64 = 86_400_000;
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_shown_in_the_given_zone_and_days_as_they_are() {
+    fn times_are_converted_to_the_zone_and_plain_dates_are_not() {
         assert_eq!(
             [AT, "2026-11-30", "never"].map(|at| day(at, &berlin())),
             ["1 Dec 2026", "30 Nov 2026", ""]
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_repeats_neither_month_nor_year() {
+    fn day_range_does_not_repeat_a_shared_month_or_year() {
         assert_eq!(
             [date(2027, 2, 1), date(2027, 1, 15), date(2026, 11, 15)]
                 .map(|first| days(first, date(2027, 2, 14))),

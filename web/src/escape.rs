@@ -4,7 +4,8 @@ use std::fmt;
 
 use askama::filters::{Escaper, Html};
 
-/// Escapes HTML and removes bidirectional controls, which stored readings and sites of earlier releases may have.
+/// Escapes HTML and removes bidirectional control characters. Stored readings, and sites that run an earlier release,
+/// may still have them.
 #[derive(Clone, Copy, Debug)]
 pub struct PageEscaper;
 

@@ -28,6 +28,7 @@ impl<T> ExpiringStore<T> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).ok()?;
         let key = data_encoding::HEXLOWER.encode(&random);
+
         let mut entries = self.unexpired();
         if entries.len() >= self.capacity {
             entries.pop_front();
@@ -54,6 +55,7 @@ impl<T> ExpiringStore<T> {
         });
     }
 
+    /// Locks the entries and drops the expired ones.
     fn unexpired(&self) -> MutexGuard<'_, VecDeque<Entry<T>>> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.retain(|entry| entry.stored_at.elapsed() < self.lifetime);
@@ -73,19 +75,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_value_makes_room() {
+    fn capacity_and_limit_drop_the_oldest_values() {
         let store = ExpiringStore::new(3, Duration::MAX);
         let keys = [1, 2, 3, 4].map(|value| store.insert(value).unwrap());
         assert_eq!(keys.each_ref().map(|key| store.get(key)), [None, Some(2), Some(3), Some(4)]);
+
         store.limit(1, |value| value % 2 == 0);
         assert_eq!(keys.each_ref().map(|key| store.get(key)), [None, None, Some(3), Some(4)]);
     }
 
     #[test]
-    fn a_value_is_taken_once_and_expires() {
+    fn value_can_be_taken_only_once_and_expires() {
         let store = ExpiringStore::new(3, Duration::MAX);
         let key = store.insert(1).unwrap();
         assert_eq!([false, true, true].map(|allowed| store.take(&key, |_| allowed)), [None, Some(1), None]);
+
         let expired = ExpiringStore::new(3, Duration::ZERO);
         assert_eq!(expired.get(&expired.insert(1).unwrap()), None);
     }

@@ -1,4 +1,4 @@
-//! The lines and sums of the exposure report, as both consoles show them. `templates/exposure/` draws them.
+//! The lines and totals of the exposure report, as both consoles show them. `templates/exposure/` draws them.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -75,14 +75,16 @@ pub struct ExposureLine {
 impl ExposureLine {
     /// The device's name on a page.
     pub fn title(&self) -> &str {
-        [&self.model, &self.name, &self.vendor].into_iter().find(|it| !it.is_empty()).unwrap_or(&self.device)
+        [&self.model, &self.name, &self.vendor]
+            .into_iter()
+            .find(|text| !text.is_empty())
+            .unwrap_or(&self.device)
     }
 }
 
 /// One finding about a device, before it is joined with the device's values.
 #[derive(Clone, Copy, Debug)]
 pub struct DeviceFinding<'r> {
-    /// Its kind.
     pub kind: ExposureKind,
     /// What the reads showed.
     pub detail: &'r str,
@@ -91,7 +93,7 @@ pub struct DeviceFinding<'r> {
 }
 
 impl DeviceFinding<'_> {
-    /// The line for a device's object of the API.
+    /// Joins the finding with the device's JSON from the API.
     pub fn line(self, device: &JsonRow) -> ExposureLine {
         ExposureLine {
             device: device.text("id"),
@@ -116,8 +118,8 @@ impl DeviceFinding<'_> {
 pub struct FindingsByDevice<'r>(HashMap<&'r str, Vec<DeviceFinding<'r>>>);
 
 impl<'r> FindingsByDevice<'r> {
-    /// Leaves out the kinds that only a later release knows. A device without findings that was not wholly checked gets
-    /// one that says so.
+    /// Skips kinds that only a later release knows. A device that has no findings but was not fully checked gets a
+    /// `NotChecked` finding.
     pub fn new(report: &'r ReportedExposure) -> Self {
         let mut findings: HashMap<&str, Vec<DeviceFinding<'r>>> = HashMap::new();
         for group in &report.groups {
@@ -129,10 +131,10 @@ impl<'r> FindingsByDevice<'r> {
         }
 
         for group in &report.unchecked {
-            let alone =
+            let placeholder =
                 DeviceFinding { kind: ExposureKind::NotChecked, detail: &group.detail, not_checked: "" };
             for device in &group.devices {
-                for finding in findings.entry(device).or_insert_with(|| vec![alone]) {
+                for finding in findings.entry(device).or_insert_with(|| vec![placeholder]) {
                     finding.not_checked = &group.detail;
                 }
             }
@@ -145,7 +147,7 @@ impl<'r> FindingsByDevice<'r> {
         self.0.get(id).map_or(&[], Vec::as_slice)
     }
 
-    /// The lines of the device with this id. `device` makes its object of the API, and is called only if it has a finding.
+    /// The lines of the device with this id. `device` builds its API JSON, and is called only if there is a finding.
     pub fn lines(&self, id: &str, device: impl FnOnce() -> JsonRow) -> Vec<ExposureLine> {
         let findings = self.of(id);
         if findings.is_empty() {
@@ -166,8 +168,8 @@ pub struct ExposureSummary {
 }
 
 impl ExposureSummary {
-    /// The sums of the listed lines. `kinds` has the kind of each, and `unchecked` counts their devices on which something
-    /// is not checked. The other two numbers are those of [`ReportedExposure`].
+    /// Counts the listed lines. `kinds` has the kind of each line, and `unchecked` is the number of their devices that
+    /// were not fully checked. `devices` and `web_checked` come from [`ReportedExposure`].
     pub fn new(
         kinds: impl Iterator<Item = ExposureKind>,
         unchecked: usize,
@@ -175,8 +177,12 @@ impl ExposureSummary {
         web_checked: u64,
     ) -> Self {
         let mut counts: BTreeMap<ExposureKind, u64> = BTreeMap::new();
-        kinds.for_each(|kind| *counts.entry(kind).or_default() += 1);
-        counts.extend((unchecked > 0).then_some((ExposureKind::NotChecked, unchecked as u64)));
+        for kind in kinds {
+            *counts.entry(kind).or_default() += 1;
+        }
+        if unchecked > 0 {
+            counts.insert(ExposureKind::NotChecked, unchecked as u64);
+        }
 
         let mut coverage = format!("The report covers {}.", counted(&devices, "device"));
         if web_checked < devices {

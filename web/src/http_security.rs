@@ -12,7 +12,7 @@ pub const SECURITY_HEADERS: [(&str, &str); 4] = [
          form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
     ),
     ("x-content-type-options", "nosniff"),
-    // Not `no-referrer`, by which browsers would name no origin with a form.
+    // Not `no-referrer`, which would make browsers send no origin with a form.
     ("referrer-policy", "same-origin"),
     ("x-frame-options", "DENY"),
 ];
@@ -23,9 +23,9 @@ pub const SECURITY_HEADERS: [(&str, &str); 4] = [
 /// token from local users must still demand one here. A proxy that speaks HTTP/1.1 and adds no header, as
 /// nginx 1.30 does by default, cannot be recognised: only `--login` protects a console behind it.
 pub fn is_proxied<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>) -> bool {
-    let added =
+    let is_proxy_header =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
-    http_1_0 || headers.into_iter().any(added)
+    http_1_0 || headers.into_iter().any(is_proxy_header)
 }
 
 /// Whether a request's `Host` is `localhost` or a loopback address. Any other name that resolves to this
@@ -39,8 +39,8 @@ pub fn is_loopback_host(host: &str) -> bool {
         || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// The cookie of a login. Where a proxy says (`X-Forwarded-Proto`) that it was spoken to over TLS, it never travels in clear.
-/// `Lax` lets a link in a mail open a page; `csrf` refuses cross-site forms.
+/// The login cookie. It is `Secure` if a proxy reports TLS in `X-Forwarded-Proto`. `Lax` lets a link in a mail open a
+/// page; `csrf` refuses cross-site forms.
 pub fn login_cookie(name: &str, token: &str, forwarded_proto: Option<&str>) -> String {
     let secure = if forwarded_proto == Some("https") { "; Secure" } else { "" };
     format!("{name}={token}; Path=/; HttpOnly; SameSite=Lax{secure}")
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_proxies_pass_on_is_told_from_what_comes_from_here() {
+    fn proxy_is_detected_by_its_headers_or_http_1_0() {
         assert!(!is_proxied(false, ["host", "accept", "cookie"]));
         assert!(is_proxied(true, ["host"]));
         for added in ["forwarded", "via", "x-real-ip", "x-forwarded-for", "x-forwarded-host"] {
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_of_the_machine_itself_pass() {
+    fn only_localhost_and_loopback_addresses_are_loopback_hosts() {
         for host in ["localhost:80", "127.0.0.1:8480", "127.9.9.9", "[::1]:8480", "[::1]", "LOCALHOST"] {
             assert!(is_loopback_host(host), "{host}");
         }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_over_tls_stays_there() {
+    fn login_cookie_is_secure_behind_a_tls_proxy() {
         assert_eq!(login_cookie("quire", "t", None), "quire=t; Path=/; HttpOnly; SameSite=Lax");
         assert!(login_cookie("quire", "t", Some("https")).ends_with("; Secure"));
     }

@@ -1,5 +1,5 @@
-//! The reader for every text file that a user names to either program. It limits the size, and decodes the bytes with
-//! `quire_proto::input`. Code that opens such a file itself does so in [`as_caller`].
+//! Reads the text files that a user passes to either program, with a size limit and the decoding of
+//! `quire_proto::input`. Code that opens such a file itself must do so inside [`as_caller`].
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -26,11 +26,16 @@ fn too_large(max_bytes: usize) -> io::Error {
 /// # Errors
 /// When it cannot be read or is too large. The error does not name the file.
 pub fn read_bytes(path: &Path, max_bytes: usize) -> io::Result<Zeroizing<Vec<u8>>> {
-    let (mut bytes, limit) = (Zeroizing::new(Vec::new()), 2 * max_bytes as u64 + 2);
-    match path == Path::new("-") {
-        true => io::stdin().take(limit + 1).read_to_end(&mut bytes)?,
-        false => as_caller(path, || File::open(path))?.take(limit + 1).read_to_end(&mut bytes)?,
-    };
+    // UTF-16 takes twice the bytes, plus a byte order mark.
+    let limit = 2 * max_bytes as u64 + 2;
+
+    let mut bytes = Zeroizing::new(Vec::new());
+    if path == Path::new("-") {
+        io::stdin().take(limit + 1).read_to_end(&mut bytes)?;
+    } else {
+        as_caller(path, || File::open(path))?.take(limit + 1).read_to_end(&mut bytes)?;
+    }
+
     if bytes.len() as u64 > limit { Err(too_large(max_bytes)) } else { Ok(bytes) }
 }
 

@@ -6,13 +6,14 @@
 //! - This file: formatting of ages, durations and numbers.
 //! - `date`: the date format.
 //! - `row`, `chart`, `reading_pager`: the data that templates render.
-//! - `search`: the words of a search, and the text in which a device is found.
-//! - `sweep`: the words for what a sweep found, and for why a printer is not listed.
+//! - `search`: search terms, and the text by which a device is found.
+//! - `sweep`: the wording of a sweep's results, and of the reasons why a printer is not listed.
 //! - `topology`: the diagram of a cluster, and its timeline.
 //! - `sidebar`: the navigation.
-//! - `exposure`: the lines and sums of the exposure report.
+//! - `exposure`: the lines and totals of the exposure report.
 //! - `columns`: the columns of listings.
-//! - `list`: search, order, pages and the download of every list.
+//! - `listing`: the writer of listings as a table, JSON lines or CSV.
+//! - `list`: searching, sorting, paging and downloading of the lists on pages.
 //! - `http_security`: request checks, response headers and the login cookie.
 //! - `api`: the errors of both HTTP APIs, and the common parts of their OpenAPI documents.
 //! - `routing`: routes whose handlers compile quickly.
@@ -22,8 +23,8 @@
 //! - `conn_limit`: the limit on unauthenticated connections.
 //! - `server`: the HTTP server, with its timeouts for slow clients.
 //! - `escape`: the escaping of text in pages.
-//! - `input_file`: the reader for text files that users name.
-//! - `outgoing`: the sending of one mail or one webhook request.
+//! - `input_file`: the reader for text files that users pass to a command.
+//! - `outgoing`: sending of one mail or one webhook request.
 //! - `options`: environment variables that stand in for command-line options.
 //! - `packaging`: the groups of `--help`, shell completions, man pages and the service's data directory.
 //!
@@ -42,6 +43,7 @@ pub mod exposure;
 mod http_security;
 pub mod input_file;
 pub mod list;
+pub mod listing;
 pub mod notice;
 mod options;
 pub mod outgoing;
@@ -81,17 +83,18 @@ pub const STYLE: &str = concat!(
     include_str!("../assets/settings.css"),
     include_str!("../assets/topology.css"),
 );
-/// The picture by which browsers mark the pages' tabs.
+/// The favicon.
 pub const ICON: &str = include_str!("../assets/icon.svg");
-/// The script of every page: it follows what is told live, and keeps ages true.
+/// The script of every page. It applies live updates and keeps the displayed ages current.
 pub const SCRIPT: &str = concat!(include_str!("../assets/app.js"), include_str!("../assets/frame.js"));
 
-/// How long ago, as people say it: `8 s ago`, `in 3 h`, `now`. Empty where `at` is no time.
+/// The time from `at` to `now` in words: `8 s ago`, `in 3 h`, `now`. Empty if `at` is not a time.
 ///
-/// `assets/app.js` says the same while a page stands open.
+/// `assets/app.js` uses the same wording to update an open page.
 pub fn ago(at: &str, now: &Millis) -> String {
     let Ok(at) = at.parse::<Millis>() else { return String::new() };
-    let (seconds, past) = (now.0.abs_diff(at.0) / 1000, at <= *now);
+
+    let seconds = now.0.abs_diff(at.0) / 1000;
     let (count, unit) = match seconds {
         0..2 => return "now".to_owned(),
         2..60 => (seconds, "s"),
@@ -99,15 +102,16 @@ pub fn ago(at: &str, now: &Millis) -> String {
         3600..172_800 => (seconds / 3600, "h"),
         172_800.. => (seconds / 86_400, "days"),
     };
-    if past { format!("{count} {unit} ago") } else { format!("in {count} {unit}") }
+
+    if at <= *now { format!("{count} {unit} ago") } else { format!("in {count} {unit}") }
 }
 
-/// 1234567 as `1 234 567`, with spaces that do not break.
+/// Formats 1234567 as `1 234 567`, with non-breaking spaces.
 pub fn grouped(number: &u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             out.push('\u{202f}');
         }
         out.push(digit);
@@ -115,13 +119,15 @@ pub fn grouped(number: &u64) -> String {
     out
 }
 
-/// A text in pieces, and whether a piece is a part number that a browser would break, such as `TK-5240K`.
+/// Splits a text into words and the spaces between them. The flag marks a part number such as `TK-5240K`, in which a
+/// browser must not break the line.
 pub fn part_numbers(text: &str) -> Vec<(&str, bool)> {
     /// A longer word may break, so that it fits a phone.
     const MAX_BYTES: usize = 20;
     let is_part = |word: &str| {
         word.len() <= MAX_BYTES && word.contains(['-', '/']) && word.contains(|c: char| c.is_ascii_digit())
     };
+
     let words =
         text.split_inclusive(' ').flat_map(|word| <[&str; 2]>::from(word.split_at(word.trim_end().len())));
     words.map(|word| (word, is_part(word))).collect()
@@ -147,11 +153,13 @@ pub fn counted(number: &u64, thing: &str) -> String {
 /// Formats a duration approximately: its two largest units from one hour on, otherwise only the largest.
 pub fn format_duration(seconds: u64) -> String {
     let units = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
-    let first = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
+    let largest = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
+    // Seconds beside minutes would differ each time the text is shown.
+    let shown_units = if largest < 2 { 2 } else { 1 };
+
     let mut left = seconds;
     let mut parts = Vec::new();
-    // Seconds beside minutes would change with every look.
-    for (name, length) in units.iter().skip(first).take(if first < 2 { 2 } else { 1 }) {
+    for (name, length) in units.iter().skip(largest).take(shown_units) {
         if left / length > 0 || parts.is_empty() {
             parts.push(format!("{} {name}", left / length));
         }
@@ -176,8 +184,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_of_time_are_said_for_people() {
-        for (seconds, said) in [
+    fn durations_show_their_largest_units() {
+        for (seconds, expected) in [
             (0, "0 s"),
             (59, "59 s"),
             (150, "2 min"),
@@ -185,16 +193,16 @@ mod tests {
             (13_450, "3 h 44 min"),
             (90_061, "1 d 1 h"),
         ] {
-            assert_eq!(format_duration(seconds), said);
+            assert_eq!(format_duration(seconds), expected);
         }
         assert_eq!([-7_200_000, 12_000].map(format_clock_offset), ["2 h behind", "12 s ahead"]);
     }
 
     #[test]
-    fn ages_are_said_in_the_largest_unit_that_tells_something() {
+    fn ages_are_rounded_down_to_one_unit() {
         let now = Millis(1_700_000_000_000);
-        let said = |seconds: u64| ago(&Millis(now.0 - seconds * 1000).rfc3339(), &now);
-        let known = [
+        let age = |seconds: u64| ago(&Millis(now.0 - seconds * 1000).rfc3339(), &now);
+        let cases = [
             (0, "now"),
             (1, "now"),
             (8, "8 s ago"),
@@ -206,8 +214,9 @@ mod tests {
             (172_800, "2 days ago"),
             (400 * 86_400, "400 days ago"),
         ];
-        for (seconds, words) in known {
-            assert_eq!(said(seconds), words, "{seconds} s");
+
+        for (seconds, expected) in cases {
+            assert_eq!(age(seconds), expected, "{seconds} s");
         }
         assert_eq!(ago(&Millis(now.0 + 7_200_000).rfc3339(), &now), "in 2 h");
         assert_eq!(ago("", &now), "");
@@ -220,6 +229,7 @@ mod tests {
         {
             assert_eq!(grouped(&number), text);
         }
+
         let all = [0, 1, 1000].map(|number| counted(&number, "device"));
         assert_eq!(all, ["0 devices", "1 device", "1\u{202f}000 devices"]);
     }

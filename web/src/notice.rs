@@ -1,6 +1,6 @@
 //! One-time notices, which show the result of an action on the page that a form redirects to.
 //!
-//! The text stays on the server and a cookie carries a random key to it, so no link can make a page show a text.
+//! The text stays on the server and a cookie carries a random key to it, so a crafted link cannot inject a text.
 
 mod field_error;
 
@@ -72,24 +72,30 @@ impl Notice {
 pub async fn show(request: Request, next: Next) -> Response {
     let is_static = !request.method().is_safe();
     let path = request.uri().path().to_owned();
-    let key = cookie(request.headers()).filter(|_| !request.headers().contains_key(REFRESH_HEADER));
+    let is_refresh = request.headers().contains_key(REFRESH_HEADER);
+    let key = if is_refresh { None } else { notice_key(request.headers()) };
+
     let response = next.run(request).await;
     let content_type = response.headers().get(header::CONTENT_TYPE);
     let is_page = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     if !is_page || (key.is_none() && !is_static) {
         return response;
     }
+
     let (mut parts, body) = response.into_parts();
-    // Pages are rendered into memory, so this copies nothing unbounded.
+    // Pages are already rendered into memory, so no size limit is needed here.
     let Ok(page) = axum::body::to_bytes(body, usize::MAX).await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
+
     let notice = key.and_then(|key| PENDING.take(&key, |_| true));
-    let expired = HeaderValue::try_from(format!("{COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0"));
-    if let (Some(_), Ok(expired)) = (&notice, expired) {
+    if notice.is_some()
+        && let Ok(expired) = HeaderValue::try_from(format!("{COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0"))
+    {
         parts.headers.append(header::SET_COOKIE, expired);
     }
-    let filled = format!(
+
+    let filled_slot = format!(
         r#"<div id="notice" data-keep{}>{}</div>"#,
         if is_static { " data-static" } else { "" },
         notice.map(|notice| notice.to_string()).unwrap_or_default()
@@ -100,10 +106,11 @@ pub async fn show(request: Request, next: Next) -> Response {
     if is_static {
         field_error::mark(&mut page, &path);
     }
-    Response::from_parts(parts, Body::from(page.replacen(SLOT, &filled, 1)))
+    Response::from_parts(parts, Body::from(page.replacen(SLOT, &filled_slot, 1)))
 }
 
-fn cookie(headers: &HeaderMap) -> Option<String> {
+/// The key in the request's notice cookie.
+fn notice_key(headers: &HeaderMap) -> Option<String> {
     let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
     let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(name, _)| *name == COOKIE).map(|(_, key)| key.to_owned())
@@ -114,16 +121,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_frame_has_the_slot() {
+    fn frame_template_has_the_notice_slot() {
         assert!(include_str!("../templates/frame.html").contains(SLOT));
     }
 
     #[test]
-    fn the_text_stays_on_the_server_and_is_escaped() {
+    fn redirect_stores_the_notice_under_its_cookie_and_escapes_it() {
         let response = Notice::error("<b>No</b>").redirect("/devices");
         assert_eq!(response.headers()[header::LOCATION], "/devices");
+
         let sent = HeaderMap::from_iter([(header::COOKIE, response.headers()[header::SET_COOKIE].clone())]);
-        let html = PENDING.take(&cookie(&sent).unwrap(), |_| true).unwrap().to_string();
+        let html = PENDING.take(&notice_key(&sent).unwrap(), |_| true).unwrap().to_string();
         assert_eq!(html.trim(), r#"<p class="notice bad" role="alert">&#60;b&#62;No&#60;/b&#62;</p>"#);
     }
 }

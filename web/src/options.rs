@@ -2,25 +2,30 @@
 
 use clap::{Arg, ArgAction, Command, Id};
 
-/// Lets `QUIRE_<OPTION>` stand in for every long option, but for those that one on the command line excludes. An empty
-/// variable says nothing.
+/// Makes `QUIRE_<OPTION>` the fallback of every long option, except those that conflict with an option on the command
+/// line. An empty variable is ignored.
 pub fn with_environment(command: Command) -> Command {
     let typed: Vec<String> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let excluded = conflicting_options(&command, &typed);
-    let command = command.mut_args(|arg| match arg.get_long() {
-        Some(long) if !matches!(long, "help" | "version") && !excluded.contains(arg.get_id()) => {
-            let variable = format!("QUIRE_{}", long.replace('-', "_").to_uppercase());
-            match std::env::var_os(&variable).filter(|said| !said.is_empty()) {
-                Some(said) if matches!(arg.get_action(), ArgAction::SetTrue) => {
-                    flag_from_env(arg, variable, &said.to_string_lossy())
-                }
-                Some(_) => arg.env(variable).hide_env(true),
-                None => arg,
-            }
-        }
-        _ => arg,
-    });
+
+    let command =
+        command.mut_args(|arg| if excluded.contains(arg.get_id()) { arg } else { with_variable(arg) });
     command.mut_subcommands(with_environment)
+}
+
+/// Connects a long option to its environment variable, if that is set.
+fn with_variable(arg: Arg) -> Arg {
+    let variable = match arg.get_long() {
+        None | Some("help" | "version") => return arg,
+        Some(long) => format!("QUIRE_{}", long.replace('-', "_").to_uppercase()),
+    };
+    let Some(value) = std::env::var_os(&variable).filter(|value| !value.is_empty()) else { return arg };
+
+    if matches!(arg.get_action(), ArgAction::SetTrue) {
+        flag_from_env(arg, variable, &value.to_string_lossy())
+    } else {
+        arg.env(variable).hide_env(true)
+    }
 }
 
 /// The options that conflict with one given on the command line.
@@ -29,12 +34,17 @@ fn conflicting_options(command: &Command, typed: &[String]) -> Vec<Id> {
         let mut names = typed.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next());
         arg.get_long().is_some_and(|long| names.any(|name| name == long))
     };
+
     let mut excluded = Vec::new();
-    for one in command.get_arguments() {
-        // Only one of the two names the other.
-        for other in command.get_arg_conflicts_with(one) {
-            excluded.extend(is_typed(one).then(|| other.get_id().clone()));
-            excluded.extend(is_typed(other).then(|| one.get_id().clone()));
+    for arg in command.get_arguments() {
+        // Only one of two conflicting options declares the conflict, so check both directions.
+        for other in command.get_arg_conflicts_with(arg) {
+            if is_typed(arg) {
+                excluded.push(other.get_id().clone());
+            }
+            if is_typed(other) {
+                excluded.push(arg.get_id().clone());
+            }
         }
     }
     excluded
@@ -42,16 +52,17 @@ fn conflicting_options(command: &Command, typed: &[String]) -> Vec<Id> {
 
 /// Sets a flag from its variable. If the variable says no, the flag counts as not given: it neither
 /// conflicts with another option nor stands in for one.
-fn flag_from_env(arg: Arg, variable: String, said: &str) -> Arg {
-    if yes_or_no(said) == Some(false) {
+fn flag_from_env(arg: Arg, variable: String, value: &str) -> Arg {
+    if yes_or_no(value) == Some(false) {
         return arg;
     }
-    let wrong = format!("{variable} takes 1 or 0, yes or no, true or false");
-    let parser = move |text: &str| yes_or_no(text).ok_or_else(|| wrong.clone());
+
+    let error = format!("{variable} takes 1 or 0, yes or no, true or false");
+    let parser = move |text: &str| yes_or_no(text).ok_or_else(|| error.clone());
     arg.env(variable).hide_env(true).value_parser(parser)
 }
 
-/// What a variable says that stands in for a flag.
+/// Parses the value of a flag's variable.
 fn yes_or_no(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "1" | "yes" | "true" | "on" => Some(true),
@@ -65,10 +76,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_say_yes_and_no_as_people_do() {
-        let said = |texts: [&str; 4]| texts.map(yes_or_no);
-        assert_eq!(said(["1", "yes", "True", "on"]), [Some(true); 4]);
-        assert_eq!(said(["0", "NO", "false", "off"]), [Some(false); 4]);
+    fn flag_variables_accept_the_usual_words_for_yes_and_no() {
+        let parse = |texts: [&str; 4]| texts.map(yes_or_no);
+        assert_eq!(parse(["1", "yes", "True", "on"]), [Some(true); 4]);
+        assert_eq!(parse(["0", "NO", "false", "off"]), [Some(false); 4]);
         assert_eq!(yes_or_no("perhaps"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! How both command lines describe themselves: the groups of `--help`, shell completions and man pages.
+//! The self-documentation of both command lines: the groups of `--help`, shell completions and man pages.
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -13,12 +13,13 @@ pub const HELP_FOOTER: &str = "An environment variable QUIRE_<OPTION>, such as Q
 /// A heading of `--help`, and the names of its commands with a space between them.
 pub type CommandGroup = (&'static str, &'static str);
 
-/// Makes `--help` list the commands by task. Those that no group names come last, under `Other`.
+/// Makes `--help` list the commands by task. Commands that are in no group come last, under `Other`.
 ///
 /// The groups are indented under `Commands:`, because scripts read that section.
 pub fn with_command_groups(program: Command, groups: &[CommandGroup]) -> Command {
     let visible: Vec<&Command> = program.get_subcommands().filter(|command| !command.is_hide_set()).collect();
     let width = visible.iter().map(|command| command.get_name().len()).max().unwrap_or(0);
+
     let section = |heading: &str, commands: Vec<&Command>| {
         // Padded names align all sections, and clap wraps the texts to the terminal.
         let entry = |command: &&Command| {
@@ -65,22 +66,22 @@ pub enum ManualCommand {
 }
 
 impl ManualCommand {
-    /// Writes the completions or the pages of `program`.
-    ///
-    /// # Errors
-    /// When stdout is closed, or the directory cannot be written.
+    /// Writes the completion script or the man pages of `program`.
     pub fn run(&self, mut program: Command) -> io::Result<()> {
         match self {
             ManualCommand::Completions { shell } => {
                 // clap_complete panics when a write fails, so it writes to memory.
-                let (name, mut script) = (program.get_name().to_owned(), Vec::new());
+                let name = program.get_name().to_owned();
+                let mut script = Vec::new();
                 clap_complete::generate(*shell, &mut program, name, &mut script);
                 io::stdout().write_all(&script)
             }
             ManualCommand::ManPages { dir } => {
-                std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(program, dir)).map_err(
-                    |error| io::Error::new(error.kind(), format!("write to {}: {error}", dir.display())),
-                )
+                let written =
+                    std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(program, dir));
+                written.map_err(|error| {
+                    io::Error::new(error.kind(), format!("write to {}: {error}", dir.display()))
+                })
             }
         }
     }
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grouped_commands_stay_in_one_section() {
+    fn command_groups_are_indented_under_the_commands_heading() {
         let program = Command::new("p").subcommands([Command::new("a"), Command::new("b")]);
         let help = with_command_groups(program, &[("First", "a")]).render_help().to_string();
 

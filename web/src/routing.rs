@@ -1,7 +1,8 @@
 //! axum's `get` and `post`, and utoipa's `routes!`, with the handler's type erased.
 //!
-//! axum wraps a handler in several generic services. For each of them, the compiler proves again that all futures below the
-//! handler are `Send`, which is a third of a console's compile time. Here every handler has the same type before axum sees it.
+//! axum wraps a handler in several generic services. For each of them, the compiler proves again that all futures
+//! below the handler are `Send`, which takes a third of a console's compile time. Here every handler has the same type
+//! before axum sees it.
 
 use std::sync::Arc;
 
@@ -61,7 +62,8 @@ fn route<S: Clone + Send + Sync + 'static>(
 #[macro_export]
 macro_rules! routes {
     ($($handler:ident),+) => {{
-        // Each variable hides the function of its name. utoipa still finds the function's documentation by that name.
+        // Each variable shadows the function of the same name. utoipa still finds the function's documentation by that
+        // name.
         $(let $handler = $crate::routing::HandlerFn(|request, state| $crate::routing::call($handler, request, state));)+
         utoipa_axum::routes!($($handler),+)
     }};

@@ -14,11 +14,10 @@ pub struct JsonRow(pub Value);
 /// One counter of a device, formatted for the device page.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MeterView {
-    /// For people.
     pub name: &'static str,
-    /// Grouped.
+    /// The value, with thousands separators.
     pub value: String,
-    /// What it counted since the device is known, and how often it started over; empty where that is not told.
+    /// What it has counted since the device was first seen, and how often it was reset; empty if that is not reported.
     pub used: String,
     /// Where it was read.
     pub source: String,
@@ -54,7 +53,7 @@ const FACT_LABELS: [(&str, &str); 11] = [
     ("hops", "Network hops"),
 ];
 
-/// Protocols as people write them.
+/// Spells protocols as people write them: `snmpv2c` becomes `SNMPv2c`.
 fn protocol_names(via: &str) -> String {
     via.to_uppercase().replace("SNMPV", "SNMPv").replace("v2C", "v2c")
 }
@@ -65,12 +64,14 @@ fn field_label(field: &str) -> String {
     if let Some((_, label)) = COUNTER_LABELS.iter().chain(&FACT_LABELS).find(|(known, _)| *known == key) {
         return (*label).to_owned();
     }
+
     let words = key.replace(['.', '_'], " ");
-    words.chars().take(1).flat_map(char::to_uppercase).chain(words.chars().skip(1)).collect()
+    let capital = words.chars().take(1).flat_map(char::to_uppercase);
+    capital.chain(words.chars().skip(1)).collect()
 }
 
 impl JsonRow {
-    /// What the API would say of it.
+    /// The JSON that the API returns for `line`.
     pub fn of(line: &impl Serialize) -> Self {
         JsonRow(serde_json::to_value(line).unwrap_or_default())
     }
@@ -79,7 +80,7 @@ impl JsonRow {
         path.split('.').try_fold(&self.0, |value, step| value.get(step)).filter(|value| !value.is_null())
     }
 
-    /// As it is; the texts of a list with a comma between.
+    /// A value as text. The items of a list are joined by commas.
     pub fn text(&self, path: &str) -> String {
         match self.value(path) {
             None => String::new(),
@@ -89,7 +90,6 @@ impl JsonRow {
         }
     }
 
-    /// A list of texts.
     pub fn texts(&self, path: &str) -> Vec<String> {
         let items = self.value(path).and_then(Value::as_array).into_iter().flatten();
         items.filter_map(Value::as_str).map(str::to_owned).collect()
@@ -100,23 +100,21 @@ impl JsonRow {
         self.texts(path).iter().map(|word| word.replace('-', " ")).collect()
     }
 
-    /// A number with its thousands apart.
+    /// An integer with thousands separators.
     pub fn number(&self, path: &str) -> String {
-        let text = |value: &Value| {
-            value
-                .as_u64()
-                .map(|it| grouped(&it))
-                .or_else(|| value.as_i64().map(|it| crate::grouped_signed(&it)))
-        };
-        self.value(path).and_then(text).unwrap_or_default()
+        let Some(value) = self.value(path) else { return String::new() };
+        match value.as_u64() {
+            Some(number) => grouped(&number),
+            None => value.as_i64().map(|number| crate::grouped_signed(&number)).unwrap_or_default(),
+        }
     }
 
-    /// A number of things: `1 unit`, `7 units`.
+    /// A number with its noun: `1 unit`, `7 units`.
     pub fn counted(&self, path: &str, thing: &str) -> String {
         self.value(path).and_then(Value::as_u64).map(|number| counted(&number, thing)).unwrap_or_default()
     }
 
-    /// The entries of an object such as `{"feet": 900}`: each amount with its thousands apart, and its unit.
+    /// The entries of an object such as `{"feet": 900}`: each amount with thousands separators, and its unit.
     pub fn amounts(&self, path: &str) -> Vec<(String, String)> {
         let amounts = self.value(path).and_then(Value::as_object).into_iter().flatten();
         amounts.filter_map(|(unit, amount)| Some((grouped(&amount.as_u64()?), unit.clone()))).collect()
@@ -127,12 +125,12 @@ impl JsonRow {
         date::time(&self.text(path), &date::page_zone())
     }
 
-    /// True only where it says so.
+    /// A flag; false if it is missing.
     pub fn is(&self, path: &str) -> bool {
         self.value(path).and_then(Value::as_bool).unwrap_or(false)
     }
 
-    /// True where there is something to show.
+    /// Whether a value is present and not empty.
     pub fn known(&self, path: &str) -> bool {
         !self.text(path).is_empty()
     }
@@ -142,53 +140,61 @@ impl JsonRow {
         crate::sweep::source_in_words(&self.text("found_by"))
     }
 
-    /// True for a number above 0.
+    /// Whether a value is a number above 0.
     pub fn some(&self, path: &str) -> bool {
         self.value(path).and_then(Value::as_u64).is_some_and(|number| number > 0)
     }
 
-    /// How many objects of a list say yes to `key`.
+    /// How many objects of a list have the flag `key` set.
     pub fn count(&self, path: &str, key: &str) -> usize {
         self.list(path).iter().filter(|row| row.is(key)).count()
     }
 
-    /// A list of objects.
     pub fn list(&self, path: &str) -> Vec<JsonRow> {
         self.value(path).and_then(Value::as_array).into_iter().flatten().cloned().map(JsonRow).collect()
     }
 
-    /// Of a device: brand and model, where many models carry the brand already; else its address or id.
+    /// A device's vendor and model, without repeating a vendor that the model includes. Falls back to its address,
+    /// then its id.
     pub fn title(&self) -> String {
-        let (vendor, model) = (self.text("vendor"), self.text("model"));
-        let names = match model.to_lowercase().starts_with(&vendor.to_lowercase()) {
-            true => model,
-            false => format!("{vendor} {model}").trim().to_owned(),
+        let vendor = self.text("vendor");
+        let model = self.text("model");
+        let full_model = if model.to_lowercase().starts_with(&vendor.to_lowercase()) {
+            model
+        } else {
+            format!("{vendor} {model}").trim().to_owned()
         };
-        let known = [names, self.text("address"), self.text("id")];
-        known.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+
+        let candidates = [full_model, self.text("address"), self.text("id")];
+        candidates.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
     }
 
-    /// Of a device: its title for a page, which shows no id.
+    /// A device's heading on a page: like [`Self::title`], but it falls back to the serial number and never shows the
+    /// id.
     pub fn heading(&self) -> String {
-        let known = [self.title(), self.text("serial")];
-        let name = known.into_iter().find(|name| !name.is_empty() && *name != self.text("id"));
+        let candidates = [self.title(), self.text("serial")];
+        let name = candidates.into_iter().find(|name| !name.is_empty() && *name != self.text("id"));
         name.unwrap_or_else(|| "Unknown model".to_owned())
     }
 
-    /// Of a device: its counters that are known.
+    /// A device's counters that have a value.
     pub fn meters(&self) -> Vec<MeterView> {
-        let known = COUNTER_LABELS.iter().map(|(key, name)| (format!("counters.{key}"), *name));
-        let known = known.filter(|(path, _)| self.known(path));
-        let meter = |(path, name): (String, &'static str)| MeterView {
-            name,
-            value: self.number(&path),
-            used: self.used(&path.replace("counters.", "meters.")),
-            source: self.source(&path),
-        };
-        known.map(meter).collect()
+        let mut meters = Vec::new();
+        for (key, name) in COUNTER_LABELS {
+            let path = format!("counters.{key}");
+            if self.known(&path) {
+                meters.push(MeterView {
+                    name,
+                    value: self.number(&path),
+                    used: self.describe_usage(&format!("meters.{key}")),
+                    source: self.source(&path),
+                });
+            }
+        }
+        meters
     }
 
-    /// Of an extra counter: its label, or its name if a later release added it.
+    /// An extra counter's label, or its name if a later release added it.
     pub fn extra_label(&self) -> String {
         let name = self.text("name");
         EXTRA_COUNTERS
@@ -197,7 +203,7 @@ impl JsonRow {
             .map_or(name.clone(), |(_, label)| (*label).to_owned())
     }
 
-    /// Of a device: the totals that differ from the billed one, where nothing shows which of them is on the panel.
+    /// A device's other totals that differ from the billed one, where nothing shows which of them is on the panel.
     pub fn disputed_totals(&self) -> Vec<JsonRow> {
         let mut others = self.list("others");
         others.retain(|other| {
@@ -206,19 +212,21 @@ impl JsonRow {
         others
     }
 
-    fn used(&self, meter: &str) -> String {
-        let told = |key: &str| self.value(&format!("{meter}.{key}")).and_then(Value::as_u64);
-        let Some(used) = told("used") else { return String::new() };
+    /// The text of [`MeterView::used`] for the meter at the path `meter`.
+    fn describe_usage(&self, meter: &str) -> String {
+        let field = |key: &str| self.value(&format!("{meter}.{key}")).and_then(Value::as_u64);
+        let Some(used) = field("used") else { return String::new() };
+
         // The page names any other unit below the counters.
         let in_pages = matches!(self.text("counters.unit").as_str(), "" | "impressions");
-        let used = if in_pages { counted(&used, "page") } else { grouped(&used) } + " since first seen";
-        match told("epoch").unwrap_or(1).saturating_sub(1) + told("wraps").unwrap_or(0) {
-            0 => used,
-            resets => format!("{used}, reset {}", counted(&resets, "time")),
-        }
+        let amount = if in_pages { counted(&used, "page") } else { grouped(&used) };
+        let used = amount + " since first seen";
+
+        let resets = field("epoch").unwrap_or(1).saturating_sub(1) + field("wraps").unwrap_or(0);
+        if resets == 0 { used } else { format!("{used}, reset {}", counted(&resets, "time")) }
     }
 
-    /// Of a device: what else is known of it.
+    /// The label and value of each of a device's other attributes that is known.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         let known = FACT_LABELS.iter().map(|(key, name)| match *key {
             "via" => (*name, protocol_names(&self.text(key))),
@@ -227,7 +235,7 @@ impl JsonRow {
         known.filter(|(_, value)| !value.is_empty() && value != ANY_ZONE).collect()
     }
 
-    /// Of a device: each field and where its value came from.
+    /// Each field of a device, and where its value came from.
     pub fn sources(&self) -> Vec<(String, String)> {
         let sources = self.value("sources").and_then(Value::as_object).into_iter().flatten();
         sources
@@ -235,7 +243,7 @@ impl JsonRow {
             .collect()
     }
 
-    /// Of a value that was reported but not used: its field in words.
+    /// For a value that was reported but not used, the label of its field.
     pub fn field(&self) -> String {
         field_label(&self.text("field"))
     }
@@ -245,7 +253,7 @@ impl JsonRow {
         from.map(|from| format!("from {from}")).unwrap_or_default()
     }
 
-    /// The class that colours what a device does, and the state of a supply, an alert, a segment or a unit.
+    /// The CSS class for a device's status, or for the state of a supply, an alert, a segment or a unit.
     pub fn tone(&self) -> &'static str {
         let word = if self.known("status") { self.text("status") } else { self.text("state") };
         match word.as_str() {
@@ -257,7 +265,7 @@ impl JsonRow {
         }
     }
 
-    /// Of a supply: the classes that colour its bar, by colorant and by what the device says of it. How full it is does not
+    /// The CSS classes of a supply's bar, from its colorant and the state that the device reports. The level does not
     /// matter: 14 % may be plenty.
     pub fn paint(&self) -> String {
         let color = self.text("color");
@@ -266,7 +274,7 @@ impl JsonRow {
         format!("{ink} {}", self.tone())
     }
 
-    /// Of a supply: its state in words that stand alone.
+    /// A supply's state as a phrase that can stand alone.
     pub fn left(&self) -> String {
         match self.text("state").as_str() {
             "some" => "some left".to_owned(),
@@ -275,16 +283,17 @@ impl JsonRow {
         }
     }
 
-    /// Of a supply: what of 100 is not filled.
+    /// The empty part of a supply's bar, in per cent.
     pub fn room(&self) -> u64 {
         100_u64.saturating_sub(self.value("percent").and_then(Value::as_u64).unwrap_or(0))
     }
 
-    /// Of a supply: how much of it there is, where that says more than the percentage.
+    /// A supply's level and capacity in its own unit; empty if that adds nothing to the percentage.
     pub fn amount(&self) -> String {
         if self.text("unit") == "percent" || !self.known("level") || !self.known("max") {
             return String::new();
         }
+
         let amount = format!("{} of {} {}", self.number("level"), self.number("max"), self.text("unit"));
         amount.trim_end().to_owned()
     }
@@ -296,7 +305,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_second_total_is_shown_only_if_nothing_confirms_either() {
+    fn second_total_is_disputed_only_if_nothing_confirms_either() {
         let other = |value: u64, why: &str| json!({"field": "counters.total", "value": value, "why": why});
         let others = [other(7, LIFE_COUNT_STANDS), other(0, LIFE_COUNT_STANDS), other(8, "as on the panel")];
         let disputed = JsonRow(json!({"others": others})).disputed_totals();
@@ -304,10 +313,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_left_out() {
+    fn missing_values_are_left_out() {
         let device = JsonRow(json!({"counters": {"total": 12345, "unit": "sheets"}, "mac": null,
             "sources": {"counters.total": "1.3.6"}, "via": ["snmpv2c", "http"]}));
-        let (value, source) = ("12\u{202f}345".to_owned(), "from 1.3.6".to_owned());
+
+        let value = "12\u{202f}345".to_owned();
+        let source = "from 1.3.6".to_owned();
         assert_eq!(device.meters(), [MeterView { name: "Total", value, used: String::new(), source }]);
         assert_eq!(device.facts(), [("Read with", "SNMPv2c, HTTP".to_owned())]);
         assert_eq!(device.sources(), [("Total".to_owned(), "1.3.6".to_owned())]);
@@ -316,23 +327,26 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_says_what_it_counted_through_resets() {
+    fn meter_shows_its_usage_and_number_of_resets() {
         let used = |meter: Value| {
             let device = JsonRow(json!({"counters": {"total": 70}, "meters": {"total": meter}}));
             device.meters().remove(0).used
         };
+
         assert_eq!(
             used(json!({"epoch": 1, "wraps": 0, "used": 1234})),
             "1\u{202f}234 pages since first seen"
         );
+
         let twice = used(json!({"epoch": 2, "wraps": 1, "used": 130}));
         assert_eq!(twice, "130 pages since first seen, reset 2 times");
+
         let plotter = json!({"counters": {"total": 70, "unit": "feet"}, "meters": {"total": {"used": 9}}});
         assert_eq!(JsonRow(plotter).meters()[0].used, "9 since first seen");
     }
 
     #[test]
-    fn a_device_always_has_a_title() {
+    fn device_title_falls_back_to_address_then_id() {
         let title = |device: Value| JsonRow(device).title();
         assert_eq!(title(json!({"vendor": "HP", "model": "HP LaserJet"})), "HP LaserJet");
         assert_eq!(title(json!({"vendor": "OKI", "model": "C650"})), "OKI C650");
@@ -343,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_warns_when_the_device_does() {
+    fn supply_bar_colour_follows_the_reported_state() {
         let supply = |percent: u8, state: &str| {
             JsonRow(json!({"color": "cyan", "percent": percent, "state": state})).paint()
         };
@@ -354,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_told_where_it_is_more_than_the_percentage() {
+    fn supply_amount_is_shown_only_if_it_adds_to_the_percentage() {
         let supply = |unit: &str| JsonRow(json!({"level": 12300, "max": 15000, "unit": unit})).amount();
         assert_eq!(supply("impressions"), "12\u{202f}300 of 15\u{202f}000 impressions");
         assert_eq!(supply("percent"), "");

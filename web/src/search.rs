@@ -1,4 +1,4 @@
-//! Search as both consoles do it: several words in any order, all of which must occur in a row's text.
+//! The search of both consoles: several words in any order, all of which must occur in a row's text.
 //!
 //! The words of a condition form one term. Otherwise "low toner" would find every printer with a "Yellow Toner".
 
@@ -18,6 +18,7 @@ pub const NOT_MANAGED: &str = " not-managed";
 /// The term for devices without a status.
 pub const NOT_REPORTED: &str = " not-reported";
 
+/// Normalises a text for comparison: lower case, without NUL.
 pub(crate) fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.trim().to_ascii_lowercase().replace('\0', "");
@@ -37,27 +38,30 @@ pub fn terms(query: &str) -> Vec<String> {
 /// The terms of a search for devices. A term that begins with a space matches only the beginning of a word.
 pub fn device_terms(query: &str) -> Vec<String> {
     let mut words = terms(query);
+
+    // Join the words of each condition into one term. Longer phrases go first: "waste near full" before "waste full".
     let conditions = Condition::ALL.iter().map(|condition| condition.word());
     let mut phrases: Vec<&str> = conditions.chain([NOT_MANAGED.trim(), NOT_REPORTED.trim()]).collect();
-    // "waste near full" comes before "waste full".
     phrases.sort_by_key(|phrase| std::cmp::Reverse(phrase.split('-').count()));
     for phrase in phrases.into_iter().filter(|phrase| phrase.contains('-')) {
         let is_part = |word: &String| word == phrase || phrase.split('-').any(|part| part == word);
-        let has = |wanted: &str| words.iter().any(|word| word == wanted);
-        if has(phrase) || phrase.split('-').all(has) {
+        let has_word = |wanted: &str| words.iter().any(|word| word == wanted);
+        if has_word(phrase) || phrase.split('-').all(has_word) {
             words.retain(|word| !is_part(word));
             words.push(format!(" {phrase}"));
         }
     }
+
+    // A lone "low" must not match "yellow".
     words.into_iter().map(|word| if word == "low" { " low".to_owned() } else { word }).collect()
 }
 
-/// A term that is a MAC address in any notation, in the notation of pages.
+/// If a term is a MAC address in any notation, returns it in the notation that pages use.
 pub fn as_mac(term: &str) -> Option<String> {
     term.parse().ok().map(|mac: Mac| fold(&mac.to_string()))
 }
 
-/// Each letter, followed by the accented letters that it finds.
+/// Each letter, followed by the accented letters that it matches.
 const LETTER_FORMS: [&str; 17] = [
     "aàáâãäåāăą",
     "cçćčċ",
@@ -78,7 +82,7 @@ const LETTER_FORMS: [&str; 17] = [
     "zźżž",
 ];
 
-/// Letters that are also written as two, by language.
+/// Letters that can also be written as two letters, by language.
 const DIGRAPHS: [&[(&str, &str)]; 4] = [
     &[("ä", "ae"), ("ö", "oe"), ("ü", "ue")],
     &[("ß", "ss")],
@@ -86,7 +90,7 @@ const DIGRAPHS: [&[(&str, &str)]; 4] = [
     &[("œ", "oe")],
 ];
 
-/// The letters that a letter of a term finds, if it finds others than itself.
+/// The letters that a term's letter matches; `None` if it matches only itself.
 pub fn letter_forms(letter: char) -> Option<&'static str> {
     LETTER_FORMS.into_iter().find(|forms| forms.starts_with(letter))
 }
@@ -102,16 +106,20 @@ fn strip_accent(letter: char) -> char {
         .unwrap_or(letter)
 }
 
-/// The ways to write a term: `söhne` gives `sohne` and `soehne`. Each is compared by [`letter_forms`].
+/// The spellings of a term: `söhne` gives `sohne` and `soehne`. Each is compared by [`letter_forms`].
 pub fn spellings(term: &str) -> Vec<String> {
-    let expanded =
-        DIGRAPHS.into_iter().flatten().fold(term.to_owned(), |term, (one, two)| term.replace(one, two));
-    let contract = |pairs: &[(&str, &str)]| {
-        pairs.iter().fold(term.to_owned(), |term, (one, two)| term.replace(two, one))
-    };
+    let expanded = DIGRAPHS
+        .into_iter()
+        .flatten()
+        .fold(term.to_owned(), |term, (letter, digraph)| term.replace(letter, digraph));
     let mut all: Vec<String> = [term, &expanded].map(|text| text.chars().map(strip_accent).collect()).into();
+
+    let contract = |pairs: &[(&str, &str)]| {
+        pairs.iter().fold(term.to_owned(), |term, (letter, digraph)| term.replace(digraph, letter))
+    };
     let contracted = DIGRAPHS.into_iter().map(contract).chain([contract(&DIGRAPHS.concat())]);
     all.extend(contracted.filter(|spelling| spelling != term));
+
     all.sort();
     all.dedup();
     all
@@ -119,27 +127,28 @@ pub fn spellings(term: &str) -> Vec<String> {
 
 /// Whether a text in lower case has a term in one of its [`spellings`].
 pub fn contains(text: &str, term: &str) -> bool {
-    contains_spelled(text, term, &OnceCell::new())
+    contains_cached(text, term, &OnceCell::new())
 }
 
-/// [`contains`], which keeps the term's spellings in `known` for the next text.
-fn contains_spelled(text: &str, term: &str, known: &OnceCell<Vec<String>>) -> bool {
+/// Like [`contains`], but keeps the term's spellings in `cache` for the next text.
+fn contains_cached(text: &str, term: &str, cache: &OnceCell<Vec<String>>) -> bool {
     if text.contains(term) {
         return true;
     }
     if text.is_ascii() && term.is_ascii() {
         return false;
     }
+
     let begins_with = |rest: &str, spelling: &str| {
         let mut rest = rest.chars();
         spelling
             .chars()
             .all(|wanted| rest.next().is_some_and(|found| found == wanted || strip_accent(found) == wanted))
     };
-    known
+    cache
         .get_or_init(|| spellings(term))
         .iter()
-        .any(|spelling| text.char_indices().any(|(at, _)| begins_with(&text[at..], spelling)))
+        .any(|spelling| text.char_indices().any(|(offset, _)| begins_with(&text[offset..], spelling)))
 }
 
 /// Whether all of [`device_terms`] occur in a [`DeviceSearchText`].
@@ -155,7 +164,7 @@ pub fn matcher(terms: &[String]) -> impl Fn(&str) -> bool {
         prepared.iter().all(|(term, mac, spellings)| {
             let begins_text = term.strip_prefix(' ').is_some_and(|word| text.starts_with(word));
             begins_text
-                || contains_spelled(text, term, spellings)
+                || contains_cached(text, term, spellings)
                 || mac.as_ref().is_some_and(|mac| text.contains(mac))
         })
     }
@@ -186,7 +195,8 @@ impl DeviceSearchText {
 
     /// The words in lower case, with one space between them.
     pub fn finish(self) -> String {
-        let (text, mut seen) = (fold(&self.0), std::collections::HashSet::new());
+        let text = fold(&self.0);
+        let mut seen = std::collections::HashSet::new();
         text.split_whitespace().filter(|word| seen.insert(*word)).collect::<Vec<_>>().join(" ")
     }
 }
@@ -206,11 +216,12 @@ mod tests {
         ] {
             assert!(contains(text, term), "{term}");
         }
+
         assert!(!contains("sohne ä", "soehne") && !contains("söhne", "sahne") && !contains("sö", "sohne"));
     }
 
     #[test]
-    fn words_are_found_in_any_order_and_a_condition_as_a_whole() {
+    fn words_match_in_any_order_and_conditions_only_as_a_whole() {
         let printer = |state: &str| {
             let mut text = DeviceSearchText::default();
             for value in ["HP", "HP LaserJet M605", "3c:52:82:4c:00:01", "low-paper"] {
@@ -219,7 +230,9 @@ mod tests {
             text.add_supply("Yellow Toner HP Q5942X", "toner", state);
             text.finish()
         };
+
         assert_eq!(printer("ok"), "hp laserjet m605 3c:52:82:4c:00:01 low-paper yellow toner q5942x");
+
         for (query, when_ok, when_low) in [
             ("HP M605", true, true),
             (" 605  hp ", true, true),
@@ -235,6 +248,7 @@ mod tests {
             let found = ["ok", "low"].map(|state| matches(&printer(state), &device_terms(query)));
             assert_eq!(found, [when_ok, when_low], "{query}");
         }
+
         assert!(!matches("yellow", &device_terms("low")));
         assert_eq!(device_terms("waste near full"), [" waste-near-full"]);
     }

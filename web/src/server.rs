@@ -26,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-/// How long a client may take for a request's head, stay idle, or pause while it sends or reads a body.
+/// How long a client may take to send a request's headers, stay idle, or pause while it sends or reads a body.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The slowest upload, in bytes a second.
+/// The lowest accepted upload rate, in bytes per second.
 const MIN_UPLOAD_RATE: f64 = 4096.0;
 /// A connection ends this long after its last request. Browsers reopen an event stream.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -37,10 +37,10 @@ const MAX_STREAMS: u32 = 64;
 
 /// Serves until `stop`, and then until the open requests are answered. Handlers can extract the peer's [`ConnectInfo`].
 pub async fn serve(listener: impl Listener<Addr = SocketAddr>, router: Router, stop: CancellationToken) {
-    serve_within(CLIENT_TIMEOUT, listener, router, stop).await;
+    serve_with_timeout(CLIENT_TIMEOUT, listener, router, stop).await;
 }
 
-async fn serve_within(
+async fn serve_with_timeout(
     timeout: Duration,
     mut listener: impl Listener<Addr = SocketAddr>,
     router: Router,
@@ -48,18 +48,20 @@ async fn serve_within(
 ) {
     let router = router.layer(from_fn_with_state(timeout, limit_upload_time)).with_state(());
     let connections = TaskTracker::new();
+
     loop {
-        // The stop comes first: a connection that is accepted after it would be closed unanswered, although the next server
-        // on this socket could answer it.
+        // Check `stop` first. A connection accepted after it would be closed unanswered, although the next server on
+        // this socket could answer it.
         let (stream, peer) = tokio::select! {
             biased;
             () = stop.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
 
-        let stream = WriteTimeout { stream, timeout, stalled: None };
+        let stream = WriteTimeout { stream, timeout, deadline: None };
         connections.spawn(serve_connection(stream, peer, router.clone(), stop.clone()));
     }
+
     drop(listener);
     connections.close();
     connections.wait().await;
@@ -71,13 +73,15 @@ async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     router: Router,
     stop: CancellationToken,
 ) {
-    let (timeout, requested) = (stream.timeout, Arc::new(Notify::new()));
+    let timeout = stream.timeout;
+    let requested = Arc::new(Notify::new());
     let on_request = Arc::clone(&requested);
     let service = tower::service_fn(move |mut request: Request<_>| {
         on_request.notify_one();
         request.extensions_mut().insert(ConnectInfo(peer));
         router.clone().oneshot(request.map(Body::new))
     });
+
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(timeout);
     builder
@@ -86,13 +90,15 @@ async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         .max_concurrent_streams(MAX_STREAMS)
         .keep_alive_interval(timeout)
         .keep_alive_timeout(timeout);
+
     let mut connection =
         pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
-    // hyper times neither the detection of the protocol nor an idle HTTP/2 connection.
-    let mut is_used = false;
+
+    // hyper has no timeout for detecting the protocol, nor for an idle HTTP/2 connection.
+    let mut has_requests = false;
     let idle = async {
         while tokio::time::timeout(timeout, requested.notified()).await.is_ok() {
-            is_used = true;
+            has_requests = true;
         }
     };
     tokio::select! {
@@ -101,34 +107,23 @@ async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         () = idle => {}
         () = stop.cancelled() => {}
     }
-    if is_used {
+
+    if has_requests {
         connection.as_mut().graceful_shutdown();
         drop(tokio::time::timeout(RESPONSE_TIMEOUT, connection).await);
     }
 }
 
-/// Answers 408 if a body pauses or trickles. Only the time for which the handler waits for the body counts.
+/// Answers 408 if a request's body pauses or arrives too slowly. Only the time that the handler waits for it counts.
 async fn limit_upload_time(State(timeout): State<Duration>, request: Request, next: Next) -> Response {
     if request.body().is_end_stream() {
         return next.run(request).await;
     }
+
     let is_late = Arc::new(AtomicBool::new(false));
-    let request = request.map(|body| {
-        let start = (body.into_data_stream(), timeout, Arc::clone(&is_late));
-        let chunks = futures::stream::try_unfold(start, move |(mut body, allowance, is_late)| async move {
-            let began = Instant::now();
-            let Ok(chunk) = tokio::time::timeout(allowance, body.next()).await else {
-                is_late.store(true, Ordering::Relaxed);
-                return Err(axum::Error::new("the request arrived too slowly"));
-            };
-            let Some(chunk) = chunk.transpose()? else { return Ok(None) };
-            let earned = Duration::from_secs_f64(chunk.len() as f64 / MIN_UPLOAD_RATE);
-            let allowance = (allowance.saturating_sub(began.elapsed()) + earned).min(timeout);
-            Ok(Some((chunk, (body, allowance, is_late))))
-        });
-        Body::from_stream(chunks)
-    });
+    let request = request.map(|body| with_upload_timeout(body, timeout, Arc::clone(&is_late)));
     let response = next.run(request).await;
+
     if is_late.load(Ordering::Relaxed) {
         return (StatusCode::REQUEST_TIMEOUT, "the request arrived too slowly: send it again\n")
             .into_response();
@@ -136,20 +131,48 @@ async fn limit_upload_time(State(timeout): State<Duration>, request: Request, ne
     response
 }
 
+/// Wraps a body so that it fails, and sets `is_late`, when its allowance of time is used up.
+///
+/// The allowance starts at `timeout`. Waiting uses it up, and each chunk refills it by the time that the chunk may take
+/// at [`MIN_UPLOAD_RATE`].
+fn with_upload_timeout(body: Body, timeout: Duration, is_late: Arc<AtomicBool>) -> Body {
+    let start = (body.into_data_stream(), timeout, is_late);
+    let chunks = futures::stream::try_unfold(start, move |(mut body, allowance, is_late)| async move {
+        let began = Instant::now();
+        let Ok(chunk) = tokio::time::timeout(allowance, body.next()).await else {
+            is_late.store(true, Ordering::Relaxed);
+            return Err(axum::Error::new("the request arrived too slowly"));
+        };
+        let Some(chunk) = chunk.transpose()? else { return Ok(None) };
+
+        let earned = Duration::from_secs_f64(chunk.len() as f64 / MIN_UPLOAD_RATE);
+        let allowance = (allowance.saturating_sub(began.elapsed()) + earned).min(timeout);
+        Ok(Some((chunk, (body, allowance, is_late))))
+    });
+    Body::from_stream(chunks)
+}
+
 /// A stream whose writes fail once the peer has accepted nothing for `timeout`.
 struct WriteTimeout<S> {
     stream: S,
     timeout: Duration,
-    stalled: Option<Pin<Box<Sleep>>>,
+    /// Runs from the first blocked write until a write completes.
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> WriteTimeout<S> {
-    fn limit<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    /// Passes `polled` on, but turns `Pending` into an error once the deadline has passed.
+    fn check_deadline<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             return polled;
         }
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(self.timeout)));
-        stalled.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(self.timeout)));
+        deadline.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -171,13 +194,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, buffers);
         if polled.is_ready() {
-            self.stalled = None;
+            self.deadline = None;
         }
-        self.limit(cx, polled)
+        self.check_deadline(cx, polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -186,12 +209,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(cx);
-        self.limit(cx, polled)
+        self.check_deadline(cx, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.limit(cx, polled)
+        self.check_deadline(cx, polled)
     }
 }
 
@@ -204,7 +227,7 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_millis(500);
-    const TEST_LIMIT: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
     const GET: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
     const POST: &str = "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9000\r\n\r\n";
 
@@ -213,13 +236,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         stream.write_all(bytes.as_bytes()).await.unwrap();
-        tokio::spawn(serve_within(TIMEOUT, listener, router, CancellationToken::new()));
+        tokio::spawn(serve_with_timeout(TIMEOUT, listener, router, CancellationToken::new()));
         stream
     }
 
     async fn until_closed(mut stream: impl AsyncRead + Unpin) -> String {
         let mut answer = Vec::new();
-        drop(tokio::time::timeout(TEST_LIMIT, stream.read_to_end(&mut answer)).await.expect("still open"));
+        drop(tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut answer)).await.expect("still open"));
         String::from_utf8_lossy(&answer).into_owned()
     }
 
@@ -228,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_stops_sending_is_disconnected() {
+    async fn client_that_stops_sending_is_disconnected() {
         let second_head = format!("{GET}GET / HT");
         let cases = [
             ("", ""),
@@ -238,6 +261,7 @@ mod tests {
             (second_head.as_str(), "here"),
             (POST, "408"),
         ];
+
         futures::future::join_all(cases.map(|(sent, wanted)| async move {
             assert!(until_closed(send(echo(), sent).await).await.contains(wanted), "{sent}");
         }))
@@ -245,30 +269,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_trickles_is_refused() {
+    async fn slow_upload_is_answered_with_408() {
         let (read, mut write) = send(echo(), POST).await.into_split();
         tokio::spawn(async move {
             while write.write_all(b"x").await.is_ok() {
                 sleep(TIMEOUT / 7).await;
             }
         });
+
         assert!(until_closed(read).await.contains("408"));
     }
 
     #[tokio::test]
-    async fn a_client_that_stops_reading_releases_its_response() {
+    async fn response_is_dropped_when_the_client_stops_reading() {
         let released = CancellationToken::new();
         let held = released.clone();
         let endless = move || async move {
             let next = |guard| async { Some((io::Result::Ok(vec![0_u8; 1 << 16]), guard)) };
             Body::from_stream(futures::stream::unfold(held.drop_guard(), next))
         };
+
         let _open = send(Router::new().route("/", get(endless)), GET).await;
-        assert!(tokio::time::timeout(TEST_LIMIT, released.cancelled()).await.is_ok());
+        assert!(tokio::time::timeout(TEST_TIMEOUT, released.cancelled()).await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_connection_after_the_stop_is_left_for_the_next_server() {
+    async fn connection_after_the_stop_is_left_for_the_next_server() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(socket.try_clone().unwrap()).unwrap();
@@ -286,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_handler_is_not_cut_off() {
+    async fn slow_handler_is_not_timed_out() {
         let slow = || async {
             sleep(TIMEOUT * 3).await;
             "done"

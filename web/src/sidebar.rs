@@ -3,13 +3,12 @@
 /// A link of the navigation: its path, its label, and its icon as an SVG path on a grid of 16.
 pub type NavigationLink = (&'static str, &'static str, &'static str);
 
-/// The link to the devices.
 pub const DEVICES: NavigationLink =
     ("/devices", "Devices", "M4.5 5.5V2h7v3.5M4.5 11.5H2v-6h12v6h-2.5M4.5 9h7v5h-7z");
-/// The link to the alerts.
 pub const ALERTS: NavigationLink = ("/alerts", "Alerts", "M2.5 11.5h11L12 9V6a4 4 0 0 0-8 0v3zM6.5 14h3");
 
-/// The navigation of a page. As part of the frame, it would be compiled once for each page.
+/// The navigation of a page. It is a template of its own, because as part of the frame it would be compiled once for
+/// each page.
 #[derive(askama::Template, Default)]
 #[template(path = "sidebar.html")]
 pub struct Sidebar<'a> {
@@ -19,13 +18,12 @@ pub struct Sidebar<'a> {
     pub folded: Vec<(&'static str, &'static str)>,
     /// The path of the link to which the page belongs.
     pub here: &'a str,
-    /// Where the open page asks whether it may still be shown. `None` without a login.
+    /// The URL at which the open page checks whether it may still be shown. `None` without a login.
     pub check_href: Option<&'a str>,
-    /// The user or token.
+    /// The name of the user or token.
     pub caller_name: Option<&'a str>,
     /// True for a user, who has an account page.
     pub has_account: bool,
-    /// The login page.
     pub login_href: String,
 }
 

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use axum::http::StatusCode;
 
-/// Streams of one console. A page that is refused does not update, and asks again every few seconds.
+/// Limit on the streams of one console. A page that is refused does not update, and retries every few seconds.
 pub const MAX_EVENT_STREAMS: usize = 128;
-/// Streams of one user or token. Hidden browser tabs hold none.
+/// Limit on the streams of one user or token. Hidden browser tabs hold none.
 pub const MAX_EVENT_STREAMS_PER_VIEWER: usize = 16;
 
 /// The viewer of each open stream of a console.
@@ -20,20 +20,19 @@ pub struct EventStreamPermit {
 }
 
 impl EventStreamLimit {
-    /// Admits one more stream of `viewer`.
-    ///
-    /// # Errors
-    /// The response for a stream beyond either limit.
+    /// Admits one more stream of `viewer`. If that exceeds a limit, the error is the response to send.
     pub fn admit(&self, viewer: &str) -> Result<EventStreamPermit, (StatusCode, &'static str)> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|stream| stream.strong_count() > 0);
-        let own = open.iter().filter_map(Weak::upgrade).filter(|other| **other == *viewer).count();
-        if own >= MAX_EVENT_STREAMS_PER_VIEWER {
+
+        let viewer_streams = open.iter().filter_map(Weak::upgrade).filter(|other| **other == *viewer).count();
+        if viewer_streams >= MAX_EVENT_STREAMS_PER_VIEWER {
             return Err((StatusCode::TOO_MANY_REQUESTS, "you have too many live pages open: close some\n"));
         }
         if open.len() >= MAX_EVENT_STREAMS {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "too many live pages are open\n"));
         }
+
         let viewer = Arc::from(viewer);
         open.push(Arc::downgrade(&viewer));
         Ok(EventStreamPermit { _viewer: viewer })
@@ -45,11 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_viewers_together_are_limited_until_a_stream_ends() {
+    fn total_limit_refuses_new_streams_until_one_ends() {
         let limit = EventStreamLimit::default();
         let mut open: Vec<_> =
-            (0..MAX_EVENT_STREAMS).map(|at| limit.admit(&at.to_string()).unwrap()).collect();
+            (0..MAX_EVENT_STREAMS).map(|viewer| limit.admit(&viewer.to_string()).unwrap()).collect();
         assert_eq!(limit.admit("ann").unwrap_err().0, StatusCode::SERVICE_UNAVAILABLE);
+
         open.pop();
         assert!(limit.admit("ann").is_ok());
     }

@@ -1,4 +1,4 @@
-//! The words for what a network's last sweep found. `templates/sweep.html` shows them.
+//! The wording of the results of a network's last sweep. `templates/sweep.html` shows it.
 
 pub mod why;
 
@@ -8,10 +8,10 @@ use crate::{counted, grouped};
 
 /// `3 printers`, `1 rejected login`.
 pub fn heading(outcome: &ReportedOutcome) -> String {
-    words(&outcome.outcome, outcome.count)
+    describe(&outcome.outcome, outcome.count)
 }
 
-fn words(outcome: &str, count: u64) -> String {
+fn describe(outcome: &str, count: u64) -> String {
     match outcome {
         "printer" => counted(&count, "printer"),
         "other-device" => counted(&count, "other device"),
@@ -19,22 +19,22 @@ fn words(outcome: &str, count: u64) -> String {
         "incomplete" => counted(&count, "incomplete read"),
         "needs-credentials" => format!("{} without credentials", counted(&count, "device")),
         "silent" => format!("{} without an answer", grouped(&count)),
-        // Of a later release.
+        // An outcome that a later release added.
         other => format!("{} {other}", grouped(&count)),
     }
 }
 
 /// All outcomes in one line, without their reasons.
 pub fn summary(outcomes: &[ReportedOutcome]) -> String {
-    let alike = outcomes.chunk_by(|one, other| one.outcome == other.outcome);
-    let parts = alike.map(|alike| words(&alike[0].outcome, alike.iter().map(|it| it.count).sum()));
+    let groups = outcomes.chunk_by(|one, other| one.outcome == other.outcome);
+    let parts = groups.map(|group| describe(&group[0].outcome, group.iter().map(|entry| entry.count).sum()));
     parts.collect::<Vec<_>>().join(", ")
 }
 
 /// The state that a network's worst outcome gives it, and its CSS class. `None` if nothing needs attention.
 pub fn state(outcomes: &[ReportedOutcome]) -> Option<(&'static str, &'static str)> {
-    let has_printers = outcomes.iter().any(|it| it.outcome == "printer");
-    outcomes.iter().filter(|it| !it.fix.is_empty()).find_map(|it| match it.outcome.as_str() {
+    let has_printers = outcomes.iter().any(|entry| entry.outcome == "printer");
+    outcomes.iter().filter(|entry| !entry.fix.is_empty()).find_map(|entry| match entry.outcome.as_str() {
         "rejected" => Some(("Login rejected", "bad")),
         "incomplete" => Some(("Incomplete reads", "warn")),
         // Beside printers, these are usually switches.
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_outcome_with_a_remedy_names_the_state() {
+    fn worst_outcome_with_a_fix_gives_the_networks_state() {
         let outcome = |outcome: &str, count, fix: &str| ReportedOutcome {
             outcome: outcome.into(),
             count,
@@ -89,10 +89,12 @@ mod tests {
             outcome("printer", 1, ""),
             outcome("silent", 9, ""),
         ];
+
         assert_eq!(
             summary(&all),
             "3 rejected logins, 1 device without credentials, 1 printer, 9 without an answer"
         );
+
         let states = [&all[..], &all[2..], &all[2..3]].map(|some| state(some).map(|(words, _)| words));
         assert_eq!(states, [Some("Login rejected"), None, Some("Needs credentials")]);
     }

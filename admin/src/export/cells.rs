@@ -1,4 +1,4 @@
-//! How a layout writes dates and numbers, and the meter codes that give each meter a row of its own. No I/O.
+//! A layout's date and number formats, and the meter codes that give each meter a row of its own. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,14 @@ const MAX_TEXT_CHARS: usize = 40;
 /// The meters that can have a code, in the order of their rows: key and label.
 pub(crate) const METERS: [(&str, &str); USUAL_METERS.len() + EXTRA_COUNTERS.len()] = {
     let mut all = [("", ""); USUAL_METERS.len() + EXTRA_COUNTERS.len()];
-    let mut at = 0;
-    while at < all.len() {
-        all[at] =
-            if at < USUAL_METERS.len() { USUAL_METERS[at] } else { EXTRA_COUNTERS[at - USUAL_METERS.len()] };
-        at += 1;
+    let mut index = 0;
+    while index < all.len() {
+        all[index] = if index < USUAL_METERS.len() {
+            USUAL_METERS[index]
+        } else {
+            EXTRA_COUNTERS[index - USUAL_METERS.len()]
+        };
+        index += 1;
     }
     all
 };
@@ -69,7 +72,7 @@ pub(crate) struct CellOptions {
     pub(crate) meter_codes: BTreeMap<String, String>,
 }
 
-/// A date pattern in the notations of both writers.
+/// A date pattern, translated for the CSV writer (`strftime`) and the xlsx writer (`excel`).
 #[derive(Default)]
 pub(super) struct DatePattern {
     pub(super) strftime: String,
@@ -78,17 +81,22 @@ pub(super) struct DatePattern {
 
 impl DatePattern {
     pub(super) fn parse(text: &str) -> Result<Self, ActionError> {
-        let wrong = |why: &str| {
+        let invalid = |why: &str| {
             ActionError::Invalid(format!(
                 "the date pattern {why}: write it like DD.MM.YYYY or M/D/YY HH:mm:ss"
             ))
         };
-        let (letters, mut pattern) = (text.chars().collect::<Vec<_>>(), DatePattern::default());
+
+        let letters: Vec<char> = text.chars().collect();
         if letters.len() > MAX_TEXT_CHARS {
-            return Err(wrong("is too long"));
+            return Err(invalid("is too long"));
         }
-        for run in letters.chunk_by(|one, next| one == next && one.is_alphabetic()).map(String::from_iter) {
-            pattern.strftime.push_str(match run.as_str() {
+
+        // A token is a run of one letter, such as `YYYY`, or a single other character.
+        let tokens = letters.chunk_by(|one, next| one == next && one.is_alphabetic()).map(String::from_iter);
+        let mut pattern = DatePattern::default();
+        for token in tokens {
+            pattern.strftime.push_str(match token.as_str() {
                 "YYYY" | "yyyy" => "%Y",
                 "YY" | "yy" => "%y",
                 "MM" => "%m",
@@ -99,37 +107,42 @@ impl DatePattern {
                 "mm" => "%M",
                 "ss" => "%S",
                 "." | "/" | "-" | ":" | "," | "_" | " " | "T" => {
-                    pattern.strftime.push_str(&run);
-                    pattern.excel.extend(["\\", &run]);
+                    pattern.strftime.push_str(&token);
+                    pattern.excel.extend(["\\", &token]);
                     continue;
                 }
-                _ => return Err(wrong(&format!("cannot have `{run}`"))),
+                _ => return Err(invalid(&format!("cannot have `{token}`"))),
             });
-            pattern.excel.push_str(&run.to_lowercase());
+            pattern.excel.push_str(&token.to_lowercase());
         }
+
         if !text.starts_with(char::is_alphabetic) {
-            return Err(wrong("begins with a separator"));
+            return Err(invalid("begins with a separator"));
         }
         if !text.contains('M') {
-            return Err(wrong("has no month, which is MM in capitals"));
+            return Err(invalid("has no month, which is MM in capitals"));
         }
         if text.contains(":M") {
-            return Err(wrong("has a month in its time, where minutes are mm"));
+            return Err(invalid("has a month in its time, where minutes are mm"));
         }
         Ok(pattern)
     }
 }
 
 impl CellOptions {
-    /// Drops empty texts, and checks the options against each other and the columns.
-    pub(super) fn checked(mut self, columns: &[LayoutColumn]) -> Result<Self, ActionError> {
+    /// Trims the texts and drops empty ones, then checks the options against each other and the columns.
+    pub(super) fn validate(mut self, columns: &[LayoutColumn]) -> Result<Self, ActionError> {
         let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
+
         self.date_pattern =
             self.date_pattern.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
-        self.date_pattern.as_deref().map(DatePattern::parse).transpose()?;
+        if let Some(pattern) = &self.date_pattern {
+            DatePattern::parse(pattern)?;
+        }
         if self.decimals > MAX_DECIMALS {
             return invalid(&format!("a number has 0 to {MAX_DECIMALS} decimals"));
         }
+
         self.meter_codes.values_mut().for_each(|code| *code = code.trim().to_owned());
         self.meter_codes.retain(|_, code| !code.is_empty());
         for (meter, code) in &self.meter_codes {
@@ -148,8 +161,9 @@ impl CellOptions {
                 return invalid(&format!("two meters have the code `{code}`: give each its own"));
             }
         }
-        let has = |name: &str| columns.iter().any(|column| column.column == name);
-        match (self.meter_codes.is_empty(), has("meter code"), has("meter value")) {
+
+        let has_column = |name: &str| columns.iter().any(|column| column.column == name);
+        match (self.meter_codes.is_empty(), has_column("meter code"), has_column("meter value")) {
             (true, false, false) | (false, true, true) => Ok(self),
             _ => invalid(
                 "one row for each meter needs the columns `meter code` and `meter value`, and a code for at least one meter",
@@ -157,27 +171,37 @@ impl CellOptions {
         }
     }
 
-    /// What follows a whole number in CSV.
+    /// The suffix of a whole number in CSV, such as `,00`.
     pub(super) fn fraction(&self) -> String {
+        if self.decimals == 0 {
+            return String::new();
+        }
+
         let mark = if self.decimal_mark == DecimalMark::Comma { ',' } else { '.' };
-        if self.decimals == 0 { String::new() } else { format!("{mark}{}", "0".repeat(self.decimals.into())) }
+        format!("{mark}{}", "0".repeat(self.decimals.into()))
     }
 
-    /// The rows of a line's JSON: itself, or one for each meter that has a code and a value.
+    /// Turns a line's JSON into rows: the line itself or, with meter codes, one row for each meter that has a code and
+    /// a value.
     pub(super) fn rows(&self, line: Value) -> Vec<Value> {
         if self.meter_codes.is_empty() {
             return vec![line];
         }
-        let row = |meter: &str| {
+
+        let meter_row = |meter: &str| {
             let code = self.meter_codes.get(meter)?;
-            let value =
-                line["used"][meter].as_i64().filter(|value| *value != 0 || meter != "unclassified")?;
+            let value = line["used"][meter].as_i64()?;
+            if meter == "unclassified" && value == 0 {
+                return None;
+            }
+
             let mut row = line.clone();
             row["meter_code"] = code.as_str().into();
             row["meter_value"] = value.into();
             Some(row)
         };
-        let mut rows: Vec<Value> = METERS.iter().filter_map(|meter| row(meter.0)).collect();
+        let mut rows: Vec<Value> = METERS.iter().filter_map(|meter| meter_row(meter.0)).collect();
+
         // Only the first row has the line's amount, so that the column adds up.
         for amount in rows.iter_mut().skip(1).filter_map(|row| row.pointer_mut("/price/amount")) {
             *amount = Value::Null;

@@ -41,23 +41,27 @@ pub(super) enum CellSource {
     Value(&'static str),
     /// A time in RFC 3339, by its path.
     Time(&'static str),
-    /// The local day of such a time.
+    /// The local day of an RFC 3339 time, by its path.
     Day(&'static str),
     /// An extra counter, by its name. Only the meter feed has them.
     Extra(&'static str),
-    /// An exact decimal number in a text, by its path.
+    /// An exact decimal number stored as a string, by its path.
     Amount(&'static str),
+    /// The text that the layout gives.
     Constant,
+    /// The last local day of the period.
     LastDay,
     /// For an import format that expects a column which Quire does not have.
     Empty,
 }
 
+/// The name and source of each column, except the price columns.
 fn catalogue() -> impl Iterator<Item = (String, CellSource)> {
     let standard = USAGE.csv.iter().map(|(head, path)| {
         let is_time = matches!(*path, "from" | "to") || path.ends_with(".at") || path.ends_with("_at");
         (head.to_lowercase(), if is_time { CellSource::Time(path) } else { CellSource::Value(path) })
     });
+
     let extra = [
         ("first day", CellSource::Day("from")),
         ("last day", CellSource::LastDay),
@@ -74,11 +78,12 @@ fn catalogue() -> impl Iterator<Item = (String, CellSource)> {
         ("billing color", CellSource::Value("used.billing_color")),
         ("billing unclassified", CellSource::Value("used.billing_unclassified")),
     ];
+
     let counters = EXTRA_COUNTERS.map(|(name, _)| (name.replace('_', " "), CellSource::Extra(name)));
     standard.chain(extra.map(|(name, source)| (name.to_owned(), source))).chain(counters)
 }
 
-/// The names of all columns.
+/// The names of all columns except the price columns.
 pub(crate) fn names() -> Vec<String> {
     catalogue().map(|(name, _)| name).collect()
 }
@@ -93,13 +98,18 @@ pub(super) fn price_columns() -> [(String, CellSource); 3] {
 }
 
 pub(super) fn is_price(column: &str) -> bool {
-    price_columns().iter().any(|it| it.0 == column)
+    price_columns().iter().any(|(name, _)| name == column)
 }
 
-/// [`names`], and those of prices once the caller has any.
+/// The columns that a user can choose: [`names`], plus the price columns if there are prices in the store's scope.
 pub(crate) async fn offered(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
     let has_prices = has_prices(store).await?;
-    Ok(names().into_iter().chain(price_columns().into_iter().filter(|_| has_prices).map(|it| it.0)).collect())
+
+    let mut offered = names();
+    if has_prices {
+        offered.extend(price_columns().map(|(name, _)| name));
+    }
+    Ok(offered)
 }
 
 /// The columns of the standard CSV file.
@@ -114,29 +124,37 @@ pub(super) fn find(name: &str) -> Option<(String, CellSource)> {
 }
 
 /// Checks the columns of a layout, and fills in missing headers.
-pub(super) fn checked(columns: &[LayoutColumn]) -> Result<Vec<LayoutColumn>, ActionError> {
+pub(super) fn validate(columns: &[LayoutColumn]) -> Result<Vec<LayoutColumn>, ActionError> {
     if !(1..=MAX_COLUMNS).contains(&columns.len()) {
         return Err(ActionError::Invalid(format!("choose 1 to {MAX_COLUMNS} columns")));
     }
-    let check = |(position, given): (usize, &LayoutColumn)| {
-        let wrong = |why: String| ActionError::Invalid(format!("column {position}: {why}"));
-        let unknown = || wrong(format!("`{}` is not one of {}", given.column, names().join(", ")));
-        let (column, source) = find(&given.column).ok_or_else(unknown)?;
-        let header = given.header.trim();
-        if header.chars().count() > MAX_HEADER_CHARS || header.contains(char::is_control) {
-            return Err(wrong(format!("a header is one line of at most {MAX_HEADER_CHARS} characters")));
-        }
-        let header = if header.is_empty() { column.clone() } else { header.to_owned() };
-        let value = given.value.trim().to_owned();
-        if value.is_empty() == (source == CellSource::Constant) {
-            return Err(wrong(
-                "the column `constant` needs a text, and no other column can have one".to_owned(),
-            ));
-        }
-        if value.chars().count() > MAX_HEADER_CHARS || value.contains(char::is_control) {
-            return Err(wrong(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters")));
-        }
-        Ok(LayoutColumn { column, header, value })
-    };
-    (1..).zip(columns).map(check).collect()
+
+    (1..).zip(columns).map(|(position, column)| validate_column(position, column)).collect()
+}
+
+/// Checks one column. Errors name its `position`, which counts from 1.
+fn validate_column(position: usize, given: &LayoutColumn) -> Result<LayoutColumn, ActionError> {
+    let invalid = |why: String| ActionError::Invalid(format!("column {position}: {why}"));
+    let unknown = || invalid(format!("`{}` is not one of {}", given.column, names().join(", ")));
+    let (column, source) = find(&given.column).ok_or_else(unknown)?;
+
+    let header = given.header.trim();
+    if header.chars().count() > MAX_HEADER_CHARS || header.contains(char::is_control) {
+        return Err(invalid(format!("a header is one line of at most {MAX_HEADER_CHARS} characters")));
+    }
+    let header = if header.is_empty() { column.clone() } else { header.to_owned() };
+
+    let value = given.value.trim().to_owned();
+    let needs_value = source == CellSource::Constant;
+    let has_value = !value.is_empty();
+    if has_value != needs_value {
+        return Err(invalid(
+            "the column `constant` needs a text, and no other column can have one".to_owned(),
+        ));
+    }
+    if value.chars().count() > MAX_HEADER_CHARS || value.contains(char::is_control) {
+        return Err(invalid(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters")));
+    }
+
+    Ok(LayoutColumn { column, header, value })
 }

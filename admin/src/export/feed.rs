@@ -1,4 +1,4 @@
-//! The meter feed as a file: the columns of its rows (`billing::feed`).
+//! Exports the meter feed (`billing::feed`) as a file.
 
 use quire_proto::reading::EXTRA_COUNTERS;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ pub(crate) const FEED_COLUMNS: &[&str] = &[
     "billing unclassified",
 ];
 
-/// The keys of a usage line that describe a period. Their columns stay empty.
+/// The keys of a usage line that describe a period. A feed has no period, so their columns stay empty.
 const PERIOD_KEYS: [&str; 10] = [
     "from",
     "to",
@@ -52,28 +52,33 @@ const PERIOD_KEYS: [&str; 10] = [
 
 /// Parses the age limit; an empty text is the default.
 pub(crate) fn parse_max_age(days: &str) -> Result<u16, ActionError> {
-    let days = if days.trim().is_empty() { Some(DEFAULT_MAX_AGE_DAYS) } else { days.trim().parse().ok() };
+    let days = days.trim();
+    let days = if days.is_empty() { Some(DEFAULT_MAX_AGE_DAYS) } else { days.parse().ok() };
     days.filter(|days| (1..=LONGEST_MAX_AGE_DAYS).contains(days)).ok_or_else(|| {
         ActionError::Invalid(format!("the age limit of readings is 1 to {LONGEST_MAX_AGE_DAYS} days"))
     })
 }
 
+/// Presents a feed row as a usage line whose `used` has the lifetime meters, so that the same columns apply.
 fn row_json(FeedRow { kind, line, billing, resets, extra_counters }: &FeedRow) -> Value {
     let mut json = json!(line);
     if let Some(fields) = json.as_object_mut() {
         fields.retain(|key, _| !PERIOD_KEYS.contains(&key.as_str()));
     }
+
     let mut meters = UsedCounters::from(line.end.counters.clone());
     // Mono and colour can exceed a total that counts sheets, but no lifetime meter is negative.
     meters.unclassified.take_if(|pages| *pages < 0);
-    (json["used"], json["row"]) = (json!(meters), json!(kind));
-    (json["resets"], json["typed"]) =
-        (json!((*resets > 0).then_some(resets)), json!(line.end.typed.then_some(true)));
+    json["used"] = json!(meters);
+    json["row"] = json!(kind);
+    json["resets"] = json!((*resets > 0).then_some(resets));
+    json["typed"] = json!(line.end.typed.then_some(true));
     add_billing_meters(&mut json, *billing);
-    for extra in
-        extra_counters.iter().filter(|extra| EXTRA_COUNTERS.iter().any(|(name, _)| *name == extra.name))
-    {
-        json["used"][extra.name.as_str()] = json!(extra.value);
+
+    for extra in extra_counters {
+        if EXTRA_COUNTERS.iter().any(|(name, _)| *name == extra.name) {
+            json["used"][extra.name.as_str()] = json!(extra.value);
+        }
     }
     json
 }
@@ -95,8 +100,11 @@ pub(crate) async fn export_feed(
     let has_extras = has_extra_counters(&style);
     let mut spool = ExportSpool::start(store, style, |row: FeedRow| (row_json(&row), row.line)).await?;
     let outcome = feed_rows(store, query, has_extras, |row| spool.push(row)).await;
-    let (mut file, outcome) = (spool.finish().await?, outcome?);
-    (file.lines, file.left_out) =
-        (outcome.machines.saturating_sub(file.left_out), outcome.left_out + file.left_out);
+    // If the writer has failed, its error is the cause and takes precedence.
+    let mut file = spool.finish().await?;
+    let outcome = outcome?;
+
+    file.lines = outcome.machines.saturating_sub(file.left_out);
+    file.left_out += outcome.left_out;
     Ok((file, outcome))
 }

@@ -1,7 +1,7 @@
 //! Saved layouts: the choice, order and headers of an export's columns, and its delimiter.
 //!
-//! A layout belongs to one customer, or all customers share it. Every handle sees the shared ones, and only an
-//! unrestricted one changes them, or a layout in which the dealer's own destinations get their files.
+//! A layout belongs to one customer, or all customers share it. Every store handle sees the shared ones. Only an
+//! unrestricted handle may change a shared layout, or one that the dealer's own destinations use.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::store::audit::AuditEvent;
 use crate::store::customers::checked_name;
 use crate::store::scope::CustomerScope;
 
-/// A handle that sees this many layouts adds no more.
+/// No layout can be added once the store's scope has this many.
 const MAX_LAYOUTS: usize = 1000;
 
 pub(crate) const LAYOUT_COLUMNS: &[Column] = &[
@@ -49,7 +49,7 @@ pub(crate) struct LayoutLine {
 }
 
 impl LayoutLine {
-    /// The customers that it is for.
+    /// The customers that the layout applies to.
     pub(crate) fn scope(&self) -> CustomerScope {
         self.customer_key.map_or(CustomerScope::All, CustomerScope::one)
     }
@@ -59,11 +59,12 @@ impl LayoutLine {
         self.columns.iter().map(|column| column.header.as_str()).collect::<Vec<_>>().join(", ")
     }
 
-    /// Its name, and its customer if it has one.
+    /// The layout's name, followed by its customer if it has one.
     pub(crate) fn label(&self) -> String {
-        self.customer
-            .as_ref()
-            .map_or_else(|| self.name.clone(), |customer| format!("{} ({customer})", self.name))
+        match &self.customer {
+            Some(customer) => format!("{} ({customer})", self.name),
+            None => self.name.clone(),
+        }
     }
 }
 
@@ -85,7 +86,7 @@ pub(crate) struct LayoutChange {
     pub(crate) meter_codes: Option<BTreeMap<String, String>>,
 }
 
-/// Picks the one of `all` that has an id or a name. `what` names their kind in errors.
+/// Picks the item whose id is `wanted`, or else the only one with that name. `what` names the kind of item in errors.
 pub(crate) fn pick_by_id_or_name<T>(
     all: Vec<T>,
     what: &str,
@@ -93,8 +94,9 @@ pub(crate) fn pick_by_id_or_name<T>(
     id_and_name: impl Fn(&T) -> (&str, &str),
 ) -> Result<T, ActionError> {
     let folded = fold_case(wanted);
-    let (by_id, others): (Vec<T>, Vec<T>) = all.into_iter().partition(|one| id_and_name(one).0 == wanted);
-    let mut by_name = others.into_iter().filter(|one| fold_case(id_and_name(one).1) == folded);
+    let (by_id, others): (Vec<T>, Vec<T>) = all.into_iter().partition(|item| id_and_name(item).0 == wanted);
+    let mut by_name = others.into_iter().filter(|item| fold_case(id_and_name(item).1) == folded);
+
     match (by_id.into_iter().next(), by_name.next(), by_name.next()) {
         (Some(found), ..) | (None, Some(found), None) => Ok(found),
         (None, None, _) => Err(ActionError::NotFound(format!("no {what} named `{wanted}`"))),
@@ -102,7 +104,7 @@ pub(crate) fn pick_by_id_or_name<T>(
     }
 }
 
-/// The layouts in scope, by name.
+/// The layouts in scope, sorted by name.
 pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, AdminStoreError> {
     type Row = (String, String, Option<i64>, Option<String>, String, String, Option<String>);
     let rows: Vec<Row> = sqlx::query_as(store.scoped(
@@ -111,6 +113,7 @@ pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, Admin
     ))
     .fetch_all(&store.read)
     .await?;
+
     let line = |(id, name, customer_key, customer, columns, delimiter, cells): Row| LayoutLine {
         cells: cells.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default(),
         id,
@@ -120,12 +123,13 @@ pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, Admin
         delimiter: parse_choice("delimiter", &delimiter).ok().flatten().unwrap_or_default(),
         customer_key,
     };
+
     let mut lines: Vec<LayoutLine> = rows.into_iter().map(line).collect();
     lines.sort_by_cached_key(|line| (fold_case(&line.name), line.customer_key));
     Ok(lines)
 }
 
-/// A layout in scope, by its id or name.
+/// Looks a layout in scope up by its id or name.
 pub(crate) async fn layout(store: &AdminStore, wanted: &str) -> Result<LayoutLine, ActionError> {
     pick_by_id_or_name(layouts(store).await?, "layout", wanted, |line| (&line.id, &line.name))
 }
@@ -141,6 +145,7 @@ pub(crate) async fn export_style(
         Some(wanted) => self::layout(store, wanted).await?,
         None => LayoutLine::default(),
     };
+
     let delimiter = delimiter.unwrap_or(layout.delimiter);
     Ok(ExportStyle {
         format,
@@ -168,31 +173,16 @@ pub(crate) async fn save_layout(
         if existing.is_some() && line.customer_key != Some(customer.key) {
             return Err(ActionError::Invalid("a layout keeps its customer: add another layout".to_owned()));
         }
-        (line.customer_key, line.customer) = (Some(customer.key), Some(customer.name));
+        line.customer_key = Some(customer.key);
+        line.customer = Some(customer.name);
     }
+
     check_layout_owner(store, &line)?;
     check_layout_use(store, &line).await?;
-    line.name = checked_name("layout", change.name.as_ref().unwrap_or(&line.name))?;
-    line.columns = columns::checked(change.columns.as_ref().unwrap_or(&line.columns))?;
-    line.delimiter = change.delimiter.unwrap_or(line.delimiter);
-    let cells = CellOptions {
-        date_pattern: change.date_pattern.clone().or(line.cells.date_pattern),
-        decimals: change.decimals.unwrap_or(line.cells.decimals),
-        decimal_mark: change.decimal_mark.unwrap_or(line.cells.decimal_mark),
-        meter_codes: change.meter_codes.clone().unwrap_or(line.cells.meter_codes),
-    };
-    line.cells = cells.checked(&line.columns)?;
-    let mut others = layouts(store).await?;
-    others.retain(|other| other.id != line.id);
-    if existing.is_none() && others.len() >= MAX_LAYOUTS {
-        return Err(ActionError::Conflict(format!("there are {MAX_LAYOUTS} layouts: remove one first")));
-    }
-    let folded = fold_case(&line.name);
-    if others.iter().any(|other| other.customer_key == line.customer_key && fold_case(&other.name) == folded)
-    {
-        let why = format!("a layout named `{}` exists already: choose another name", line.name);
-        return Err(ActionError::Conflict(why));
-    }
+
+    let line = apply_change(line, change)?;
+    check_conflicts(store, &line, existing.is_none()).await?;
+
     let mut tx = store.begin().await?;
     sqlx::query(
         "INSERT INTO export_layouts (id, name, customer, columns, delimiter, cells) VALUES ($1, $2, $3, $4, $5, $6)
@@ -207,19 +197,57 @@ pub(crate) async fn save_layout(
     .bind(serde_json::json!(line.cells).to_string())
     .execute(&mut *tx)
     .await?;
+
     let action = if existing.is_some() { "layout.change" } else { "layout.add" };
     let detail = &format!("{}; {}", word_of(&line.delimiter), line.headers());
     store
         .audit_in(&mut tx, AuditEvent { action, target: &line.name, detail, concerns: &line.scope() })
         .await?;
     tx.commit().await?;
+
     Ok(line)
+}
+
+/// Returns `line` with the name, columns and formats of `change`, which are validated.
+fn apply_change(mut line: LayoutLine, change: &LayoutChange) -> Result<LayoutLine, ActionError> {
+    line.name = checked_name("layout", change.name.as_ref().unwrap_or(&line.name))?;
+    line.columns = columns::validate(change.columns.as_ref().unwrap_or(&line.columns))?;
+    line.delimiter = change.delimiter.unwrap_or(line.delimiter);
+
+    let cells = CellOptions {
+        date_pattern: change.date_pattern.clone().or(line.cells.date_pattern),
+        decimals: change.decimals.unwrap_or(line.cells.decimals),
+        decimal_mark: change.decimal_mark.unwrap_or(line.cells.decimal_mark),
+        meter_codes: change.meter_codes.clone().unwrap_or(line.cells.meter_codes),
+    };
+    line.cells = cells.validate(&line.columns)?;
+    Ok(line)
+}
+
+/// Refuses a new layout beyond [`MAX_LAYOUTS`], and a name that another layout of the same customer has.
+async fn check_conflicts(store: &AdminStore, line: &LayoutLine, is_new: bool) -> Result<(), ActionError> {
+    let mut others = layouts(store).await?;
+    others.retain(|other| other.id != line.id);
+    if is_new && others.len() >= MAX_LAYOUTS {
+        return Err(ActionError::Conflict(format!("there are {MAX_LAYOUTS} layouts: remove one first")));
+    }
+
+    let folded = fold_case(&line.name);
+    let is_taken = others
+        .iter()
+        .any(|other| other.customer_key == line.customer_key && fold_case(&other.name) == folded);
+    if is_taken {
+        let why = format!("a layout named `{}` exists already: choose another name", line.name);
+        return Err(ActionError::Conflict(why));
+    }
+    Ok(())
 }
 
 /// Removes a layout that no destination uses, and returns its name.
 pub(crate) async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
     let line = layout(store, wanted).await?;
     check_layout_owner(store, &line)?;
+
     let mut tx = store.begin().await?;
     let delete = sqlx::query(
         "DELETE FROM export_layouts WHERE id = $1 AND NOT EXISTS (SELECT 1 FROM destinations WHERE layout = $1)",
@@ -228,9 +256,12 @@ pub(crate) async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<St
         let why = format!("files are sent in the layout `{}`: change their destination first", line.name);
         return Err(ActionError::Conflict(why));
     }
-    let (action, concerns) = ("layout.remove", &line.scope());
+
+    let action = "layout.remove";
+    let concerns = &line.scope();
     store.audit_in(&mut tx, AuditEvent { action, target: &line.name, detail: "", concerns }).await?;
     tx.commit().await?;
+
     Ok(line.name)
 }
 
@@ -242,11 +273,13 @@ fn check_layout_owner(store: &AdminStore, line: &LayoutLine) -> Result<(), Actio
     Ok(())
 }
 
-/// Keeps a user of only some customers from deciding what a folder, webhook or mailbox of the dealer receives.
+/// Stops a user who is limited to some customers from changing what the dealer's own folder, webhook or mailbox
+/// receives.
 async fn check_layout_use(store: &AdminStore, line: &LayoutLine) -> Result<(), ActionError> {
     if store.is_unrestricted() {
         return Ok(());
     }
+
     let used = sqlx::query(
         "SELECT id FROM destinations WHERE layout = $1 AND (by_limited_user = 0 OR allow_internal = 1)",
     );

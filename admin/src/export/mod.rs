@@ -1,11 +1,11 @@
 //! Usage as a CSV or xlsx file, for downloads, the command line and delivered bills.
 //!
-//! `columns` lists what a file can hold, `layouts` stores the users' choices of columns, `writer` writes the two
-//! formats, and `spool` connects a writer to the stream of usage lines. This file has the options of an export.
-//! `cells` has a layout's notation and meter codes, and `feed` writes lifetime meters in place of usage.
+//! This file has the options of an export. `columns` lists the available columns, `layouts` stores the users' choices
+//! of columns, and `cells` has a layout's date and number formats and its meter codes. `writer` writes the two file
+//! formats, and `spool` connects it to the stream of usage lines. `feed` exports lifetime meters in place of usage.
 //!
-//! Invariant: memory does not grow with the number of lines; for a feed, only with those of one site. Columns of prices
-//! are the exception: they hold the price of each line.
+//! Invariant: memory does not grow with the number of lines. There are two exceptions: a feed holds the lines of one
+//! site, and an export with price columns holds the price of each line.
 //!
 //! Invariant: no text becomes a formula. CSV cells and headers pass `csv_text`, and xlsx cells are typed.
 
@@ -61,7 +61,7 @@ pub(crate) enum CsvDelimiter {
 }
 
 impl CsvDelimiter {
-    /// The first leaves the choice to the layout.
+    /// The options of the form field. The first one keeps the layout's delimiter.
     pub(crate) const CHOICES: [(&str, &str); 5] = [
         ("", "As in the layout"),
         ("comma", "Comma"),
@@ -93,7 +93,7 @@ pub(crate) struct ExportStyle {
 }
 
 impl ExportStyle {
-    /// With these columns, unless a layout has chosen some.
+    /// Uses the columns `names`, unless a layout has already chosen some.
     pub(crate) fn or_columns(mut self, names: &[impl AsRef<str>]) -> Self {
         if self.columns.is_empty() {
             self.columns = names.iter().map(|name| LayoutColumn::named(name.as_ref())).collect();

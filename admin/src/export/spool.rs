@@ -1,7 +1,7 @@
 //! The export of a usage report into an unnamed temporary file.
 //!
-//! A thread writes the file while the query runs. A slow client or receiver later reads the file, and so holds no
-//! database connection.
+//! A thread writes the file while the query runs. The client or receiver reads the file afterwards, so a slow one
+//! holds no database connection.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,7 +24,7 @@ use crate::model::choice::word_of;
 use crate::store::AdminStore;
 use crate::store::sites::ShortSiteNames;
 
-/// Lines that go to the writer together.
+/// Lines in a batch for the writer thread.
 const BATCH_LINES: usize = 64;
 /// Batches between the query and the writer. The query waits when they are all in use.
 const QUEUED_BATCHES: usize = 8;
@@ -36,12 +36,13 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub(crate) struct ExportFile {
     pub(crate) file: File,
     pub(crate) bytes: u64,
-    /// The lines of the report that have a row in the file, and those that have none.
+    /// The lines of the report that have a row in the file.
     pub(crate) lines: u64,
+    /// The lines of the report that have none.
     pub(crate) left_out: u64,
 }
 
-/// `usage-acme-2026-12.xlsx`.
+/// The name of an export, such as `usage-acme-2026-12.xlsx`.
 pub(crate) fn file_name(customer: Option<&str>, period: &str, format: ExportFormat) -> String {
     format!("{}.{}", quire_web::file_stem(&["usage", customer.unwrap_or_default(), period]), word_of(&format))
 }
@@ -55,13 +56,13 @@ pub(crate) async fn export_usage(
     export_with_names(store, report, style, &columns::standard(), None).await
 }
 
-/// Like [`export_usage`]. A file without a layout has the `usual` columns, and those of prices if there are any. With `sites`, each
-/// site has the name that its customer knows.
+/// Like [`export_usage`], but a file without a layout has `default_columns`, plus the price columns if there are
+/// prices. With `sites`, each site appears under the name that its customer knows.
 pub(crate) async fn export_with_names(
     store: &AdminStore,
     report: &UsageReport,
     style: ExportStyle,
-    usual: &[impl AsRef<str> + Sync],
+    default_columns: &[impl AsRef<str> + Sync],
     sites: Option<&ShortSiteNames>,
 ) -> anyhow::Result<ExportFile> {
     let to_json = |line: UsageLine| {
@@ -73,10 +74,13 @@ pub(crate) async fn export_with_names(
         (json, line)
     };
 
-    let is_priced = style.columns.is_empty() || style.columns.iter().any(|it| columns::is_price(&it.column));
+    let is_priced =
+        style.columns.is_empty() || style.columns.iter().any(|column| columns::is_price(&column.column));
     let prices = if is_priced { PriceBook::load(report).await? } else { PriceBook::default() };
-    let mut names: Vec<String> = usual.iter().map(|name| name.as_ref().to_owned()).collect();
-    names.extend(columns::price_columns().into_iter().filter(|_| !prices.is_empty()).map(|column| column.0));
+    let mut names: Vec<String> = default_columns.iter().map(|name| name.as_ref().to_owned()).collect();
+    if !prices.is_empty() {
+        names.extend(columns::price_columns().map(|(name, _)| name));
+    }
 
     let mut spool = ExportSpool::start(store, style.or_columns(&names), to_json).await?;
     let push = |mut line: UsageLine| {
@@ -85,13 +89,14 @@ pub(crate) async fn export_with_names(
         }
         spool.push(prices.priced(line))
     };
-    let read = report.each(push).await;
-    // A writer that has stopped reports its own error.
+    let queried = report.each(push).await;
+
+    // If the writer has failed, its error is the cause and takes precedence.
     let file = spool.finish().await?;
-    read.map(|()| file)
+    queried.map(|()| file)
 }
 
-/// Adds the columns that follow the billing meters, from total, mono and colour.
+/// Adds the four `billing_*` columns. `pages` is total, mono and colour, from which the unclassified pages follow.
 pub(super) fn add_billing_meters(json: &mut Value, pages: [Option<i64>; 3]) {
     let names = ["billing_total", "billing_mono", "billing_color", "billing_unclassified"];
     for (name, pages) in names.into_iter().zip(pages.into_iter().chain([unclassified(pages)])) {
@@ -102,7 +107,7 @@ pub(super) fn add_billing_meters(json: &mut Value, pages: [Option<i64>; 3]) {
 /// The account numbers in scope.
 struct AccountNumbers {
     by_customer: BTreeMap<String, String>,
-    /// By the keys of the site and of the customer that has or had it.
+    /// By the site's key and the key of its current or former customer.
     by_site: BTreeMap<(i64, i64), String>,
 }
 
@@ -111,6 +116,7 @@ impl AccountNumbers {
         let customers =
             store.scoped("SELECT name, account_number FROM customers WHERE account_number IS NOT NULL");
         let customers: Vec<(String, String)> = sqlx::query_as(customers).fetch_all(&store.read).await?;
+
         let sites = store.scoped(
             "SELECT site, customer, site_account_number, until_ms FROM site_moves
              WHERE site_account_number IS NOT NULL AND customer IN (SELECT key FROM customers)
@@ -119,19 +125,21 @@ impl AccountNumbers {
         let sites: Vec<(i64, i64, String, i64)> = sqlx::query_as(sites).fetch_all(&store.read).await?;
         let by_site =
             sites.into_iter().map(|(site, customer, number, _)| ((site, customer), number)).collect();
+
         Ok(AccountNumbers { by_customer: customers.into_iter().collect(), by_site })
     }
 
     fn add_to(&self, json: &mut Value, line: &UsageLine) {
         let Some(customer) = &line.customer else { return };
-        let of_customer = self.by_customer.get(customer);
-        let of_site = self.by_site.get(&(line.key, line.basis.customer_key));
-        json["account_number"] = json!(of_customer);
-        json["site_account_number"] = json!(of_site.or(of_customer));
+        let customer_number = self.by_customer.get(customer);
+        let site_number = self.by_site.get(&(line.key, line.basis.customer_key));
+
+        json["account_number"] = json!(customer_number);
+        json["site_account_number"] = json!(site_number.or(customer_number));
     }
 }
 
-/// An export while it is written.
+/// An export in progress: it sends batches of items to the writer thread.
 pub(super) struct ExportSpool<T> {
     batch: Vec<T>,
     batches: SyncSender<Vec<T>>,
@@ -139,32 +147,41 @@ pub(super) struct ExportSpool<T> {
 }
 
 impl<T: Send + 'static> ExportSpool<T> {
-    /// Starts the writer. `to_json` presents an item, and returns the line that it belongs to.
+    /// Starts the writer thread. `to_json` returns an item's JSON and the usage line that the item belongs to.
     pub(super) async fn start(
         store: &AdminStore,
         style: ExportStyle,
         to_json: fn(T) -> (Value, UsageLine),
     ) -> anyhow::Result<Self> {
         let accounts = AccountNumbers::load(store).await?;
-        // A command may run without the right to write there.
+
+        // A CLI command may have no write access to the data directory.
         let (mut file, scratch) = match tempfile::tempfile_in(&store.dir) {
             Ok(file) => (file, store.dir.clone()),
             Err(_) => (tempfile::tempfile().context("make a temporary file")?, std::env::temp_dir()),
         };
+
         let (batches, queued) = sync_channel::<Vec<T>>(QUEUED_BATCHES);
         let writing = tokio::task::spawn_blocking(move || {
-            let (mut lines, mut left_out) = (0, 0);
+            let mut lines = 0;
+            let mut left_out = 0;
             let rows = queued.into_iter().flatten().map(to_json).flat_map(|(mut json, line)| {
                 accounts.add_to(&mut json, &line);
                 let rows = style.cells.rows(json);
-                *(if rows.is_empty() { &mut left_out } else { &mut lines }) += 1;
+                if rows.is_empty() {
+                    left_out += 1;
+                } else {
+                    lines += 1;
+                }
                 rows.into_iter().zip(std::iter::repeat(line.zone))
             });
+
             writer::write(&file, &style, &scratch, rows)?;
             let bytes = file.stream_position()?;
             file.rewind()?;
             Ok(ExportFile { file, bytes, lines, left_out })
         });
+
         Ok(ExportSpool { batch: Vec::new(), batches, writing })
     }
 
@@ -176,6 +193,7 @@ impl<T: Send + 'static> ExportSpool<T> {
         Ok(())
     }
 
+    /// Sends the last batch, closes the queue and waits for the writer.
     pub(super) async fn finish(self) -> anyhow::Result<ExportFile> {
         drop(self.batches.send(self.batch));
         drop(self.batches);
@@ -186,9 +204,9 @@ impl<T: Send + 'static> ExportSpool<T> {
 /// Streams the rest of a file, reading only as fast as the receiver takes it.
 pub(crate) fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
     futures::stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
-        let mut piece = BytesMut::with_capacity(CHUNK_BYTES);
-        let length = file.read_buf(&mut piece).await?;
-        Ok::<_, io::Error>((length > 0).then(|| (piece.freeze(), file)))
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        let length = file.read_buf(&mut chunk).await?;
+        Ok::<_, io::Error>((length > 0).then(|| (chunk.freeze(), file)))
     })
 }
 
@@ -197,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_name_fits_any_header() {
+    fn file_name_is_reduced_to_header_safe_ascii() {
         assert_eq!(file_name(None, "2026-12", ExportFormat::Csv), "usage-2026-12.csv");
         let name = file_name(Some("Müller & \"Söhne\"/東京"), "2026-12", ExportFormat::Xlsx);
         assert_eq!(name, "usage-muller-sohne-2026-12.xlsx");

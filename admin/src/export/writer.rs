@@ -16,7 +16,7 @@ use crate::export::columns::{self, CellSource};
 use crate::export::{ExportFormat, ExportStyle};
 use crate::list::writer::{UTF8_BOM, cell};
 
-/// Lines of a worksheet below its header. Further lines go into the next one.
+/// Rows of a worksheet below its header. Further rows go into the next worksheet.
 const LINES_PER_SHEET: u32 = 1_048_575;
 /// Excel's limit for a cell.
 const MAX_CELL_BYTES: usize = 32_767;
@@ -33,9 +33,9 @@ enum Cell<'v> {
 
 /// Reads the cells of a line's JSON.
 struct CellReader {
-    /// Each source with the steps of its path.
+    /// Each column's source, with the keys of its path.
     sources: Vec<(CellSource, Vec<&'static str>)>,
-    /// The text of each column, which only constants have.
+    /// Each column's constant text, which is empty except in `constant` columns.
     constants: Vec<Value>,
     dates: Option<DatePattern>,
 }
@@ -55,6 +55,7 @@ impl CellReader {
             };
             (source, path.split('.').collect())
         });
+
         CellReader {
             sources: sources.collect(),
             constants: style.columns.iter().map(|column| column.value.as_str().into()).collect(),
@@ -66,28 +67,30 @@ impl CellReader {
         self.sources.iter().zip(&self.constants).map(move |((source, path), constant)| {
             let value = match source {
                 CellSource::Constant => constant,
-                _ => path
-                    .iter()
-                    .try_fold(line, |value, step| value.get(step))
-                    .filter(|value| !value.is_null())?,
+                _ => path.iter().try_fold(line, |value, key| value.get(key))?,
             };
+            if value.is_null() {
+                return None;
+            }
+
             Some(match source {
                 CellSource::Value(_) | CellSource::Extra(_) | CellSource::Empty | CellSource::Constant => {
                     Cell::Value(value)
                 }
                 CellSource::Amount(_) => Cell::Amount(value.as_str()?),
                 CellSource::Time(_) => Cell::Time(value.as_str()?),
-                CellSource::Day(_) => Cell::Day(local(value.as_str()?, zone)?.date()),
-                // A period that ends at midnight does not include the day that begins then.
-                CellSource::LastDay => Cell::Day(
-                    local(value.as_str()?, zone)?.saturating_sub(SignedDuration::from_millis(1)).date(),
-                ),
+                CellSource::Day(_) => Cell::Day(local_time(value.as_str()?, zone)?.date()),
+                CellSource::LastDay => {
+                    // A period that ends at midnight does not include the day that begins then.
+                    let end = local_time(value.as_str()?, zone)?;
+                    Cell::Day(end.saturating_sub(SignedDuration::from_millis(1)).date())
+                }
             })
         })
     }
 }
 
-fn local(time: &str, zone: &TimeZone) -> Option<DateTime> {
+fn local_time(time: &str, zone: &TimeZone) -> Option<DateTime> {
     time.parse::<Timestamp>().ok().map(|at| zone.to_datetime(at))
 }
 
@@ -105,6 +108,7 @@ pub(super) fn write(
             let mut workbook = Workbook::new();
             workbook.set_tempdir(scratch)?;
             fill_workbook(&mut workbook, style, &reader, lines, LINES_PER_SHEET)?;
+
             let mut out = BufWriter::new(file);
             workbook.save_to_writer(&mut out)?;
             Ok(out.flush()?)
@@ -126,9 +130,11 @@ fn write_csv(
         .buffer_capacity(64 << 10)
         .from_writer(file);
     out.write_record(style.columns.iter().map(|column| csv_text(&column.header).into_owned()))?;
+
     let fraction = style.cells.fraction();
-    let in_pattern =
+    let format_date =
         |at: DateTime| reader.dates.as_ref().map(|dates| at.strftime(&dates.strftime).to_string());
+
     for (line, zone) in lines {
         for content in reader.cells(&line, &zone) {
             let text = match content {
@@ -140,16 +146,38 @@ fn write_csv(
                 }
                 Some(Cell::Amount(amount)) => amount.to_owned(),
                 Some(Cell::Time(time)) if reader.dates.is_none() => time.to_owned(),
-                Some(Cell::Time(time)) => local(time, &zone).and_then(in_pattern).unwrap_or_default(),
-                Some(Cell::Day(day)) => in_pattern(day.into()).unwrap_or_else(|| day.to_string()),
+                Some(Cell::Time(time)) => local_time(time, &zone).and_then(format_date).unwrap_or_default(),
+                Some(Cell::Day(day)) => format_date(day.into()).unwrap_or_else(|| day.to_string()),
             };
             out.write_field(text)?;
         }
         out.write_record(None::<&[u8]>)?;
     }
+
     Ok(out.flush()?)
 }
 
+/// The number formats of a workbook's cells.
+struct NumberFormats {
+    time: Format,
+    day: Format,
+    /// Indexed by the number of decimals.
+    amounts: [Format; 4],
+}
+
+impl NumberFormats {
+    fn new(dates: Option<&DatePattern>) -> Self {
+        let format = |pattern: &str| Format::new().set_num_format(pattern);
+        let date_pattern = dates.map(|dates| dates.excel.as_str());
+        NumberFormats {
+            time: format(date_pattern.unwrap_or("yyyy-mm-dd hh:mm")),
+            day: format(date_pattern.unwrap_or("yyyy-mm-dd")),
+            amounts: ["0", "0.0", "0.00", "0.000"].map(format),
+        }
+    }
+}
+
+/// Writes `lines` into as many worksheets as they need, and at least one.
 fn fill_workbook(
     workbook: &mut Workbook,
     style: &ExportStyle,
@@ -157,48 +185,25 @@ fn fill_workbook(
     lines: impl Iterator<Item = (Value, TimeZone)>,
     lines_per_sheet: u32,
 ) -> anyhow::Result<()> {
-    let [time_format, day_format] = ["yyyy-mm-dd hh:mm", "yyyy-mm-dd"].map(|usual| {
-        Format::new().set_num_format(reader.dates.as_ref().map_or(usual, |dates| dates.excel.as_str()))
-    });
-    // By the number of decimals.
-    let amount_formats = ["0", "0.0", "0.00", "0.000"].map(|pattern| Format::new().set_num_format(pattern));
-    let serial = |at: DateTime| at.duration_since(EXCEL_EPOCH).as_secs() as f64 / 86_400.0;
+    let formats = NumberFormats::new(reader.dates.as_ref());
     let mut lines = lines.peekable();
+
     for number in 1.. {
         let sheet = workbook.add_worksheet_with_constant_memory()?;
         sheet.set_name(if number == 1 { "Usage".to_owned() } else { format!("Usage {number}") })?;
         write_header(sheet, style, reader)?;
+
         let mut last_row = 0;
         for (row, (line, zone)) in (1..=lines_per_sheet).zip(lines.by_ref()) {
             for (column, content) in (0..).zip(reader.cells(&line, &zone)) {
-                match content {
-                    None | Some(Cell::Value(Value::Null)) => continue,
-                    Some(Cell::Value(Value::Bool(flag))) => sheet.write_boolean(row, column, *flag)?,
-                    Some(Cell::Value(Value::Number(number))) => {
-                        sheet.write_number(row, column, number.as_f64().unwrap_or_default())?
-                    }
-                    Some(Cell::Value(value)) => {
-                        let mut text = cell(value);
-                        text.truncate(text.floor_char_boundary(MAX_CELL_BYTES));
-                        sheet.write_string(row, column, quire_proto::text::strip_bidi(&text))?
-                    }
-                    Some(Cell::Amount(amount)) => {
-                        let decimals = amount.split_once('.').map_or(0, |parts| parts.1.len());
-                        let format = &amount_formats[decimals.min(amount_formats.len() - 1)];
-                        sheet.write_number_with_format(row, column, amount.parse::<f64>()?, format)?
-                    }
-                    Some(Cell::Time(time)) => match local(time, &zone) {
-                        Some(at) => sheet.write_number_with_format(row, column, serial(at), &time_format)?,
-                        None => sheet.write_string(row, column, time)?,
-                    },
-                    Some(Cell::Day(day)) => {
-                        sheet.write_number_with_format(row, column, serial(day.into()), &day_format)?
-                    }
-                };
+                if let Some(content) = content {
+                    write_cell(sheet, row, column, content, &zone, &formats)?;
+                }
             }
             last_row = row;
         }
         sheet.autofilter(0, 0, last_row, u16::try_from(style.columns.len().saturating_sub(1))?)?;
+
         if lines.peek().is_none() {
             break;
         }
@@ -206,20 +211,61 @@ fn fill_workbook(
     Ok(())
 }
 
+fn write_cell(
+    sheet: &mut Worksheet,
+    row: u32,
+    column: u16,
+    content: Cell<'_>,
+    zone: &TimeZone,
+    formats: &NumberFormats,
+) -> anyhow::Result<()> {
+    match content {
+        Cell::Value(Value::Null) => return Ok(()),
+        Cell::Value(Value::Bool(flag)) => sheet.write_boolean(row, column, *flag)?,
+        Cell::Value(Value::Number(number)) => {
+            sheet.write_number(row, column, number.as_f64().unwrap_or_default())?
+        }
+        Cell::Value(value) => {
+            let mut text = cell(value);
+            text.truncate(text.floor_char_boundary(MAX_CELL_BYTES));
+            sheet.write_string(row, column, quire_proto::text::strip_bidi(&text))?
+        }
+        Cell::Amount(amount) => {
+            let decimals = amount.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+            let format = &formats.amounts[decimals.min(formats.amounts.len() - 1)];
+            sheet.write_number_with_format(row, column, amount.parse::<f64>()?, format)?
+        }
+        Cell::Time(time) => match local_time(time, zone) {
+            Some(at) => sheet.write_number_with_format(row, column, excel_serial(at), &formats.time)?,
+            None => sheet.write_string(row, column, time)?,
+        },
+        Cell::Day(day) => {
+            sheet.write_number_with_format(row, column, excel_serial(day.into()), &formats.day)?
+        }
+    };
+    Ok(())
+}
+
+/// A time as a workbook stores it: days since [`EXCEL_EPOCH`].
+fn excel_serial(at: DateTime) -> f64 {
+    at.duration_since(EXCEL_EPOCH).as_secs() as f64 / 86_400.0
+}
+
 fn write_header(sheet: &mut Worksheet, style: &ExportStyle, reader: &CellReader) -> anyhow::Result<()> {
     let bold = Format::new().set_bold();
-    for (at, (column, (source, _))) in (0..).zip(style.columns.iter().zip(&reader.sources)) {
+    for (index, (column, (source, _))) in (0..).zip(style.columns.iter().zip(&reader.sources)) {
         // A spreadsheet shows `###` for a date or a number that does not fit.
-        let content = match source {
+        let content_width = match source {
             CellSource::Time(_) | CellSource::Day(_) | CellSource::LastDay if reader.dates.is_some() => 20,
             CellSource::Time(_) => 17,
             CellSource::Value("customer" | "site" | "serial" | "model" | "name" | "location") => 24,
             _ => 12,
         };
-        let header = u32::try_from(column.header.chars().count())? + 4;
-        sheet.set_column_width(at, header.max(content))?;
-        sheet.write_string_with_format(0, at, &column.header, &bold)?;
+        let header_width = u32::try_from(column.header.chars().count())? + 4;
+        sheet.set_column_width(index, header_width.max(content_width))?;
+        sheet.write_string_with_format(0, index, &column.header, &bold)?;
     }
+
     sheet.set_freeze_panes(1, 0)?;
     Ok(())
 }
@@ -236,7 +282,7 @@ mod tests {
     use crate::export::columns::LayoutColumn;
 
     #[test]
-    fn a_workbook_has_local_dates_and_continues_on_further_sheets() {
+    fn workbook_has_local_dates_and_continues_on_further_sheets() {
         let style = ExportStyle {
             format: ExportFormat::Xlsx,
             columns: ["total", "first day", "last day", "end", "name"].map(LayoutColumn::named).into(),
@@ -248,6 +294,7 @@ mod tests {
             json!({"used": {"total": n}, "from": "2026-10-31T23:00:00.000Z", "to": "2026-11-30T23:00:00.000Z",
                    "end": {"at": "2026-11-30T17:00:00.000Z"}, "name": "ü".repeat(40_000)})
         };
+
         let reader = CellReader::new(&style);
         let mut workbook = Workbook::new();
         fill_workbook(
@@ -258,11 +305,13 @@ mod tests {
             2,
         )
         .unwrap();
-        let mut read = Xlsx::new(Cursor::new(workbook.save_to_buffer().unwrap())).unwrap();
-        assert_eq!(read.sheet_names(), ["Usage", "Usage 2"]);
-        let sheet = read.worksheet_range("Usage 2").unwrap();
+
+        let mut saved = Xlsx::new(Cursor::new(workbook.save_to_buffer().unwrap())).unwrap();
+        assert_eq!(saved.sheet_names(), ["Usage", "Usage 2"]);
+        let sheet = saved.worksheet_range("Usage 2").unwrap();
         let rows: Vec<&[Data]> = sheet.rows().collect();
         assert_eq!((rows.len(), &rows[0][0], &rows[1][0]), (3, &"total".into(), &Data::Float(3.0)));
+
         let serials: Vec<f64> = rows[2][1..4]
             .iter()
             .map(|cell| if let Data::DateTime(at) = cell { at.as_f64() } else { panic!("{cell:?}") })

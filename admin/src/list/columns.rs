@@ -1,6 +1,7 @@
 //! Columns of the Web Admin's listings: each heading, and the path of its value in a line's JSON.
 
 use quire_web::columns::{Column, Columns};
+pub(crate) use quire_web::listing::columns_for as for_format;
 
 use crate::list::writer::ListingFormat;
 
@@ -76,7 +77,7 @@ pub(crate) fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> 
     [site, for_format(columns, format)].concat()
 }
 
-/// The columns of the device list. Files end with what only the Web Admin knows.
+/// The columns of the device list. CSV ends with the fields that only the Web Admin has.
 pub(crate) fn device_columns(format: ListingFormat) -> Vec<Column> {
     let mut columns = with_site(quire_web::columns::DEVICES, format);
     if format == ListingFormat::Csv {
@@ -89,11 +90,6 @@ pub(crate) fn device_columns(format: ListingFormat) -> Vec<Column> {
         ]);
     }
     columns
-}
-
-/// The CSV columns for CSV output, otherwise the table columns.
-pub(crate) fn for_format(columns: Columns, format: ListingFormat) -> &'static [Column] {
-    if format == ListingFormat::Csv { columns.csv } else { columns.table }
 }
 
 pub(crate) const SITES: &[Column] = &[
@@ -220,7 +216,7 @@ pub(crate) const BUNDLES: &[Column] = &[
     ("RECEIVED", "received_at"),
 ];
 
-/// What devices used in a period. Files also have all that they showed at both ends.
+/// Each device's usage in a period. CSV also has every counter at the period's start and end.
 pub(crate) const USAGE: Columns = Columns {
     table: &[
         ("SITE", "site"),
@@ -309,7 +305,7 @@ pub(crate) const USAGE: Columns = Columns {
     ],
 };
 
-/// What sites used together.
+/// The summed usage of each site.
 pub(crate) const SUMS: &[Column] = &[
     ("SITE", "site"),
     ("DEVICES", "devices"),
@@ -344,7 +340,7 @@ pub(crate) const IMPORTED_ROWS: &[Column] = &[
     ("NOT USED BECAUSE", "problem"),
 ];
 
-/// Columns for a CSV file, after those of the supply's place.
+/// CSV columns that identify a supply and its device, followed by the given ones.
 macro_rules! with_place {
     ($($column:expr),* $(,)?) => {
         &[

@@ -1,4 +1,4 @@
-//! The filters that every list takes, and the part of a list that is shown at a time.
+//! The filters that every list takes, and the SQL that selects one page of a list.
 
 use std::str::FromStr;
 
@@ -15,12 +15,9 @@ pub(crate) const SUMMARY_ROWS: u32 = 5;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum ManagedFilter {
-    /// Managed or not.
     #[default]
     All,
-    /// Only managed ones.
     Yes,
-    /// Only the others.
     No,
 }
 
@@ -29,7 +26,7 @@ impl ManagedFilter {
         self == Self::All || is_managed == (self == Self::Yes)
     }
 
-    /// Adds the condition on a `flag` that is 1 for a managed device.
+    /// Adds the filter to a query. `flag` is an SQL expression that is 1 for a managed device.
     pub(crate) fn narrow(self, conditions: &mut SqlConditions, flag: &str) {
         if self != Self::All {
             conditions.and(format!("{flag} = {}", i64::from(self == Self::Yes)));
@@ -37,7 +34,11 @@ impl ManagedFilter {
     }
 
     pub(crate) fn word(self) -> &'static str {
-        ["all", "yes", "no"][self as usize]
+        match self {
+            Self::All => "all",
+            Self::Yes => "yes",
+            Self::No => "no",
+        }
     }
 }
 
@@ -82,15 +83,16 @@ pub struct ListFilter {
 }
 
 impl ListFilter {
-    /// With an empty name taken for "all", as alerts and supplies do.
+    /// A copy in which an empty name means "all", as the lists of alerts and supplies expect.
     pub(crate) fn without_blanks(&self) -> Self {
-        let given = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
-        ListFilter { site: given(&self.site), customer: given(&self.customer), managed: self.managed }
+        let non_empty = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
+        ListFilter { site: non_empty(&self.site), customer: non_empty(&self.customer), managed: self.managed }
     }
 }
 
-/// The end of a statement that selects the rows of a page.
+/// The `LIMIT` and `OFFSET` clause for a page. Binds both numbers in `conditions`.
 pub(crate) fn limit_sql(page: ListPage, conditions: &mut SqlConditions) -> String {
-    let [limit, offset] = [page.limit, page.offset].map(|number| conditions.bind(i64::from(number)));
+    let limit = conditions.bind(i64::from(page.limit));
+    let offset = conditions.bind(i64::from(page.offset));
     format!("LIMIT {limit} OFFSET {offset}")
 }

@@ -1,4 +1,4 @@
-//! The cells of a CSV file. Its delimiter is the first with which a header is found.
+//! Reads the cells of a CSV file. It tries each delimiter and uses the first that yields a header.
 
 use std::io::Read as _;
 
@@ -6,14 +6,14 @@ use quire_proto::input::{BadText, csv_unguarded, decode_text};
 
 use crate::sheet::collector::{RowCollector, text_cell};
 
-/// Limit on lines, with the empty ones: the decoder allocates for each.
+/// Limit on lines, including empty ones: the decoder allocates for each.
 const MAX_LINES: usize = 500_000;
-/// Limit on the bytes beyond ASCII in a file that is not UTF-8. Each may become three.
+/// Limit on the non-ASCII bytes of a file that is not UTF-8. Each may become three bytes in UTF-8.
 const MAX_RECODED_BYTES: usize = 4 << 20;
 /// Size limit of a row: the parser allocates for each of its cells.
 const MAX_ROW_BYTES: u64 = 256 << 10;
 
-/// A CSV cell without what keeps a spreadsheet from reading it as a formula or a number: a `'`, or `="…"`.
+/// Removes the `'` or `="…"` that keeps a spreadsheet from reading a CSV cell as a formula or a number.
 fn unguarded(cell: &str) -> String {
     let cell = cell.trim();
     let number = cell.strip_prefix('\'').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
@@ -23,19 +23,14 @@ fn unguarded(cell: &str) -> String {
 }
 
 pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
-    let mut counts = [0_usize; 256];
-    file.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-    if counts[usize::from(b'\n')].max(counts[usize::from(b'\r')]) > MAX_LINES {
-        return Err("the file has too many lines: remove the empty ones, or split it".to_owned());
-    }
-    if counts[128..].iter().sum::<usize>() > MAX_RECODED_BYTES && str::from_utf8(file).is_err() {
-        return Err("this is not text in UTF-8: save the file as CSV in UTF-8, or as .xlsx".to_owned());
-    }
+    check_decoding_limits(file)?;
+
     let error = match decode_text(file) {
         Ok(text) => return read_text(&text, collector),
         Err(error) => error,
     };
-    // Fixed-width exports pad their texts with NUL.
+
+    // Fixed-width exports pad their texts with NUL, so retry without those bytes.
     let text = decode_text(&file.iter().copied().filter(|byte| *byte != 0).collect::<Vec<u8>>());
     if matches!(error, BadText::Binary(_))
         && text.is_ok_and(|text| read_text(&text, collector).is_ok())
@@ -43,13 +38,32 @@ pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), 
     {
         return Ok(());
     }
+
     collector.file.headings.clear();
     Err(format!("{error}, as CSV, or as .xlsx"))
 }
 
+/// Refuses a file that would take too much memory to decode.
+fn check_decoding_limits(file: &[u8]) -> Result<(), String> {
+    let mut byte_counts = [0_usize; 256];
+    file.iter().for_each(|byte| byte_counts[usize::from(*byte)] += 1);
+
+    let lines = byte_counts[usize::from(b'\n')].max(byte_counts[usize::from(b'\r')]);
+    if lines > MAX_LINES {
+        return Err("the file has too many lines: remove the empty ones, or split it".to_owned());
+    }
+
+    let non_ascii: usize = byte_counts[128..].iter().sum();
+    if non_ascii > MAX_RECODED_BYTES && str::from_utf8(file).is_err() {
+        return Err("this is not text in UTF-8: save the file as CSV in UTF-8, or as .xlsx".to_owned());
+    }
+    Ok(())
+}
+
+/// Tries each delimiter. `best` receives the first attempt that finds a header, or else the one with the most headings.
 fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
-    let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
-    let declared = match first.trim_matches('"').as_bytes().split_at_checked(4) {
+    let (first_line, rest) = text.split_once('\n').unwrap_or((text, ""));
+    let declared = match first_line.trim_matches('"').as_bytes().split_at_checked(4) {
         Some((key, [delimiter, ..])) if key.eq_ignore_ascii_case(b"sep=") && delimiter.is_ascii() => {
             Some(*delimiter)
         }
@@ -57,7 +71,8 @@ fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
     };
     // A spreadsheet does not show the `sep=` line, so it has no row number.
     let text = if declared.is_some() { rest } else { text };
-    let mut failure = Ok(());
+
+    let mut first_error = Ok(());
     for delimiter in declared.into_iter().chain(*b",;\t|") {
         let mut collector = RowCollector::new(best.rules);
         let outcome = read_rows(text, delimiter, &mut collector);
@@ -67,9 +82,9 @@ fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
         if best.has_header {
             return outcome;
         }
-        failure = failure.and(outcome);
+        first_error = first_error.and(outcome);
     }
-    failure
+    first_error
 }
 
 fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Result<(), String> {
@@ -78,19 +93,23 @@ fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Res
         .has_headers(false)
         .flexible(true)
         .from_reader(text.as_bytes().take(0));
-    let (mut record, mut number) = (csv::ByteRecord::new(), 0_u32);
+
+    let mut record = csv::ByteRecord::new();
+    let mut number = 0_u32;
     while !collector.gave_up() {
         let start = reader.position().byte() as usize;
         // The reader skips empty lines, which a spreadsheet counts as rows.
         let skipped = text.bytes().skip(start).take_while(|byte| *byte == b'\n').count() as u32;
         number += 1 + skipped;
+
         reader.get_mut().set_limit(MAX_ROW_BYTES + u64::from(skipped));
-        if !reader
+        let has_record = reader
             .read_byte_record(&mut record)
-            .map_err(|error| format!("this is not a CSV file: {error}"))?
-        {
+            .map_err(|error| format!("this is not a CSV file: {error}"))?;
+        if !has_record {
             break;
         }
+
         let raw = text.get(start..reader.position().byte() as usize).unwrap_or_default();
         if collector.has_header && raw.trim().contains('\n') && raw.matches('"').count() % 2 == 1 {
             return Err(format!(
@@ -103,10 +122,12 @@ fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Res
                 MAX_ROW_BYTES >> 10
             ));
         }
+
         let cell = |(index, bytes): (usize, &[u8])| {
             Some((index, text_cell(&unguarded(&String::from_utf8_lossy(bytes)))?))
         };
         collector.push(number, &record.iter().enumerate().filter_map(cell).collect(), record.len())?;
     }
+
     collector.end_sheet()
 }

@@ -1,4 +1,4 @@
-//! Recognition of the rows of a table that hold no record: totals, units and ruled lines.
+//! Recognises the rows of a table that hold no record: totals, units and ruled lines.
 
 use quire_proto::input::fold_word;
 
@@ -22,19 +22,24 @@ pub(super) fn is_filler<'a>(
     let cells: Vec<(SheetColumn, &str)> =
         cells.filter(|(_, text)| text.contains(char::is_alphanumeric) && !is_blank(text)).collect();
     let Some(((_, label), rest)) = cells.split_first() else { return true };
-    let has = |wanted: &[SheetColumn]| cells.iter().any(|cell| wanted.contains(&cell.0));
-    if !has(&[Serial, Device, Customer, Site])
-        && has(&[MeterDate, Total, Mono, Color])
-        && !cells.iter().any(|cell| cell.1.contains(char::is_numeric))
+    let has_any = |wanted: &[SheetColumn]| cells.iter().any(|(column, _)| wanted.contains(column));
+
+    // A row of units, such as `pages`, has words in the meter columns and identifies nothing.
+    if !has_any(&[Serial, Device, Customer, Site])
+        && has_any(&[MeterDate, Total, Mono, Color])
+        && !cells.iter().any(|(_, text)| text.contains(char::is_numeric))
     {
-        // Units, such as `pages`.
         return true;
     }
-    // A customer may be called Total, so a totals row has nothing but numbers after its label, and no serial number.
-    let is_sum = |cell: &(SheetColumn, &str)| {
-        !matches!(cell.0, Serial | Device) && !cell.1.contains(char::is_alphabetic)
+
+    // A customer may be called Total, so a totals row must have only numbers after its label, and no serial number.
+    let has_only_sums = rest
+        .iter()
+        .all(|(column, text)| !matches!(*column, Serial | Device) && !text.contains(char::is_alphabetic));
+    let is_subtotal = || {
+        !has_any(&[Serial, MeterDate])
+            && has_any(&[Total, Mono, Color])
+            && label.split(' ').any(is_total_word)
     };
-    let is_subtotal =
-        || !has(&[Serial, MeterDate]) && has(&[Total, Mono, Color]) && label.split(' ').any(is_total_word);
-    columns.contains(&Serial) && rest.iter().all(is_sum) && (is_total_word(label) || is_subtotal())
+    columns.contains(&Serial) && has_only_sums && (is_total_word(label) || is_subtotal())
 }

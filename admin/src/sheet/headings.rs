@@ -78,8 +78,9 @@ impl SheetColumn {
 /// Each column's usual headings in English, German, French, Spanish, Italian and Dutch. A language does not repeat the
 /// headings of an earlier one.
 ///
-/// `#` is any of [`NUMBER_WORDS`]. `*` is any of [`METER_WORDS`], before or after the rest. `?` marks a second choice. Words
-/// that often head something else are left out: `Date`, `Location`, `Equipment`, `State`.
+/// `#` stands for any of [`NUMBER_WORDS`], and `*` for any of [`METER_WORDS`], before or after the rest. `?` marks a
+/// second choice, which is not read if a better heading names the same column. Words that often mean something else
+/// are left out: `Date`, `Location`, `Equipment`, `State`.
 const HEADINGS: &[(SheetColumn, [&str; 6])] = &[
     (
         SheetColumn::Customer,
@@ -313,19 +314,21 @@ struct HeadingMeaning {
 static MEANINGS: LazyLock<HashMap<String, HeadingMeaning>> =
     LazyLock::new(|| spellings().into_iter().collect());
 
+/// Expands [`HEADINGS`] into all folded spellings.
 fn spellings() -> Vec<(String, HeadingMeaning)> {
     let mut all = Vec::new();
     for (column, languages) in HEADINGS {
         for entry in languages.iter().flat_map(|list| list.split(", ")).filter(|entry| !entry.is_empty()) {
             let meaning = HeadingMeaning { column: *column, is_second_choice: entry.starts_with('?') };
             let forms: Vec<String> = if entry.contains('*') {
-                let both = |word: &str| [format!("{entry}{word}"), format!("{word}{entry}")];
-                METER_WORDS.split(", ").flat_map(both).collect()
+                let both_orders = |word: &str| [format!("{entry}{word}"), format!("{word}{entry}")];
+                METER_WORDS.split(", ").flat_map(both_orders).collect()
             } else if entry.contains('#') {
                 NUMBER_WORDS.split(", ").map(|word| entry.replace('#', word)).collect()
             } else {
                 vec![entry.to_owned()]
             };
+
             for form in forms {
                 all.push((fold_word(&form.replace('ä', "ae").replace('ß', "ss")), meaning));
                 all.push((fold_word(&form), meaning));
@@ -335,19 +338,26 @@ fn spellings() -> Vec<(String, HeadingMeaning)> {
     all
 }
 
-/// A remark in brackets is ignored, as in `Managed (yes/no)`, unless it is part of a known heading, as in `Total (colour)`.
+/// Looks a heading up. A remark in brackets is ignored, as in `Managed (yes/no)`, unless it is part of a known heading,
+/// as in `Total (colour)`.
 fn meaning_of(heading: &str) -> Option<HeadingMeaning> {
-    let find = |text: &str| {
-        if text.bytes().any(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        let word = fold_word(&text.replace('#', "no"));
-        let question = ["yesno", "yn", "janein", "jn"].iter().find_map(|ending| word.strip_suffix(ending));
-        let flag =
-            question.and_then(|rest| MEANINGS.get(rest)).filter(|it| it.column == SheetColumn::Managed);
-        flag.or(MEANINGS.get(&word)).copied()
-    };
-    find(heading).or_else(|| find(heading.split_once(['(', '['])?.0))
+    exact_meaning_of(heading).or_else(|| {
+        let (before_remark, _) = heading.split_once(['(', '['])?;
+        exact_meaning_of(before_remark)
+    })
+}
+
+fn exact_meaning_of(heading: &str) -> Option<HeadingMeaning> {
+    if heading.bytes().any(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    let word = fold_word(&heading.replace('#', "no"));
+    // Only the Managed column may end in "yes/no".
+    let question = ["yesno", "yn", "janein", "jn"].iter().find_map(|ending| word.strip_suffix(ending));
+    let managed =
+        question.and_then(|rest| MEANINGS.get(rest)).filter(|meaning| meaning.column == SheetColumn::Managed);
+    managed.or(MEANINGS.get(&word)).copied()
 }
 
 /// The column that a heading names.
@@ -355,7 +365,7 @@ pub(crate) fn column_of(heading: &str) -> Option<SheetColumn> {
     meaning_of(heading).map(|meaning| meaning.column)
 }
 
-/// Whether a heading gives way to another one for the same column.
+/// Whether any better heading for the same column takes precedence over this one.
 pub(super) fn is_second_choice(heading: &str) -> bool {
     meaning_of(heading).is_some_and(|meaning| meaning.is_second_choice)
 }
@@ -363,10 +373,13 @@ pub(super) fn is_second_choice(heading: &str) -> bool {
 /// Whether a known heading probably means something else in this header.
 pub(super) fn is_misleading(heading: &str, header: &[(&str, SheetColumn)]) -> bool {
     let Some(meaning) = meaning_of(heading).filter(|meaning| meaning.is_second_choice) else { return false };
-    let has_plain = |column: SheetColumn| header.iter().any(|it| it.1 == column && is_second_choice(it.0));
+    let has_plain = |wanted: SheetColumn| {
+        header.iter().any(|(other, column)| *column == wanted && is_second_choice(other))
+    };
+
     match meaning.column {
         // Beside serial numbers, plain "Notes" are about the machine.
-        SheetColumn::Notes => header.iter().any(|it| it.1 == SheetColumn::Serial),
+        SheetColumn::Notes => header.iter().any(|(_, column)| *column == SheetColumn::Serial),
         // "Colour" or "Black" without the other is a property of the machine, or a toner level.
         SheetColumn::Color => !has_plain(SheetColumn::Mono),
         SheetColumn::Mono => !(has_plain(SheetColumn::Color) || fold_word(heading).starts_with("mono")),
@@ -380,7 +393,7 @@ mod tests {
     use crate::model::choice::parse_managed;
 
     #[test]
-    fn headings_are_known_in_their_usual_spellings() {
+    fn usual_spellings_of_headings_are_recognised() {
         for (column, headings) in [
             (
                 Some(SheetColumn::Serial),
@@ -405,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clear_word_is_yes_or_no() {
+    fn parse_managed_accepts_only_a_clear_yes_or_no() {
         for (text, managed) in [
             ("YES", true),
             ("1,00", true),
@@ -417,6 +430,7 @@ mod tests {
         ] {
             assert_eq!(parse_managed(text), Ok(managed), "{text}");
         }
+
         for text in ["maybe", "-1", ".1", "10", "?", "y/n"] {
             assert!(parse_managed(text).is_err(), "{text}");
         }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use quick_xml::XmlVersion;
 use quick_xml::events::BytesStart;
 
-/// What is held for a hidden row, and for a range of hidden columns.
+/// The memory counted for a hidden row, and for a range of hidden columns.
 const ENTRY_BYTES: u64 = 12;
 
 /// What one sheet hides. Rows and columns count from 1.
@@ -21,17 +21,18 @@ pub(super) struct HiddenCells {
 /// Collects [`HiddenCells`] from the tags of all parts.
 #[derive(Default)]
 pub(super) struct HiddenScan {
-    /// The relationship of each sheet's name, and the path of each relationship.
+    /// Maps a sheet's name to its relationship id.
     relationships: HashMap<String, String>,
+    /// Maps a relationship id to the path of the sheet's part.
     paths: HashMap<String, String>,
-    /// By path, with a leading slash. The last one is being read.
+    /// Each part's path, with a leading slash, and what it hides. The last one is being read.
     parts: Vec<(String, HiddenCells)>,
 }
 
 fn attribute(tag: &BytesStart<'_>, name: &str) -> Option<String> {
-    let mut all = tag.attributes();
-    let found = all.with_checks(false).map_while(Result::ok).find(|it| {
-        let local = it.key.local_name();
+    let mut attributes = tag.attributes();
+    let found = attributes.with_checks(false).map_while(Result::ok).find(|candidate| {
+        let local = candidate.key.local_name();
         let local: &str = local.as_ref();
         local == name
     })?;
@@ -42,7 +43,7 @@ fn number(tag: &BytesStart<'_>, name: &str) -> Option<u32> {
     attribute(tag, name)?.parse().ok()
 }
 
-/// `size` names the attribute for the height or width.
+/// Whether a row or column is hidden or has the size 0. `size` names the attribute for its height or width.
 fn is_hidden(tag: &BytesStart<'_>, size: &str) -> bool {
     matches!(attribute(tag, "hidden").as_deref(), Some("1" | "true")) || number(tag, size) == Some(0)
 }
@@ -53,7 +54,7 @@ impl HiddenScan {
         self.parts.push((format!("/{}", path.replace('\\', "/")), HiddenCells::default()));
     }
 
-    /// Takes a start tag with its local name, and returns the bytes that are held for it.
+    /// Records a start tag with its local name, and returns the bytes of memory that this takes.
     pub(super) fn add(&mut self, local: &str, tag: &BytesStart<'_>) -> u64 {
         let Some((_, part)) = self.parts.last_mut() else { return 0 };
         match local {
@@ -84,7 +85,7 @@ impl HiddenScan {
     pub(super) fn of_sheet(&self, name: &str) -> Option<&HiddenCells> {
         // The path is absolute, or relative to the workbook's folder.
         let path = self.paths.get(self.relationships.get(name)?)?;
-        let end = format!("/{}", path.trim_start_matches('/').to_lowercase());
-        self.parts.iter().find(|(path, _)| path.ends_with(&end)).map(|(_, hidden)| hidden)
+        let suffix = format!("/{}", path.trim_start_matches('/').to_lowercase());
+        self.parts.iter().find(|(path, _)| path.ends_with(&suffix)).map(|(_, hidden)| hidden)
     }
 }

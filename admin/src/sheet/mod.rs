@@ -1,8 +1,11 @@
 //! The reader of CSV and xlsx files for the import.
 //!
-//! `delimited` and `workbook` read cells. `archive` checks a workbook's size first, `hidden` finds its hidden rows and columns,
-//! and `number_format` gives the text that a cell shows. `collector` finds the tables in a sheet,
-//! `filler` their totals and units, `headings` knows how people name columns, and `values` recognises what a spreadsheet has reformatted or damaged.
+//! - `delimited` and `workbook` read the cells of the two formats.
+//! - `archive` checks a workbook's size before it is opened, and `hidden` finds its hidden rows and columns.
+//! - `number_format` gives the text that a cell shows.
+//! - `collector` finds the tables in a sheet, and `filler` recognises their rows of totals and units.
+//! - `headings` maps the headings that people write to columns.
+//! - `values` recognises values that a spreadsheet has reformatted or damaged.
 //!
 //! Invariant: every cell with a value is in a row of the result, or a note names its column, rows or sheet.
 //!
@@ -35,7 +38,7 @@ pub const MAX_SHEET_BYTES: usize = 32 << 20;
 
 /// What an import expects of a file.
 pub(crate) struct SheetRules<'a> {
-    /// The column that a heading names, unless the user has assigned it.
+    /// Maps a heading to its column. The user's choices in `assigned` take precedence.
     pub(crate) recognize: fn(&str) -> Option<SheetColumn>,
     /// Whether a row with these columns is a header.
     pub(crate) is_header: fn(&[SheetColumn]) -> bool,
@@ -72,18 +75,18 @@ pub struct Spreadsheet {
 #[derive(Debug)]
 pub(crate) struct SheetRefusal {
     pub(crate) why: String,
-    /// The headings that were seen. Assigning them may help.
+    /// The headings that were found. Assigning columns to them may make the file usable.
     pub(crate) headings: Vec<SheetHeading>,
 }
 
-/// The first character of a stored cell says what the rest is.
+/// The first character of a stored cell, which gives the type of the rest.
 mod mark {
     pub(super) const TEXT: char = 't';
     /// A date of a workbook, in ISO 8601.
     pub(super) const DATE: char = 'd';
     /// A number of a workbook that has decimals.
     pub(super) const FRACTION: char = 'f';
-    /// The description of a value that is lost.
+    /// The value is lost, and the rest describes what the cell holds instead.
     pub(super) const DAMAGED: char = 'x';
 }
 
@@ -98,21 +101,22 @@ struct SheetTable {
 #[derive(Debug)]
 pub(crate) struct SheetRow {
     table: Arc<SheetTable>,
-    /// As a spreadsheet numbers it.
+    /// The row number that a spreadsheet program shows.
     pub(crate) number: u32,
-    /// The marked cells of the table's columns, each ended by NUL. One allocation keeps a large file small.
+    /// One cell for each of the table's columns: a `mark`, the text, and a NUL. One allocation for the whole row keeps
+    /// memory low for a large file.
     cells: Box<str>,
     /// Why the cells cannot be trusted.
     pub(crate) problem: Option<&'static str>,
 }
 
 impl SheetRow {
-    /// Empty for a CSV file.
+    /// The name of the row's sheet; empty for a CSV file.
     pub(crate) fn sheet(&self) -> &str {
         &self.table.sheet
     }
 
-    /// How messages name it.
+    /// The row's position as messages give it, such as "row 7".
     pub(crate) fn place(&self) -> String {
         place(self.sheet(), self.number)
     }
@@ -127,6 +131,7 @@ impl SheetRow {
         self.cells.split('\0').filter(|cell| !cell.is_empty()).count()
     }
 
+    /// A cell's `mark` and text; `None` if the cell is empty or the table lacks the column.
     fn cell(&self, column: SheetColumn) -> Option<(char, &str)> {
         let index = self.table.columns.iter().position(|own| *own == column)?;
         let mut cell = self.cells.split('\0').nth(index)?.chars();
@@ -135,19 +140,24 @@ impl SheetRow {
 
     /// A cell's text; empty if its value is lost.
     pub(crate) fn shown(&self, column: SheetColumn) -> &str {
-        self.cell(column).filter(|cell| cell.0 != mark::DAMAGED).map_or("", |cell| cell.1)
+        match self.cell(column) {
+            None | Some((mark::DAMAGED, _)) => "",
+            Some((_, text)) => text,
+        }
     }
 
-    /// A cell's value; `None` if it is empty or says so. The error says why the cell cannot be used.
+    /// A cell's value; `None` if it is empty or has a placeholder for "no value". The error says why the cell cannot
+    /// be used.
     pub(crate) fn value(&self, column: SheetColumn) -> Result<Option<&str>, String> {
         let Some((kind, text)) = self.cell(column) else { return Ok(None) };
-        let holds = |what: &str, fix: &str| Err(format!("the {} cell holds {what}: {fix}", column.noun()));
+
+        let unusable = |what: &str, fix: &str| Err(format!("the {} cell holds {what}: {fix}", column.noun()));
         let is_count = matches!(column, SheetColumn::Total | SheetColumn::Mono | SheetColumn::Color);
         match kind {
-            mark::DAMAGED => holds(text, "enter the value again as text"),
-            mark::DATE if column != SheetColumn::MeterDate => holds("a date", values::AS_TEXT),
-            mark::FRACTION if is_count => holds(text, "enter a whole number"),
-            _ if values::is_error(text) => holds(&format!("the error {text}"), "correct it"),
+            mark::DAMAGED => unusable(text, "enter the value again as text"),
+            mark::DATE if column != SheetColumn::MeterDate => unusable("a date", values::AS_TEXT),
+            mark::FRACTION if is_count => unusable(text, "enter a whole number"),
+            _ if values::is_error(text) => unusable(&format!("the error {text}"), "correct it"),
             _ => Ok(Some(text).filter(|text| !values::is_blank(text))),
         }
     }
@@ -177,12 +187,20 @@ pub(crate) fn read(file: &[u8], rules: &SheetRules<'_>) -> Result<Spreadsheet, S
         _ => delimited::read(file, &mut collector),
     };
     let mut sheet = collector.finish(outcome)?;
-    // Some dealers do write their numbers in groups, so these rows are used.
+
+    note_grouped_numbers(&mut sheet);
+    Ok(sheet)
+}
+
+/// Adds a note for each column of ids that has thousands separators. Some dealers do write their numbers in groups, so
+/// the rows are still used.
+fn note_grouped_numbers(sheet: &mut Spreadsheet) {
     for column in [SheetColumn::AccountNumber, SheetColumn::SiteAccountNumber, SheetColumn::EquipmentId] {
         if let Some(row) = sheet.rows.iter().find(|row| values::is_grouped(row.shown(column))) {
-            let (what, value, place) = (column.noun(), row.shown(column), row.place());
+            let what = column.noun();
+            let value = row.shown(column);
+            let place = row.place();
             sheet.notes.push(format!("the {what} `{value}` in {place} is stored with its separator, as are others like it: if the spreadsheet added that, format the column as text"));
         }
     }
-    Ok(sheet)
 }

@@ -1,18 +1,18 @@
 //! The text that a cell shows through its number format (ECMA-376, part 1, 18.8.31), such as `EQ-1042` for `"EQ-"0000`.
 //!
-//! Only the formats of identifiers are applied. That of a quantity, with separators, decimals or an exponent, depends on the
-//! reader's locale.
+//! Only formats of identifiers are applied. The format of a quantity, with separators, decimals or an exponent,
+//! depends on the reader's locale.
 
 /// Excel's own limit.
 const MAX_CODE_BYTES: usize = 255;
 
-/// What a format makes of a number.
+/// The result of applying a format to a number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ShownNumber {
-    /// Nothing that belongs to the value.
+    /// The format adds nothing that belongs to the value.
     Plain,
     Text(String),
-    /// Letters beside digits that cannot be reproduced.
+    /// The format adds letters, but its digits cannot be reproduced.
     Unknown,
 }
 
@@ -37,14 +37,17 @@ struct FormatSection {
     tokens: Vec<FormatToken>,
 }
 
-fn sections(code: &str) -> Vec<FormatSection> {
+fn parse_sections(code: &str) -> Vec<FormatSection> {
     if code.len() > MAX_CODE_BYTES {
         return Vec::new();
     }
-    let (mut all, mut section, mut chars) = (Vec::new(), FormatSection::default(), code.chars());
+
+    let mut sections = Vec::new();
+    let mut section = FormatSection::default();
+    let mut chars = code.chars();
     while let Some(c) = chars.next() {
         match c {
-            ';' => all.push(std::mem::take(&mut section)),
+            ';' => sections.push(std::mem::take(&mut section)),
             '"' => section.tokens.extend(chars.by_ref().take_while(|c| *c != '"').map(FormatToken::Literal)),
             '\\' => section.tokens.extend(chars.next().map(FormatToken::Literal)),
             // Padding by the width of the next character.
@@ -72,8 +75,9 @@ fn sections(code: &str) -> Vec<FormatSection> {
             _ => section.tokens.push(FormatToken::Literal(c)),
         }
     }
-    all.push(section);
-    all
+
+    sections.push(section);
+    sections
 }
 
 impl FormatSection {
@@ -93,7 +97,9 @@ impl FormatSection {
     fn fill(&self, digits: &str) -> String {
         let first =
             self.tokens.iter().position(|token| matches!(token, FormatToken::Zero | FormatToken::Digit));
-        let (mut digits, mut reversed) = (digits.chars().rev(), Vec::new());
+        let mut digits = digits.chars().rev();
+        let mut reversed = Vec::new();
+
         for (index, token) in self.tokens.iter().enumerate().rev() {
             match token {
                 FormatToken::Literal(c) => reversed.push(*c),
@@ -108,13 +114,15 @@ impl FormatSection {
     }
 }
 
+/// Applies the format `code` to a number.
 pub(super) fn shown_number(code: &str, number: f64) -> ShownNumber {
-    let mut all = sections(code);
-    all.retain(|section| !section.tokens.contains(&FormatToken::Text));
-    if all.is_empty() {
+    let mut sections = parse_sections(code);
+    sections.retain(|section| !section.tokens.contains(&FormatToken::Text));
+    if sections.is_empty() {
         return shown_text(code, &number.to_string()).map_or(ShownNumber::Plain, ShownNumber::Text);
     }
-    let Some(section) = all.iter().find(|section| section.applies_to(number)) else {
+
+    let Some(section) = sections.iter().find(|section| section.applies_to(number)) else {
         return ShownNumber::Plain;
     };
     if number < 0.0 || number.fract() != 0.0 || section.tokens.contains(&FormatToken::Quantity) {
@@ -122,19 +130,23 @@ pub(super) fn shown_number(code: &str, number: f64) -> ShownNumber {
             section.tokens.iter().any(|token| matches!(token, FormatToken::Literal(c) if c.is_alphabetic()));
         return if has_letters { ShownNumber::Unknown } else { ShownNumber::Plain };
     }
+
     // Without conditions, the third section is for zero.
-    let for_zero = all.get(2).filter(|_| number == 0.0 && all[0].condition.is_none());
+    let for_zero = sections.get(2).filter(|_| number == 0.0 && sections[0].condition.is_none());
     ShownNumber::Text(for_zero.unwrap_or(section).fill(&number.to_string()))
 }
 
 /// What a format such as `"EQ-"@` shows for a text; `None` if it has no place for one.
 pub(super) fn shown_text(code: &str, text: &str) -> Option<String> {
-    let section = sections(code).into_iter().find(|section| section.tokens.contains(&FormatToken::Text))?;
-    let (mut shown, mut text) = (String::new(), Some(text));
+    let section =
+        parse_sections(code).into_iter().find(|section| section.tokens.contains(&FormatToken::Text))?;
+
+    let mut shown = String::new();
+    let mut text = Some(text);
     for token in section.tokens {
         match token {
             FormatToken::Literal(c) => shown.push(c),
-            // Once, which bounds the result.
+            // The text is inserted only once, which bounds the result's size.
             FormatToken::Text => shown.push_str(text.take()?),
             _ => {}
         }
@@ -147,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_shown_as_a_spreadsheet_shows_it() {
+    fn identifier_formats_are_applied_and_quantity_formats_are_not() {
         let phone = r"[<=9999999]###\-####;\(###\)\ ###\-####";
         for (code, number, shown) in [
             (r#""EQ-"0000"#, 42.0, "EQ-0042"),
@@ -161,6 +173,7 @@ mod tests {
         ] {
             assert_eq!(shown_number(code, number), ShownNumber::Text(shown.to_owned()), "{code}");
         }
+
         for code in ["#,##0", "0.00", "0.00E+00", r#"_("$"* #,##0_)"#] {
             assert_eq!(shown_number(code, 1042.0), ShownNumber::Plain, "{code}");
         }

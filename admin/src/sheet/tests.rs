@@ -24,6 +24,7 @@ fn every_delimiter_and_encoding_gives_the_same_rows() {
     let template = "Fleet list, May; draft\n\nModel~SERIAL NO.~Managed?~Equipment\u{a0}ID\n\
                     \"M605\nduplex\"~ CNB1\u{a0}~Yes~Büro-1\n~~~\n\nx~=\"007\"~~'-A\nModel~SERIAL NO.\n";
     let wanted = ["4 CNB1|Yes|Büro-1", "7 007||-A"];
+
     for delimiter in [",", ";", "\t", "|"] {
         let text = template.replace('~', delimiter).replace('\n', "\r\n");
         let files: [Vec<u8>; 4] = [
@@ -38,14 +39,14 @@ fn every_delimiter_and_encoding_gives_the_same_rows() {
     }
 }
 
-/// What is read from each column of a header.
+/// The column that each heading of a header is read as.
 fn columns(header: &str) -> String {
     let file = read_fleet(format!("{header}\nA1").as_bytes(), &BTreeMap::new()).unwrap();
-    file.headings.iter().map(|it| format!("{:?}", it.column)).collect::<Vec<_>>().join(" ")
+    file.headings.iter().map(|heading| format!("{:?}", heading.column)).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn headings_are_known_in_six_languages() {
+fn headings_are_recognised_in_six_languages() {
     for header in [
         "Customer;Cust. #;Site;Serial No.;Meter date;Total;Total (black);Total (colour)",
         "Kunde;Kd.-Nr.;Standort;Serien-Nr.;Ablesedatum;Zähler gesamt;Zähler S/W;Zähler Farbe",
@@ -61,6 +62,7 @@ fn headings_are_known_in_six_languages() {
             "{header}"
         );
     }
+
     assert_eq!(
         columns("Kunde;Firma;S/N;Zähler S/W;Farbe;Bemerkung"),
         "Customer Unused Serial Mono Unused Unused"
@@ -69,20 +71,22 @@ fn headings_are_known_in_six_languages() {
 }
 
 #[test]
-fn totals_units_and_ruled_lines_are_skipped_and_named() {
+fn totals_units_and_ruled_lines_are_skipped_with_a_note() {
     let file = "Customer;Account No;Serial;Total\n;-;;pages\nAcme;7;A1;500\nAcme Total;;;500\nTotal;8;4711;20\n\
                 Total Office;9;;\nBolt;;;30\n---;---;---;---\nSumme:;24;;1.050\n```\n";
     let file = read_fleet(file.as_bytes(), &BTreeMap::new()).unwrap();
+
     assert_eq!(file.rows.iter().map(|row| row.number).collect::<Vec<_>>(), [3, 5, 6, 7]);
     assert_eq!(
         file.notes,
         ["the import skips 5 rows of totals, units or dashes: row 2, row 4, row 8, row 9, row 10"]
     );
+
     assert_eq!(summary(b"Serial,Managed\nA1,yes\nTotal,1\n"), ["2 A1|yes|"]);
 }
 
 #[test]
-fn a_file_that_cannot_be_used_is_refused_with_the_fix() {
+fn unusable_file_is_refused_with_an_explanation() {
     for (file, wanted) in [
         (&b""[..], "no header was found"),
         (b"Serial;Asset\nA;1\n", "row 1 has the heading `Serial`, but nothing to import"),
@@ -96,24 +100,27 @@ fn a_file_that_cannot_be_used_is_refused_with_the_fix() {
         let error = read_equipment(file).unwrap_err();
         assert!(error.contains(wanted), "{error}");
     }
+
     assert_eq!(summary(b"serial,managed\nCNB1\0\0,yes\n"), ["2 CNB1|yes|"]);
     let shifted = read_equipment(b"serial,room,equipment id\nA,Hall, east,7\n").unwrap();
     assert!(shifted.rows[0].problem.unwrap().contains("more cells"));
 }
 
 #[test]
-fn a_workbook_is_read_from_the_visible_sheets_with_a_header() {
+fn only_visible_workbook_sheets_with_a_header_are_read() {
     let mut workbook = Workbook::new();
     workbook.add_worksheet().write(0, 0, "Cover").unwrap().write(1_048_575, 16_383, "far").unwrap();
     let hidden = workbook.add_worksheet().set_hidden(true);
     hidden.write_row(0, 0, ["Serial", "Managed"]).unwrap().write_row(1, 0, ["OLD", "no"]).unwrap();
+
     let sheet = workbook.add_worksheet().set_name("Fleet").unwrap();
     sheet.write_row(2, 1, ["Serial", "Managed", "Equipment ID"]).unwrap();
     sheet.write(3, 1, 123_456_789_012_f64).unwrap().write(3, 2, false).unwrap().write(3, 3, 4711).unwrap();
     sheet.write(5, 1, 1.234_567_890_123_456e17).unwrap();
-    let (date, format) =
-        (ExcelDateTime::from_ymd(2026, 3, 1).unwrap(), Format::new().set_num_format("d-mmm"));
+    let date = ExcelDateTime::from_ymd(2026, 3, 1).unwrap();
+    let format = Format::new().set_num_format("d-mmm");
     sheet.write(6, 1, "A1").unwrap().write_with_format(6, 3, &date, &format).unwrap();
+
     let file = workbook.save_to_buffer().unwrap();
 
     assert_eq!(summary(&file), ["4 123456789012|false|4711", "6 ||", "7 A1||"]);
@@ -124,7 +131,7 @@ fn a_workbook_is_read_from_the_visible_sheets_with_a_header() {
 }
 
 #[test]
-fn a_format_is_part_of_an_identifier_and_not_of_a_meter() {
+fn number_format_applies_to_identifiers_but_not_to_meters() {
     let mut workbook = Workbook::new();
     let format = |code: &str| Format::new().set_num_format(code);
     let sheet = workbook.add_worksheet();
@@ -134,7 +141,9 @@ fn a_format_is_part_of_an_identifier_and_not_of_a_meter() {
     sheet.write_with_format(1, 1, 1042, &format("\"EQ-\"0000")).unwrap();
     sheet.write_with_format(1, 2, 48_210, &format("#,##0 \"pages\"")).unwrap();
     sheet.write(2, 0, "B13").unwrap().write_with_format(2, 1, 1043, &format("\"EQ-\"#,##0")).unwrap();
+
     let rows = read_fleet(&workbook.save_to_buffer().unwrap(), &BTreeMap::new()).unwrap().rows;
+
     assert_eq!(
         [Serial, EquipmentId, Total].map(|column| rows[0].shown(column)),
         ["SNB12", "EQ-1042", "48210"]
@@ -143,7 +152,7 @@ fn a_format_is_part_of_an_identifier_and_not_of_a_meter() {
 }
 
 #[test]
-fn hidden_rows_and_columns_are_named() {
+fn imported_hidden_rows_and_columns_get_a_note() {
     let mut workbook = Workbook::new();
     for name in ["North", "South & East"] {
         let sheet = workbook.add_worksheet().set_name(name).unwrap();
@@ -155,7 +164,9 @@ fn hidden_rows_and_columns_are_named() {
             sheet.set_row_hidden(1).unwrap().set_row_hidden(3).unwrap().set_column_hidden(1).unwrap();
         }
     }
+
     let file = read_equipment(&workbook.save_to_buffer().unwrap()).unwrap();
+
     assert_eq!((file.rows.len(), file.notes.len()), (6, 2), "{:?}", file.notes);
     assert!(file.notes[0].contains("2 hidden rows of sheet `South & East` (2, 4)"), "{:?}", file.notes);
     assert!(file.notes[1].contains("hidden column B of sheet `South & East`"), "{:?}", file.notes);

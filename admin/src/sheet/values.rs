@@ -1,4 +1,4 @@
-//! Recognition of empty cells, of values that a spreadsheet has only reformatted, and of those that it has damaged.
+//! Recognises empty cells, values that a spreadsheet has only reformatted, and values that it has damaged.
 
 use std::borrow::Cow;
 
@@ -35,7 +35,7 @@ pub(crate) fn english_month(word: &str) -> Option<&'static str> {
     MONTHS.into_iter().find(|names| names.split(' ').any(|name| name == word)).map(|names| &names[..3])
 }
 
-/// Whether a cell says that it has no value.
+/// Whether a cell is empty or has a placeholder such as `n/a`.
 pub(super) fn is_blank(cell: &str) -> bool {
     ["", "-", "–", "—", "n/a", "null", "nan", "\\N"].iter().any(|blank| cell.eq_ignore_ascii_case(blank))
 }
@@ -57,7 +57,7 @@ pub(crate) fn as_number(text: &str) -> Option<&str> {
     is_digits(text).then(|| text.trim_start_matches('0'))
 }
 
-/// A number without the decimals that a format adds to a whole one; `None` if it has none.
+/// Strips the zero decimals that a format adds to a whole number; `None` if there are none.
 pub(crate) fn without_zero_decimals(text: &str) -> Option<&str> {
     [".0", ",0", ".00", ",00"].iter().find_map(|zeros| text.strip_suffix(zeros))
 }
@@ -65,18 +65,30 @@ pub(crate) fn without_zero_decimals(text: &str) -> Option<&str> {
 /// The digits of a whole number that is written with decimals or an exponent: `10042.0`, `4.8210E+04`. `None` for any other
 /// text, and if digits may be lost: `4.821E+04` is also how a spreadsheet shows 48213.
 fn whole_number(text: &str) -> Option<String> {
-    let (mantissa, exponent) = text.split_once(['E', 'e']).map_or((text, None), |(it, end)| (it, Some(end)));
+    let (mantissa, exponent) = match text.split_once(['E', 'e']) {
+        Some((mantissa, exponent)) => (mantissa, Some(exponent)),
+        None => (text, None),
+    };
     let (whole, decimals) = mantissa.split_once(['.', ','])?;
-    let shift: usize = exponent.map_or(Some(0), |exponent| exponent.parse().ok())?;
+    let shift: usize = match exponent {
+        Some(exponent) => exponent.parse().ok()?,
+        None => 0,
+    };
+
     // `48.000` has a thousands separator.
     let is_plausible = if exponent.is_some() { whole.len() == 1 } else { !is_grouped(text) };
     if !(is_plausible && is_digits(whole) && is_digits(decimals)) {
         return None;
     }
+
     let (shifted, rest) = decimals.split_at_checked(shift)?;
     let digits = [whole, shifted].concat();
-    let is_number = digits == "0" || !digits.starts_with('0');
-    (is_number && digits.len() <= EXACT_DIGITS && rest.bytes().all(|byte| byte == b'0')).then_some(digits)
+    let has_leading_zero = digits != "0" && digits.starts_with('0');
+    let has_fraction = rest.bytes().any(|byte| byte != b'0');
+    if has_leading_zero || has_fraction || digits.len() > EXACT_DIGITS {
+        return None;
+    }
+    Some(digits)
 }
 
 /// A cell's text without the formatting that does not belong to a value of its column: the line breaks of a name,
@@ -86,6 +98,7 @@ pub(super) fn unformatted(column: SheetColumn, text: &str) -> Cow<'_, str> {
         AccountNumber, Color, Contact, Customer, EquipmentId, MeterDate, Mono, Phone, PostalCode, Serial,
         Site, SiteAccountNumber, Total,
     };
+
     let is_break = |c: char| c.is_whitespace() && c != ' ';
     match column {
         Customer | Site | Contact | Phone | MeterDate if text.contains(is_break) => {
@@ -93,13 +106,13 @@ pub(super) fn unformatted(column: SheetColumn, text: &str) -> Cow<'_, str> {
         }
         AccountNumber | SiteAccountNumber | EquipmentId | Serial | PostalCode | Phone | MeterDate | Total
         | Mono | Color => {
-            let narrow = |c: char| {
+            let to_ascii_digit = |c: char| {
                 ('０'..='９').position(|wide| wide == c).map_or(c, |digit| char::from(b'0' + digit as u8))
             };
             let text: Cow<'_, str> = if text.is_ascii() {
                 text.into()
             } else {
-                text.chars().map(narrow).collect::<String>().into()
+                text.chars().map(to_ascii_digit).collect::<String>().into()
             };
             whole_number(&text).map_or(text, Cow::Owned)
         }
@@ -122,15 +135,17 @@ pub(super) fn is_grouped(text: &str) -> bool {
     })
 }
 
-/// Whether a text is a date as spreadsheets show what they took for one: `01. Mrz`, `Mar-01`, `3/1/2026`.
+/// Whether a text looks like a value that a spreadsheet has mistaken for a date: `01. Mrz`, `Mar-01`, `3/1/2026`.
 fn is_date(text: &str) -> bool {
     let day = text.rsplit_once(' ').filter(|(_, time)| time.contains(':')).map_or(text, |(day, _)| day);
     let parts: Vec<&str> = day.split([' ', '.', '-', '/']).filter(|part| !part.is_empty()).collect();
+
     let is_short = |part: &str| part.len() <= 2 && is_digits(part);
     let is_day = |part: &str| is_short(part) && matches!(part.parse::<u8>(), Ok(1..=31));
     let is_year = |part: &str| part.len() == 4 && matches!(part.parse::<u16>(), Ok(1900..=2099));
     // Spreadsheets do not write months in capitals, and `MAR-01` is a plausible ID.
     let is_month = |part: &str| part.contains(char::is_lowercase) && english_month(part).is_some();
+
     match parts[..] {
         [one, other] => is_short(one) && is_month(other) || is_short(other) && is_month(one),
         [day, month, year] if is_day(day) && is_month(month) => is_short(year) || is_year(year),
@@ -141,8 +156,8 @@ fn is_date(text: &str) -> bool {
     }
 }
 
-/// The identifier that a cell means. One that a spreadsheet has damaged as a number or a date is refused, unless it is the
-/// `stored` one.
+/// Returns the identifier that a cell stands for. Refuses one that a spreadsheet has turned into a number or a date,
+/// unless it matches the `stored` identifier.
 pub(crate) fn check_identifier<'a>(
     what: &str,
     text: &'a str,
@@ -174,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_restored_only_if_all_its_digits_are_there() {
+    fn whole_number_is_restored_only_if_no_digit_is_lost() {
         for (text, digits) in [
             ("10042.0", "10042"),
             ("10042,000", "10042"),
@@ -187,6 +202,7 @@ mod tests {
         ] {
             assert_eq!(unformatted(SheetColumn::Total, text), digits);
         }
+
         let lossy = ["4.821E+04", "1.23E+11", "5E+04", "1.234567890123456E+15", "1234567890123456.0"];
         let others =
             ["4.82105E+04", "4.8E-04", "48.000", "007.0", "00123E4", "10042.", "1.5", "1.éE+1", "1.0E"];
@@ -196,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identifier_that_is_stored_with_decimals_keeps_them() {
+    fn identifier_stored_with_decimals_keeps_them() {
         let cell = unformatted(SheetColumn::EquipmentId, "12.0");
         assert_eq!(check_identifier("ID", &cell, Some("12.0")), Ok("12.0"));
         assert_eq!(check_identifier("ID", &cell, Some("13")), Ok("12"));

@@ -1,4 +1,4 @@
-//! The cells of an xlsx workbook's visible sheets. A merged cell gives its value to each of its rows.
+//! Reads the cells of an xlsx workbook's visible sheets. A merged cell gives its value to each of its rows.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Cursor;
@@ -19,16 +19,19 @@ const READ_TIMEOUT: Duration = Duration::from_secs(600);
 const FIRST_ROUNDED_NUMBER: f64 = 1e15;
 
 pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
-    let (scan, started) = (WorkbookScan::of(file)?, Instant::now());
+    let scan = WorkbookScan::of(file)?;
+    let started = Instant::now();
     if scan.unsaved_formulas > 0 {
         let formulas = quire_web::counted(&scan.unsaved_formulas, "formula");
         collector.note(format!("the workbook has {formulas} without a saved result, read as empty: open it in a spreadsheet and save it"))?;
     }
+
     let mut workbook = Xlsx::new(Cursor::new(file)).map_err(not_a_workbook)?;
     if workbook.sheets_metadata().len() > MAX_SHEETS {
         return Err(format!("the workbook has more than {MAX_SHEETS} sheets: save the devices as one sheet"));
     }
     collector.file.has_1904_epoch = workbook.has_1904_epoch();
+
     let sheets = workbook.sheets_metadata().to_vec();
     for sheet in sheets {
         let name = excerpt(&text_cell(&sheet.name).unwrap_or_default());
@@ -51,20 +54,23 @@ pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), 
 
 /// The merged cells of a sheet that span several rows.
 struct MergedCells {
-    /// The last row of each, by the position of its first cell.
+    /// The last row of each merged cell, by the row and column at which it begins.
     last_rows: HashMap<(u32, u32), u32>,
-    /// The last row and the value of those that have begun, by column.
+    /// The last row and the value of each merged cell that has begun, by column.
     open: BTreeMap<usize, (u32, String)>,
 }
 
 impl MergedCells {
-    /// Adds the values from above to a row that has values of its own.
+    /// Copies the values of merged cells from the rows above into a row, unless it is empty. Then records the merged
+    /// cells that begin in it.
     fn fill(&mut self, row: u32, cells: &mut RowCells) {
         if cells.is_empty() || self.last_rows.is_empty() {
             return;
         }
+
         self.open.retain(|_, (last, _)| row <= *last);
         cells.extend(self.open.iter().map(|(column, (_, value))| (*column, value.clone())));
+
         for (column, value) in cells {
             if let Some(last) = self.last_rows.get(&(row, *column as u32)) {
                 self.open.insert(*column, (*last, value.clone()));
@@ -80,27 +86,34 @@ fn read_sheet(
     started: Instant,
 ) -> Result<(), String> {
     let ranges = workbook.merge_cells_by_sheet_name(name).map_err(not_a_workbook)?;
-    let last_rows =
-        ranges.into_iter().filter(|it| it.start.0 < it.end.0).map(|it| (it.start, it.end.0)).collect();
+    let last_rows = ranges
+        .into_iter()
+        .filter(|range| range.start.0 < range.end.0)
+        .map(|range| (range.start, range.end.0))
+        .collect();
     let mut merged = MergedCells { last_rows, open: BTreeMap::new() };
-    // Cell by cell: a range would allocate the whole rectangle up to the last cell.
+
+    // Read cell by cell, because a calamine `Range` would allocate the whole rectangle up to the last cell.
     let mut reader = workbook.worksheet_cells_reader(name).map_err(not_a_workbook)?;
-    let (mut row, mut cells) = (0, RowCells::new());
+    let mut row = 0;
+    let mut cells = RowCells::new();
     while !collector.gave_up() {
         if started.elapsed() > READ_TIMEOUT {
             return Err("the workbook takes too long to read: save the sheet as CSV".to_owned());
         }
+
         let next = reader.next_cell_with_style_id().map_err(not_a_workbook)?;
-        if next.as_ref().is_none_or(|(cell, _)| cell.get_position().0 != row) {
+        let is_row_complete = next.as_ref().is_none_or(|(cell, _)| cell.get_position().0 != row);
+        if is_row_complete {
             merged.fill(row, &mut cells);
             collector.push(row.saturating_add(1), &std::mem::take(&mut cells), usize::MAX)?;
         }
+
         let Some((cell, style)) = next else { break };
         row = cell.get_position().0;
-        cells.extend(
-            formatted(cell.get_value(), reader.styles().get(style))
-                .map(|value| (cell.get_position().1 as usize, value)),
-        );
+        if let Some(value) = formatted(cell.get_value(), reader.styles().get(style)) {
+            cells.insert(cell.get_position().1 as usize, value);
+        }
         check_width(&cells)?;
     }
     Ok(())
@@ -110,26 +123,29 @@ fn read_sheet(
 fn formatted(value: &DataRef<'_>, style: Option<&Style>) -> Option<String> {
     let plain = marked(value)?;
     let code = style.and_then(|style| style.number_format.as_ref()).map_or("", |format| &format.format_code);
-    let of_number = |number: f64| match shown_number(code, number) {
+
+    let format_number = |number: f64| match shown_number(code, number) {
         ShownNumber::Plain => None,
         ShownNumber::Text(text) => text_cell(&text),
         ShownNumber::Unknown => Some(format!("{}a number to which its format adds text", mark::DAMAGED)),
     };
     let shown = match value {
         _ if matches!(code, "" | "General" | "@") || plain.starts_with(mark::DAMAGED) => None,
-        DataRef::Int(number) => of_number(*number as f64),
-        DataRef::Float(number) => of_number(*number),
+        DataRef::Int(number) => format_number(*number as f64),
+        DataRef::Float(number) => format_number(*number),
         DataRef::String(_) | DataRef::SharedString(_) if !is_blank(&plain[1..]) => {
             shown_text(code, &plain[1..]).and_then(|text| text_cell(&text))
         }
         _ => None,
     };
+
     Some(match shown {
         Some(shown) if shown != plain => format!("{plain}\0{shown}"),
         _ => plain,
     })
 }
 
+/// A cell's value as text with a [`mark`] in front; `None` if it is empty.
 fn marked(value: &DataRef<'_>) -> Option<String> {
     let (kind, text) = match value {
         DataRef::Empty => return None,

@@ -1,4 +1,4 @@
-//! The address of a list: its parameters, and the links that sort, page and download it.
+//! The URL of a list: its parameters, and the links that sort, page and download it.
 
 use axum::extract::Query;
 use axum::http::Uri;
@@ -15,17 +15,15 @@ pub type TableColumn = (&'static str, &'static str, &'static str);
 /// A column's heading.
 #[derive(Debug)]
 pub struct TableHead {
-    /// Its text.
     pub label: &'static str,
-    /// Its CSS class.
     pub class: &'static str,
-    /// Sorts by this column; empty if it cannot.
+    /// The link that sorts by this column; empty if the column cannot be sorted.
     pub href: String,
     /// The value of `aria-sort`.
     pub sorted: &'static str,
 }
 
-/// The links to the pages beside one.
+/// The links to the previous and the next page.
 #[derive(Debug)]
 pub struct ListPager {
     /// `None` on the first page.
@@ -56,10 +54,7 @@ fn encode<'p>(pairs: impl Iterator<Item = (&'p str, &'p str)>) -> String {
 }
 
 impl ListAddress {
-    /// The address that a request names.
-    ///
-    /// # Errors
-    /// When the query is malformed.
+    /// Parses a request's URI.
     pub fn of(uri: &Uri) -> Result<Self, BadListQuery> {
         let mut pairs: Vec<(String, String)> = parse_query(uri)?;
         pairs.retain(|(_, value)| !value.trim().is_empty());
@@ -72,17 +67,14 @@ impl ListAddress {
         ListAddress { path: path.to_owned(), pairs: self.pairs.clone() }
     }
 
-    /// The parameters that `T` has. The route table has refused those that an API route does not take.
-    ///
-    /// # Errors
-    /// When a value does not fit its field.
+    /// Deserialises the parameters that `T` has. On an API route, the route table has already refused unknown ones.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, BadListQuery> {
         let query = encode(self.pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         let too_long = |_| BadListQuery("the query is too long".to_owned());
         parse_query(&format!("/?{query}").parse().map_err(too_long)?)
     }
 
-    /// Empty if it is absent.
+    /// A parameter's value; empty if it is absent.
     pub fn value(&self, key: &str) -> &str {
         self.pairs.iter().find(|pair| pair.0 == key).map_or("", |pair| &pair.1)
     }
@@ -101,7 +93,7 @@ impl ListAddress {
         self.pairs.retain(|pair| !pair.1.is_empty());
     }
 
-    /// The parameters that a form must send along, beside the `fields` that it has.
+    /// The parameters that a form must send as hidden inputs: all but the transient ones and its own `fields`.
     pub fn kept<'k>(&self, fields: impl AsRef<[&'k str]>) -> Vec<(&str, &str)> {
         let pairs = self.pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         pairs
@@ -109,14 +101,11 @@ impl ListAddress {
             .collect()
     }
 
-    /// The query of the list's beginning, with some values replaced. An empty value removes its key.
+    /// The query of the list's first page, with some values replaced. An empty value removes its key.
     pub fn query(&self, changes: &[(&str, &str)]) -> String {
-        let changed: Vec<&str> = changes.iter().map(|change| change.0).collect();
-        encode(
-            self.kept(changed)
-                .into_iter()
-                .chain(changes.iter().copied().filter(|change| !change.1.is_empty())),
-        )
+        let changed_keys: Vec<&str> = changes.iter().map(|(key, _)| *key).collect();
+        let new_pairs = changes.iter().copied().filter(|(_, value)| !value.is_empty());
+        encode(self.kept(changed_keys).into_iter().chain(new_pairs))
     }
 
     /// The path with [`Self::query`].
@@ -124,28 +113,28 @@ impl ListAddress {
         format!("{}?{}", self.path, self.query(changes)).trim_end_matches('?').to_owned()
     }
 
-    /// The address of the list's beginning without these parameters.
+    /// The link to the list's first page without these parameters.
     pub fn without<'k>(&self, keys: impl AsRef<[&'k str]>) -> String {
         self.href(&keys.as_ref().iter().map(|key| (*key, "")).collect::<Vec<_>>())
     }
 
-    /// The address of the list's beginning with no other parameters than these.
+    /// The link to the list's first page with only these parameters.
     pub fn only(&self, keys: &[&str]) -> String {
         let others = self.pairs.iter().map(|pair| pair.0.as_str()).filter(|key| !keys.contains(key));
         self.without(others.collect::<Vec<_>>())
     }
 
-    /// The address of the page that is shown.
+    /// The link to the current page.
     pub fn current_href(&self) -> String {
         self.href(&[("page", self.value("page"))])
     }
 
-    /// Downloads all matching rows.
+    /// The link that downloads all matching rows.
     pub fn csv_href(&self) -> String {
         self.href(&[("format", "csv")])
     }
 
-    /// Whether the download is asked for.
+    /// Whether the request is for the download.
     pub fn is_csv(&self) -> bool {
         self.value("format") == "csv"
     }
@@ -156,28 +145,37 @@ impl ListAddress {
     }
 
     /// A column's heading, whose link sorts by it or reverses the order.
-    pub fn head(&self, &(key, label, class): &TableColumn) -> TableHead {
-        let (is_sorted, is_descending) = (!key.is_empty() && key == self.value("sort"), self.is_descending());
-        let desc = if is_sorted && !is_descending { "true" } else { "" };
-        let href = if key.is_empty() { String::new() } else { self.href(&[("sort", key), ("desc", desc)]) };
-        let direction = if is_descending { "descending" } else { "ascending" };
-        TableHead { label, class, href, sorted: if is_sorted { direction } else { "none" } }
+    pub fn head(&self, column: &TableColumn) -> TableHead {
+        let (key, label, class) = *column;
+        if key.is_empty() {
+            return TableHead { label, class, href: String::new(), sorted: "none" };
+        }
+
+        let is_sorted = key == self.value("sort");
+        let (sorted, next_desc) = match (is_sorted, self.is_descending()) {
+            (false, _) => ("none", ""),
+            (true, false) => ("ascending", "true"),
+            (true, true) => ("descending", ""),
+        };
+        TableHead { label, class, href: self.href(&[("sort", key), ("desc", next_desc)]), sorted }
     }
 
-    /// The rows that `page`, from 0, asks for. Links of release 0.2.0 have an offset in `after` instead.
+    /// The rows that the parameter `page` selects, counting from 0. Links of release 0.2.0 have an offset in `after`
+    /// instead.
     pub fn page(&self) -> ListPage {
         let number = |key| self.value(key).parse::<u32>().ok();
         let page = number("page").or(number("after").map(|offset| offset / PAGE_ROWS)).unwrap_or(0);
         ListPage { limit: PAGE_ROWS, offset: page.saturating_mul(PAGE_ROWS) }
     }
 
-    /// The links beside the page that is shown.
+    /// The links to the pages before and after `shown`.
     pub fn pager(&self, shown: ListPage, has_next: bool) -> ListPager {
-        let (page, href) = (shown.offset / PAGE_ROWS, |page: u32| self.href(&[("page", &page.to_string())]));
+        let page = shown.offset / PAGE_ROWS;
+        let href = |page: u32| self.href(&[("page", &page.to_string())]);
         ListPager { previous: page.checked_sub(1).map(href), next: has_next.then(|| href(page + 1)) }
     }
 
-    /// The same for rows that were loaded for [`ListPage::with_next`]. It removes the extra row.
+    /// Like [`Self::pager`], for rows that were loaded with [`ListPage::with_next`]. Removes the extra row.
     pub fn cut<T>(&self, rows: &mut Vec<T>) -> ListPager {
         let pager = self.pager(self.page(), rows.len() > PAGE_ROWS as usize);
         rows.truncate(PAGE_ROWS as usize);
@@ -190,13 +188,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_keeps_the_filters_and_drops_the_position() {
+    fn links_keep_the_filters_and_reset_the_page() {
         let address =
             ListAddress::of(&Uri::from_static("/alerts?site=Acme+%26+S%C3%B6hne&q=&sort=rule&page=2"))
                 .unwrap();
         let site = "/alerts?site=Acme%20%26%20S%C3%B6hne";
+
         assert_eq!(address.head(&("rule", "", "")).href, format!("{site}&sort=rule&desc=true"));
         assert_eq!(address.csv_href(), format!("{site}&sort=rule&format=csv"));
+
         let pager = address.pager(address.page(), false);
         assert_eq!((pager.previous, pager.next), (Some(format!("{site}&sort=rule&page=1")), None));
     }

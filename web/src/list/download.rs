@@ -10,13 +10,13 @@ use serde_json::Value;
 
 use crate::columns::Column;
 
-/// By which spreadsheets know that a file is in UTF-8.
+/// The byte order mark, by which spreadsheets recognise UTF-8.
 pub const UTF8_BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// Rows that are written at a time.
 const CHUNK_ROWS: usize = 256;
 
-/// A value as a table or a file shows it.
+/// The text of a value in a table or a file.
 pub fn cell(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -31,6 +31,11 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
+/// The [`cell`] text of the value at a column's dotted `path`, or an empty text if there is none.
+pub fn cell_at(row: &Value, path: &str) -> String {
+    path.split('.').try_fold(row, |value, key| value.get(key)).map_or_else(String::new, cell)
+}
+
 /// The headers of the download `name.csv`.
 pub fn csv_headers(name: &str) -> [(HeaderName, String); 2] {
     [
@@ -39,27 +44,26 @@ pub fn csv_headers(name: &str) -> [(HeaderName, String); 2] {
     ]
 }
 
-/// Responds with `name.csv`. The rows are made while it is sent, and an error among them breaks the response off.
+/// Responds with `name.csv`. `rows` is consumed while the response is sent, and an error in it aborts the response.
 pub fn csv_response(
     name: &str,
     columns: &[Column],
     mut rows: impl Iterator<Item = io::Result<Value>> + Send + 'static,
 ) -> Response {
     let headings = columns.iter().map(|(heading, _)| heading.to_lowercase()).collect();
-    let start = write_records(std::iter::once(Ok(headings))).map(|line| [UTF8_BOM, &line].concat());
+    let header_line = write_records(std::iter::once(Ok(headings))).map(|line| [UTF8_BOM, &line].concat());
 
-    let pointers: Vec<String> =
-        columns.iter().map(|(_, path)| format!("/{}", path.replace('.', "/"))).collect();
-    let cells = move |row: Value| {
-        let texts = pointers.iter().map(|at| row.pointer(at).map_or_else(String::new, cell));
-        texts.map(|text| csv_text(&text).into_owned()).collect()
+    let paths: Vec<&'static str> = columns.iter().map(|(_, path)| *path).collect();
+    let cells = move |row: Value| -> Vec<String> {
+        paths.iter().map(|path| csv_text(&cell_at(&row, path)).into_owned()).collect()
     };
     let chunks = std::iter::from_fn(move || {
         let chunk = write_records(rows.by_ref().take(CHUNK_ROWS).map(|row| row.map(&cells)));
-        Some(chunk).filter(|chunk| !chunk.as_ref().is_ok_and(Vec::is_empty))
+        let is_finished = chunk.as_ref().is_ok_and(Vec::is_empty);
+        if is_finished { None } else { Some(chunk) }
     });
 
-    let body = Body::from_stream(futures::stream::iter(std::iter::once(start).chain(chunks)));
+    let body = Body::from_stream(futures::stream::iter(std::iter::once(header_line).chain(chunks)));
     (csv_headers(name), body).into_response()
 }
 
@@ -70,4 +74,14 @@ fn write_records(records: impl Iterator<Item = io::Result<Vec<String>>>) -> io::
     }
 
     writer.into_inner().map_err(csv::IntoInnerError::into_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_are_written_with_their_units() {
+        assert_eq!(cell(&serde_json::json!({"feet": 900, "hours": 12})), "900 feet, 12 hours");
+    }
 }

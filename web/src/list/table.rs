@@ -1,4 +1,4 @@
-//! Search, order and paging for the page of a list that fits in memory.
+//! Searching, sorting and paging of a list that fits in memory.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -15,19 +15,17 @@ use crate::search;
 pub enum SortKey {
     /// Sorts before all values.
     Absent,
-    /// By value.
     Number(i128),
     /// Made by [`SortKey::text`].
     Text(Vec<u8>),
 }
 
 impl SortKey {
-    /// A text in any case, whose numbers compare by their value.
+    /// A key that ignores case and compares the numbers within the text by value.
     pub fn text(text: &str) -> SortKey {
         if text.is_empty() { SortKey::Absent } else { SortKey::Text(natural_key(&text.to_lowercase())) }
     }
 
-    /// A number that may be absent.
     pub fn number(number: Option<impl Into<i128>>) -> SortKey {
         number.map_or(SortKey::Absent, |number| SortKey::Number(number.into()))
     }
@@ -41,7 +39,7 @@ impl SortKey {
         }
     }
 
-    fn of_json(value: &Value) -> SortKey {
+    fn from_json(value: &Value) -> SortKey {
         let number = value.as_i64().or(value.as_bool().map(i64::from));
         if number.is_some() { SortKey::number(number) } else { SortKey::text(&search_text(value)) }
     }
@@ -75,13 +73,13 @@ impl<T: Serialize> ListTable<T> {
             });
         }
 
-        ListTable::sorted(rows, address, columns, |row, column| SortKey::of_json(&json(row)[column]))
+        ListTable::sorted(rows, address, columns, |row, column| SortKey::from_json(&json(row)[column]))
     }
 }
 
 impl<T> ListTable<T> {
-    /// Sorts rows that are searched already, by the `key` of a row in a column. For lists that are too long to be turned
-    /// into JSON. Without a chosen column, the order stays.
+    /// Sorts rows that are already filtered, for lists too long to be turned into JSON. `key` gives a row's sort key
+    /// in a column. If no column is chosen, the rows keep their order.
     pub fn sorted(
         mut rows: Vec<T>,
         address: ListAddress,
@@ -90,9 +88,10 @@ impl<T> ListTable<T> {
     ) -> Self {
         let column = address.value("sort");
         if !column.is_empty() && columns.iter().any(|known| known.0 == column) {
-            match address.is_descending() {
-                true => rows.sort_by_cached_key(|row| Reverse(key(row, column))),
-                false => rows.sort_by_cached_key(|row| key(row, column)),
+            if address.is_descending() {
+                rows.sort_by_cached_key(|row| Reverse(key(row, column)));
+            } else {
+                rows.sort_by_cached_key(|row| key(row, column));
             }
         }
 
@@ -109,7 +108,7 @@ impl<T> ListTable<T> {
         &self.rows
     }
 
-    /// The same, for a download.
+    /// The matching rows of all pages, for a download.
     pub fn into_rows(self) -> Vec<T> {
         self.rows
     }
@@ -123,12 +122,11 @@ impl<T> ListTable<T> {
         self.address.page().within(self.rows.len() as u64)
     }
 
-    /// The heading of each column.
     pub fn heads(&self) -> Vec<TableHead> {
         self.columns.iter().map(|column| self.address.head(column)).collect()
     }
 
-    /// The links to the pages beside the current one.
+    /// The links to the previous and the next page.
     pub fn pager(&self) -> ListPager {
         let page = self.page();
         self.address.pager(page, self.rows.len() > (page.offset + page.limit) as usize)
@@ -141,14 +139,14 @@ impl<T> ListTable<T> {
             return all;
         }
 
-        let before = u64::from(self.page().offset);
-        let [first, last] =
-            [before + 1, before + self.rows().len() as u64].map(|number| crate::grouped(&number));
+        let offset = u64::from(self.page().offset);
+        let first = crate::grouped(&(offset + 1));
+        let last = crate::grouped(&(offset + self.rows().len() as u64));
         format!("{first} to {last} of {all}")
     }
 }
 
-/// The options of a filter: all rows, then each of the values once. The chosen one is always among them.
+/// The options of a filter: "All", then each distinct value in order. They always include `chosen`.
 pub fn filter_options<'v>(values: impl Iterator<Item = &'v str>, chosen: &'v str) -> Vec<(String, String)> {
     let values: HashSet<&str> = values.chain([chosen]).filter(|value| !value.is_empty()).collect();
     let mut values = Vec::from_iter(values);
@@ -173,7 +171,7 @@ pub fn natural_key(text: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(text.len() + 8);
     for run in text.as_bytes().chunk_by(|one, other| one.is_ascii_digit() && other.is_ascii_digit()) {
         if run[0].is_ascii_digit() {
-            // A longer number is a larger one.
+            // The length comes first, because a longer number is larger.
             key.extend([b'0', u8::try_from(run.len()).unwrap_or(u8::MAX)]);
         }
         key.extend(run);
@@ -188,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_searched_then_sorted_then_paged() {
+    fn list_is_searched_then_sorted_then_paged() {
         let view = |page: u32| {
             let uri = format!("/list?q=+%C3%A4RZ&sort=n&desc=true&page={page}").parse().unwrap();
             let rows = (0..300).map(|n| json!({"name": if n % 2 == 0 { "Ärzte" } else { "other" }, "n": n}));

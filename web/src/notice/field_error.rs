@@ -1,8 +1,8 @@
-//! The marking of the field that a form's error is about.
+//! Marks the field that a form's error is about.
 //!
-//! Errors are worded once, for pages, the API and commands, so they do not know a form's fields. The field is the one
-//! whose label begins the message, whose value the message quotes, or whose label it uses. This reads only pages from the
-//! templates, in which `<`, `>` and `"` occur in no text.
+//! Error messages are shared by pages, the API and commands, so they do not know a form's fields. This module picks
+//! the field whose label begins the message, whose value the message quotes, or whose label it mentions. It parses
+//! only pages from the templates, in whose text `<`, `>` and `"` are always escaped.
 
 use std::cmp::Reverse;
 
@@ -17,13 +17,13 @@ const FILLER_WORDS: [&str; 10] =
 /// An element's start tag, without its closing bracket.
 #[derive(Clone, Copy)]
 struct StartTag<'p> {
-    at: usize,
+    offset: usize,
     text: &'p str,
 }
 
 impl<'p> StartTag<'p> {
     fn all(page: &'p str) -> impl Iterator<Item = StartTag<'p>> {
-        let tag = |(at, _)| Some(StartTag { at, text: page[at..].split_once('>')?.0 });
+        let tag = |(offset, _)| Some(StartTag { offset, text: page[offset..].split_once('>')?.0 });
         page.match_indices('<').filter_map(tag)
     }
 
@@ -36,7 +36,7 @@ impl<'p> StartTag<'p> {
     }
 
     fn end(self) -> usize {
-        self.at + self.text.len()
+        self.offset + self.text.len()
     }
 
     /// The text from here to the next tag.
@@ -45,17 +45,19 @@ impl<'p> StartTag<'p> {
     }
 
     fn is_editable(self) -> bool {
-        let is_input = !matches!(self.attribute("type"), Some("hidden" | "checkbox" | "radio" | "submit"));
-        ["input", "textarea", "select"].contains(&self.name()) && is_input && !self.text.contains(" readonly")
+        let is_control = ["input", "textarea", "select"].contains(&self.name());
+        let takes_input = !matches!(self.attribute("type"), Some("hidden" | "checkbox" | "radio" | "submit"));
+        is_control && takes_input && !self.text.contains(" readonly")
     }
 }
 
 /// Marks and focuses one field of the form that was posted to `path`, if the page has an error.
 pub(super) fn mark(page: &mut String, path: &str) {
-    for (at, text) in insertions(page, path).unwrap_or_default() {
-        page.insert_str(at, &text);
+    for (offset, text) in insertions(page, path).unwrap_or_default() {
+        page.insert_str(offset, &text);
     }
-    // Browsers focus the first field that asks for it.
+
+    // Browsers focus the first field with `autofocus`, so remove it from the fields before the marked one.
     if let Some(marked) = page.find(INVALID) {
         let before = page[..marked].replace(" autofocus>", ">");
         page.replace_range(..marked, &before);
@@ -67,7 +69,7 @@ fn insertions(page: &str, path: &str) -> Option<Vec<(usize, String)>> {
     let is_error = |tag: &StartTag<'_>| tag.text.contains("notice bad") && tag.text.contains(ALERT);
     let alert = StartTag::all(page).find(is_error)?;
 
-    // The settings editor knows its fields, and has marked them.
+    // The settings editor marks its fields itself.
     let marked = StartTag::all(page).find(|tag| tag.text.contains(INVALID));
     let field = marked.or_else(|| best_field(page, path, &alert.content(page).to_lowercase()))?;
     let mut insertions = match marked {
@@ -78,8 +80,9 @@ fn insertions(page: &str, path: &str) -> Option<Vec<(usize, String)>> {
         ],
     };
 
+    // Open each `<details>` around the field.
     let mut enclosing = Vec::new();
-    for tag in StartTag::all(&page[..field.at]) {
+    for tag in StartTag::all(&page[..field.offset]) {
         match tag.name() {
             "details" => enclosing.push(tag),
             "/details" => enclosing.truncate(enclosing.len().saturating_sub(1)),
@@ -89,7 +92,7 @@ fn insertions(page: &str, path: &str) -> Option<Vec<(usize, String)>> {
     let closed = enclosing.into_iter().filter(|tag| !tag.text.contains(" open"));
     insertions.extend(closed.map(|tag| (tag.end(), " open".to_owned())));
 
-    insertions.sort_by_key(|(at, _)| Reverse(*at));
+    insertions.sort_by_key(|(offset, _)| Reverse(*offset));
     Some(insertions)
 }
 
@@ -103,7 +106,7 @@ fn best_field<'p>(page: &'p str, path: &str, message: &str) -> Option<StartTag<'
             "form" => {
                 let action = tag.attribute("action").and_then(|action| action.split(['?', '#']).next());
                 is_posted_form =
-                    tag.attribute("method") == Some("post") && action.is_none_or(|it| it == path);
+                    tag.attribute("method") == Some("post") && action.is_none_or(|action| action == path);
             }
             "/form" => is_posted_form = false,
             "label" => labels.extend(tag.attribute("for").map(|id| (id, tag.content(page)))),
@@ -113,33 +116,32 @@ fn best_field<'p>(page: &'p str, path: &str, message: &str) -> Option<StartTag<'
     }
 
     let score = |field: &StartTag<'p>| {
-        let label =
-            labels.iter().find(|(id, _)| Some(*id) == field.attribute("id")).map_or("", |label| label.1);
+        let id = field.attribute("id");
+        let label = labels.iter().find(|(target, _)| Some(*target) == id).map_or("", |label| label.1);
+        let name = field.attribute("name").unwrap_or_default();
         let value = if field.name() == "textarea" {
             field.content(page)
         } else {
             field.attribute("value").unwrap_or("")
         };
-        fit(
-            message,
-            &label.to_lowercase(),
-            field.attribute("name").unwrap_or_default(),
-            &value.to_lowercase(),
-        )
+        match_score(message, &label.to_lowercase(), name, &value.to_lowercase())
     };
+
+    // `max_by_key` returns the last of equals, so reversing prefers the first field.
     let best = fields.iter().rev().max_by_key(|field| score(field))?;
     (score(best) > 0 || fields.len() == 1).then_some(*best)
 }
 
-/// How well a field fits a message. All are in lower case.
-fn fit(message: &str, label: &str, name: &str, value: &str) -> usize {
+/// How well a field's label, name and value match a message. All arguments are in lower case.
+fn match_score(message: &str, label: &str, name: &str, value: &str) -> usize {
     let words = |text: &str| {
         let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| word.len() > 2);
         let words = words.filter(|word| !FILLER_WORDS.contains(word));
         words.map(|word| word.trim_end_matches('s').to_owned()).collect::<Vec<_>>()
     };
-    let said = words(message);
-    let shared_words = words(&format!("{label} {name}")).iter().filter(|word| said.contains(word)).count();
+    let message_words = words(message);
+    let shared_words =
+        words(&format!("{label} {name}")).iter().filter(|word| message_words.contains(word)).count();
 
     let mut quotes = message.split(['“', '”', '`']).skip(1).step_by(2);
     let is_quoted =
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_that_an_error_names_or_quotes_is_marked_and_focused() {
+    fn field_that_an_error_names_or_quotes_is_marked_and_focused() {
         let page = marked("The SNMP port must be from 1 to 65535.");
         assert_eq!(marked_id(&page), Some("b"));
         assert!(page.contains("<details open>") && page.matches("autofocus").count() == 1, "{page}");
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_about_no_field_marks_none() {
+    fn error_about_no_field_marks_nothing() {
         assert_eq!(marked_id(&marked("There is no quorum.")), None);
     }
 }

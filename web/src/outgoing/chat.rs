@@ -7,9 +7,9 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Teams accepts a card of more than 28 KB, and then drops it.
+/// Size limit of a message's text. Teams accepts a card of more than 28 KB, but then drops it.
 const MAX_TEXT_BYTES: usize = 12_000;
-/// What a line adds to a card beside its text.
+/// The JSON that each line adds to a card.
 const LINE_OVERHEAD_BYTES: usize = 90;
 const MAX_LINE_BYTES: usize = 1_000;
 const TEAMS_DOMAINS: [&str; 3] = [".webhook.office.com", ".logic.azure.com", ".api.powerplatform.com"];
@@ -42,34 +42,39 @@ impl WebhookPayload {
         })
     }
 
-    /// A chat message; `None` for [`WebhookPayload::Json`]. A long text is cut, and says so. In Teams, `link` is a button.
+    /// The body of a chat message; `None` for [`WebhookPayload::Json`]. A long text is cut, with a line that says so.
+    /// In Teams, `link` becomes a button.
     pub fn chat_body(self, title: &str, text: &str, link: Option<&str>) -> Option<Value> {
         match self {
             Self::Json => None,
             Self::Slack => {
-                let text = lines(title, text).join("\n");
+                let text = fitting_lines(title, text).join("\n");
                 let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
                 Some(json!({"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false}))
             }
-            Self::Teams => Some(teams_message(&lines(title, text), link)),
+            Self::Teams => Some(teams_message(&fitting_lines(title, text), link)),
         }
     }
 }
 
 /// How many of the first entries fit into one chat message beside its title, given the bytes of each. At least one.
 pub fn entries_that_fit(sizes: impl Iterator<Item = usize>) -> usize {
-    let room = MAX_TEXT_BYTES - MAX_LINE_BYTES - LINE_OVERHEAD_BYTES;
-    let left = sizes.scan(room, |left, bytes| {
-        *left = left.checked_sub(bytes + LINE_OVERHEAD_BYTES)?;
-        Some(*left)
-    });
-    left.count().max(1)
+    let mut room = MAX_TEXT_BYTES - MAX_LINE_BYTES - LINE_OVERHEAD_BYTES;
+    let mut count: usize = 0;
+    for bytes in sizes {
+        let Some(left) = room.checked_sub(bytes + LINE_OVERHEAD_BYTES) else { break };
+        room = left;
+        count += 1;
+    }
+    count.max(1)
 }
 
 /// The title, and as many lines of the text as fit.
-fn lines(title: &str, text: &str) -> Vec<String> {
+fn fitting_lines(title: &str, text: &str) -> Vec<String> {
     let mut all = [title].into_iter().chain(text.lines()).filter(|line| !line.trim().is_empty());
-    let (mut kept, mut bytes) = (Vec::new(), 0);
+
+    let mut kept = Vec::new();
+    let mut bytes = 0;
     while bytes < MAX_TEXT_BYTES
         && let Some(line) = all.next()
     {
@@ -78,7 +83,9 @@ fn lines(title: &str, text: &str) -> Vec<String> {
         bytes += line.len() + LINE_OVERHEAD_BYTES;
         kept.push(line);
     }
-    if let more @ 1.. = all.count() as u64 {
+
+    let more = all.count() as u64;
+    if more > 0 {
         kept.push(format!("… and {}. Quire's pages show everything.", crate::counted(&more, "more line")));
     }
     kept
@@ -95,6 +102,7 @@ fn teams_message(lines: &[String], link: Option<&str>) -> Value {
         json!({"type": "RichTextBlock", "spacing": spacing, "inlines": [run]})
     };
     let body: Vec<Value> = lines.iter().enumerate().map(block).collect();
+
     let button = link.map(|url| json!({"type": "Action.OpenUrl", "title": "Open in Quire", "url": url}));
     let card = json!({"type": "AdaptiveCard", "version": "1.2", "body": body, "actions": button.as_slice()});
     json!({"type": "message", "attachments": [{"contentType": "application/vnd.microsoft.card.adaptive", "content": card}]})
@@ -106,7 +114,7 @@ mod tests {
 
     /// Nothing is resolved or contacted here.
     #[test]
-    fn the_url_decides_the_payload() {
+    fn payload_is_chosen_by_the_urls_fragment_or_host() {
         for (url, payload) in [
             ("https://hooks.slack.com/services/T/B/x", Slack),
             ("https://hooks.slack.com/triggers/T/x", Json),
@@ -120,9 +128,10 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_text_and_fits() {
+    fn chat_text_is_escaped_and_cut_to_fit() {
         let body = Slack.chat_body("A & B", "<!channel>\u{202e}", None).unwrap();
         assert_eq!(body["text"], "A &amp; B\n&lt;!channel&gt;");
+
         for line in ["x\n".to_owned(), "\"".repeat(5_000) + "\n"] {
             let card = Teams.chat_body("Digest", &line.repeat(500), None).unwrap().to_string();
             assert!(card.len() < 28_000 && card.contains("more lines"), "{}", card.len());

@@ -2,8 +2,12 @@
 
 use std::fs;
 
-/// The host name if it has a domain, else its long form in `/etc/hosts`, else the host name in the domain of
-/// `/etc/resolv.conf`, else in `fallback_domain`.
+/// Returns the first of these that is fully qualified:
+///
+/// 1. the host name,
+/// 2. its long form in `/etc/hosts`,
+/// 3. the host name in a domain of `/etc/resolv.conf`,
+/// 4. the host name in `fallback_domain`.
 pub(super) fn of_this_host(fallback_domain: &str) -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let host = gethostname::gethostname();
@@ -15,22 +19,28 @@ fn qualify(host: &str, hosts: &str, resolv_conf: &str, fallback_domain: &str) ->
     if is_qualified(&host) {
         return host;
     }
+
     let label = host.split('.').next().unwrap_or_default().trim_matches('-');
     let label = if matches!(label, "" | "localhost") { "quire" } else { label };
+
     let is_long_form =
         |name: &&str| name.split('.').next().is_some_and(|first| first.eq_ignore_ascii_case(label));
-    let listed = hosts.lines().flat_map(|line| words(line).skip(1)).filter(is_long_form).map(str::to_owned);
+    let from_hosts =
+        hosts.lines().flat_map(|line| words(line).skip(1)).filter(is_long_form).map(str::to_owned);
+
     let domains = resolv_conf.lines().filter(|line| matches!(words(line).next(), Some("domain" | "search")));
     let domains = domains.flat_map(|line| words(line).skip(1)).chain([fallback_domain]);
-    let composed = domains.map(|domain| format!("{label}.{}", domain.trim_end_matches('.')));
-    listed.chain(composed).find(|name| is_qualified(name)).unwrap_or_else(|| label.to_owned())
+    let from_domains = domains.map(|domain| format!("{label}.{}", domain.trim_end_matches('.')));
+
+    from_hosts.chain(from_domains).find(|name| is_qualified(name)).unwrap_or_else(|| label.to_owned())
 }
 
+/// The words of a configuration line, without its comment.
 fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(['#', ';']).next().unwrap_or_default().split_whitespace()
 }
 
-/// Whether `name` is a domain by RFC 5321, section 4.1.2, with several labels, and is no placeholder.
+/// Whether `name` is a domain by RFC 5321, section 4.1.2, has several labels, and is not a placeholder.
 fn is_qualified(name: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty()
@@ -49,9 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_source_is_used_in_turn() {
+    fn name_is_qualified_from_hosts_then_resolv_conf_then_the_fallback() {
         let hosts = "127.0.0.1 localhost\n# 10.0.0.1 q1.old.example\n127.0.1.1 q1.hosts.example q1\n";
         let resolv = "nameserver 10.0.0.53\nsearch . corp.example other.example\n";
+
         assert_eq!(qualify("q1.own.example", hosts, resolv, "from.example"), "q1.own.example");
         assert_eq!(qualify("q1", hosts, resolv, "from.example"), "q1.hosts.example");
         assert_eq!(qualify("q2", hosts, resolv, "from.example"), "q2.corp.example");

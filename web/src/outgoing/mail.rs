@@ -1,4 +1,4 @@
-//! One mail to an SMTP relay.
+//! Sends one mail to an SMTP relay.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +21,8 @@ use super::{SendFailure, fqdn, oauth};
 /// Timeout for connecting to one of the relay's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections of this process to one relay; further mails wait. Microsoft 365 refuses a mailbox's fourth.
+/// Limit on this process's connections to one relay; further mails wait. Microsoft 365 refuses a mailbox's fourth
+/// connection.
 pub const MAX_RELAY_CONNECTIONS: usize = 3;
 
 /// The permits of each relay that is in use, by host and port.
@@ -48,19 +49,19 @@ pub struct SmtpRelay<'a> {
     pub host: &'a str,
     /// What that name resolves to.
     pub addresses: &'a [SocketAddr],
-    /// How the connection is encrypted.
     pub security: RelaySecurity,
     /// The sender.
     pub from: &'a str,
     /// The sender's display name, unless `from` has one.
     pub from_name: Option<&'a str>,
-    /// Where answers go, if not to the sender.
+    /// The address for replies, if it is not the sender's.
     pub reply_to: Option<&'a str>,
     /// User and password.
     pub login: Option<(&'a str, &'a str)>,
     /// The password is an OAuth access token, for XOAUTH2.
     pub is_oauth: bool,
-    /// For the whole mail, including the wait for a connection. `lettre` has no timeout of its own for replies.
+    /// The timeout of the whole mail, including the wait for a connection. `lettre` has no timeout of its own for
+    /// replies.
     pub timeout: Duration,
 }
 
@@ -69,33 +70,27 @@ pub struct SmtpRelay<'a> {
 pub struct OutgoingMail {
     /// Mailboxes, separated by commas.
     pub to: String,
-    /// The same whenever the mail is repeated, so that receivers can drop duplicates.
+    /// Stays the same when the mail is retried, so that receivers can drop duplicates.
     pub id: String,
     /// Control characters become spaces.
     pub subject: String,
-    /// The body.
     pub text: String,
 }
 
 /// A file in a mail.
 #[derive(Debug)]
 pub struct MailAttachment {
-    /// Its file name.
     pub name: String,
-    /// Its media type.
     pub content_type: &'static str,
-    /// Its content.
     pub bytes: Vec<u8>,
 }
 
 impl SmtpRelay<'_> {
-    /// Hands a mail to the relay, and returns once the relay has accepted it.
-    ///
-    /// # Errors
-    /// [`SendFailure`] with the relay's reply.
+    /// Sends a mail, and returns once the relay has accepted it. An error contains the relay's reply.
     pub async fn send(&self, mail: OutgoingMail, file: Option<MailAttachment>) -> Result<(), SendFailure> {
-        let message = self.message(mail, file).map_err(SendFailure::Refused)?;
+        let message = self.build_message(mail, file).map_err(SendFailure::Refused)?;
         let permits = self.permits();
+
         let session = async {
             // The semaphore is never closed.
             let permit = permits.acquire().await;
@@ -107,14 +102,17 @@ impl SmtpRelay<'_> {
                 Err(error) => Err(SendFailure::Unreachable(self.explain(&error))),
             }
         };
-        let late = |_| format!("the relay did not take it within {} s", self.timeout.as_secs());
-        let ended = tokio::time::timeout(self.timeout, session).await.map_err(late);
-        let (_permit, mut relay) = ended.map_err(SendFailure::Unreachable)??;
+
+        let timed_out = |_| format!("the relay did not take it within {} s", self.timeout.as_secs());
+        let outcome = tokio::time::timeout(self.timeout, session).await.map_err(timed_out);
+        let (_permit, mut relay) = outcome.map_err(SendFailure::Unreachable)??;
+
         // The relay has the mail, whatever it answers to QUIT.
         drop(tokio::time::timeout(QUIT_TIMEOUT, relay.quit()).await);
         Ok(())
     }
 
+    /// The semaphore that limits connections to this relay. Drops the semaphores that are no longer in use.
     fn permits(&self) -> Arc<Semaphore> {
         let relay = format!("{}:{}", self.host, self.addresses.first().map_or(0, SocketAddr::port));
         let mut all = RELAY_PERMITS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -122,7 +120,7 @@ impl SmtpRelay<'_> {
         Arc::clone(all.entry(relay).or_insert_with(|| Arc::new(Semaphore::new(MAX_RELAY_CONNECTIONS))))
     }
 
-    /// A relay's reply may repeat the password.
+    /// An error's message without the password, which a relay's reply may repeat.
     fn explain(&self, error: &SmtpError) -> String {
         match self.login.filter(|(_, password)| !password.is_empty()) {
             Some((_, password)) => error.to_string().replace(password, "…"),
@@ -134,19 +132,20 @@ impl SmtpRelay<'_> {
         // Relays refuse a greeting with a loopback address or a name without a domain.
         let sender_domain = message.envelope().from().map_or("", |from| from.domain());
         let hello = ClientId::Domain(fqdn::of_this_host(sender_domain));
+
         let tls = || TlsParameters::new(self.host.to_owned());
-        let implicit = (self.security == RelaySecurity::Tls).then(tls).transpose()?;
+        let implicit_tls = (self.security == RelaySecurity::Tls).then(tls).transpose()?;
         let timeout = Some(CONNECT_TIMEOUT);
         let mut relay =
-            AsyncSmtpConnection::connect_tokio1(self.addresses, timeout, &hello, implicit, None).await?;
+            AsyncSmtpConnection::connect_tokio1(self.addresses, timeout, &hello, implicit_tls, None).await?;
         if self.security == RelaySecurity::Starttls {
             relay.starttls(tls()?, &hello).await?;
         }
+
         if let Some((user, password)) = self.login {
             let mechanisms = if self.is_oauth { &[Mechanism::Xoauth2] } else { DEFAULT_MECHANISMS };
-            if let Err(error) =
-                relay.auth(mechanisms, &Credentials::new(user.to_owned(), password.to_owned())).await
-            {
+            let credentials = Credentials::new(user.to_owned(), password.to_owned());
+            if let Err(error) = relay.auth(mechanisms, &credentials).await {
                 oauth::forget_token().await;
                 return Err(error);
             }
@@ -154,7 +153,7 @@ impl SmtpRelay<'_> {
         Ok(relay)
     }
 
-    fn message(&self, mail: OutgoingMail, file: Option<MailAttachment>) -> Result<Message, String> {
+    fn build_message(&self, mail: OutgoingMail, file: Option<MailAttachment>) -> Result<Message, String> {
         let mailbox =
             |text: &str| text.parse::<Mailbox>().map_err(|error| format!("the address {text}: {error}"));
         let mut from = mailbox(self.from)?;
@@ -162,19 +161,21 @@ impl SmtpRelay<'_> {
             from.name = self.from_name.map(str::to_owned);
         }
         let to: Mailboxes = mail.to.parse().map_err(|error| format!("the address {}: {error}", mail.to))?;
+
         // A subject may hold text from a device.
-        let plain = |c: char| if c.is_control() { ' ' } else { c };
+        let control_to_space = |c: char| if c.is_control() { ' ' } else { c };
         // Prevents automatic replies (RFC 3834).
         let submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
         let mut builder = Message::builder()
             .from(from)
             .mailbox(header::To::from(to))
             .message_id(Some(format!("<{}@quire>", mail.id)))
-            .subject(strip_bidi(&mail.subject).chars().map(plain).collect::<String>())
+            .subject(strip_bidi(&mail.subject).chars().map(control_to_space).collect::<String>())
             .raw_header(HeaderValue::new(submitted, "auto-generated".to_owned()));
         if let Some(address) = self.reply_to {
             builder = builder.reply_to(mailbox(address)?);
         }
+
         let text = SinglePart::plain(strip_bidi(&mail.text).into_owned());
         let message = match file {
             None => builder.singlepart(text),

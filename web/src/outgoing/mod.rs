@@ -1,4 +1,4 @@
-//! Mail and webhooks as both programs send them. The caller resolves host names and retries.
+//! Sending of mail and webhooks, for both programs. The caller resolves host names and retries.
 //!
 //! Invariant: no error contains a password or a webhook's URL.
 
@@ -18,20 +18,19 @@ pub enum SendFailure {
     Refused(String),
     /// It accepts no message at present, so the rest of a batch need not be tried.
     Unreachable(String),
-    /// It wants no request for this long.
+    /// It asked for a pause of this length.
     Throttled(String, Duration),
     /// It was removed for good (HTTP 410).
     Gone(String),
 }
 
 impl SendFailure {
-    /// The reason in words.
     pub fn reason(&self) -> &str {
         let (Self::Refused(why) | Self::Unreachable(why) | Self::Throttled(why, _) | Self::Gone(why)) = self;
         why
     }
 
-    /// Puts `unreachable` or `answered` before the reason.
+    /// Prefixes the reason: with `unreachable` if the receiver was not reached, otherwise with `answered`.
     #[must_use]
     pub fn explained(mut self, answered: &str, unreachable: &str) -> Self {
         match &mut self {

@@ -32,36 +32,38 @@ struct CachedToken {
 pub struct ClientCredentials<'a> {
     /// The provider's token endpoint.
     pub token_url: &'a str,
-    /// The application's id.
     pub client_id: &'a str,
-    /// Its secret.
     pub client_secret: &'a str,
     /// By default that of Microsoft 365.
     pub scope: Option<&'a str>,
 }
 
 impl ClientCredentials<'_> {
-    /// The cached token, or a new one.
-    ///
-    /// # Errors
-    /// With the provider's explanation, and without the secret.
+    /// Returns the cached token, or requests a new one. An error has the provider's explanation, without the secret.
     pub async fn access_token(&self, client: &Client) -> Result<Zeroizing<String>, SendFailure> {
-        let [id, secret, scope] = [self.client_id, self.client_secret, self.scope.unwrap_or(DEFAULT_SCOPE)]
-            .map(|value| utf8_percent_encode(value, NON_ALPHANUMERIC));
+        let encode = |value| utf8_percent_encode(value, NON_ALPHANUMERIC);
+        let id = encode(self.client_id);
+        let secret = encode(self.client_secret);
+        let scope = encode(self.scope.unwrap_or(DEFAULT_SCOPE));
         let form = Zeroizing::new(format!(
             "grant_type=client_credentials&client_id={id}&client_secret={secret}&scope={scope}"
         ));
-        let fits =
-            |it: &&CachedToken| it.url == self.token_url && it.form == form && Instant::now() < it.renew_at;
-        if let Some(cached) = CACHE.lock().await.as_ref().filter(fits) {
+
+        let is_usable = |cached: &&CachedToken| {
+            cached.url == self.token_url && cached.form == form && Instant::now() < cached.renew_at
+        };
+        if let Some(cached) = CACHE.lock().await.as_ref().filter(is_usable) {
             return Ok(cached.token.clone());
         }
+
         let (token, lifetime_s) = self.request(client, &form).await.map_err(|why| {
             let why = why.replace(self.client_secret, "…").replace(&secret.to_string(), "…");
             SendFailure::Unreachable(format!("no OAuth token: {}", quire_proto::text::sanitize(&why)))
         })?;
+
         let usable = Duration::from_secs(lifetime_s.min(MAX_LIFETIME_S).saturating_sub(EXPIRY_MARGIN_S));
-        let (url, renew_at) = (self.token_url.to_owned(), Instant::now() + usable);
+        let url = self.token_url.to_owned();
+        let renew_at = Instant::now() + usable;
         *CACHE.lock().await = Some(CachedToken { url, form, token: token.clone(), renew_at });
         Ok(token)
     }
@@ -74,24 +76,24 @@ impl ClientCredentials<'_> {
         let request = client.post(self.token_url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut response =
             request.header(ACCEPT, "application/json").body(form.to_owned()).send().await.map_err(failed)?;
+
         let mut body = Zeroizing::new(Vec::new());
         while body.len() <= MAX_RESPONSE_BYTES
             && let Some(chunk) = response.chunk().await.map_err(failed)?
         {
             body.extend_from_slice(&chunk);
         }
-        let (status, answer) =
-            (response.status(), serde_json::from_slice::<Value>(&body).unwrap_or_default());
-        match answer["access_token"].as_str().filter(|token| status.is_success() && !token.is_empty()) {
-            Some(token) => Ok((Zeroizing::new(token.to_owned()), answer["expires_in"].as_u64().unwrap_or(0))),
-            None => {
-                let why =
-                    answer["error_description"].as_str().or(answer["error"].as_str()).unwrap_or("no token");
-                Err(format!(
-                    "check the token URL, client ID and client secret; the provider answered {status}: {why}"
-                ))
-            }
+
+        let status = response.status();
+        let answer = serde_json::from_slice::<Value>(&body).unwrap_or_default();
+        let token = answer["access_token"].as_str().unwrap_or_default();
+        if !status.is_success() || token.is_empty() {
+            let why = answer["error_description"].as_str().or(answer["error"].as_str()).unwrap_or("no token");
+            return Err(format!(
+                "check the token URL, client ID and client secret; the provider answered {status}: {why}"
+            ));
         }
+        Ok((Zeroizing::new(token.to_owned()), answer["expires_in"].as_u64().unwrap_or(0)))
     }
 }
 

@@ -14,8 +14,9 @@ use super::{SendFailure, root_cause};
 /// Timeouts for connecting and for the whole request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a 429 that names none, and the longest that a receiver can ask for.
+/// The pause after a 429 without `Retry-After`.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(60);
+/// The longest pause that a receiver can ask for.
 const MAX_PAUSE_S: u64 = 6 * 3600;
 
 /// A client for webhooks. It uses the proxy that the environment names.
@@ -27,39 +28,49 @@ pub fn client_builder() -> ClientBuilder {
         .user_agent(concat!("quire/", env!("CARGO_PKG_VERSION")))
 }
 
-/// Sends a request, and returns once the receiver has accepted it. `id` is the same whenever a message is repeated.
+/// Sends a request, and returns once the receiver has accepted it. `id` must stay the same when a message is retried.
 ///
 /// # Errors
 /// [`SendFailure::Refused`] begins with the HTTP status.
 pub async fn post(request: RequestBuilder, id: &str) -> Result<(), SendFailure> {
-    let answer = request.header("idempotency-key", id).send().await;
-    let answer = answer.map_err(|error| SendFailure::Unreachable(root_cause(&error.without_url())))?;
-    let status = answer.status();
-    let pause =
-        retry_after(answer.headers()).or((status == StatusCode::TOO_MANY_REQUESTS).then_some(DEFAULT_PAUSE));
-    Err(match pause {
-        _ if status.is_success() => return Ok(()),
-        _ if status.is_redirection() => SendFailure::Refused(format!("{status}: redirects are not followed")),
-        _ if status == StatusCode::GONE => {
-            SendFailure::Gone(format!("{status}: nothing more is sent to this webhook, so enter a new URL"))
-        }
-        Some(pause) => SendFailure::Throttled(format!("{status}: sending pauses, and then goes on"), pause),
-        None => SendFailure::Refused(status.to_string()),
-    })
+    let response = request.header("idempotency-key", id).send().await;
+    let response = response.map_err(|error| SendFailure::Unreachable(root_cause(&error.without_url())))?;
+
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    if status.is_redirection() {
+        return Err(SendFailure::Refused(format!("{status}: redirects are not followed")));
+    }
+    if status == StatusCode::GONE {
+        let why = format!("{status}: nothing more is sent to this webhook, so enter a new URL");
+        return Err(SendFailure::Gone(why));
+    }
+
+    let pause = match retry_after(response.headers()) {
+        Some(pause) => pause,
+        None if status == StatusCode::TOO_MANY_REQUESTS => DEFAULT_PAUSE,
+        None => return Err(SendFailure::Refused(status.to_string())),
+    };
+    Err(SendFailure::Throttled(format!("{status}: sending pauses, and then goes on"), pause))
 }
 
-/// `Retry-After` in seconds or as a date. A date counts from the response's own, because the clocks may differ.
+/// Parses `Retry-After`, which is a number of seconds or a date.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let parser = DateTimeParser::new();
-    let seconds = text.parse::<u64>().ok().or_else(|| {
-        let now = headers
-            .get(DATE)
-            .and_then(|date| parser.parse_timestamp(date).ok())
-            .unwrap_or_else(Timestamp::now);
-        Some(u64::try_from(parser.parse_timestamp(text).ok()?.as_second() - now.as_second()).unwrap_or(0))
-    })?;
+    let seconds = text.parse::<u64>().ok().or_else(|| seconds_until(text, headers))?;
     Some(Duration::from_secs(seconds.clamp(1, MAX_PAUSE_S)))
+}
+
+/// The seconds until an HTTP date. They count from the response's `Date` header, because the clocks may differ.
+fn seconds_until(date: &str, headers: &HeaderMap) -> Option<u64> {
+    let parser = DateTimeParser::new();
+    let sent_at = headers.get(DATE).and_then(|sent_at| parser.parse_timestamp(sent_at).ok());
+    let now = sent_at.unwrap_or_else(Timestamp::now);
+
+    let until = parser.parse_timestamp(date).ok()?;
+    Some(u64::try_from(until.as_second() - now.as_second()).unwrap_or(0))
 }
 
 #[cfg(test)]

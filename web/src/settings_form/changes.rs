@@ -1,4 +1,4 @@
-//! The difference between two settings in words: each field's label with its old and new value.
+//! Describes the difference between two versions of the settings: each field's label with its old and new value.
 //!
 //! Entries are paired through hash tables, so the time is linear in the size of the settings.
 
@@ -12,11 +12,11 @@ use super::EditorMode;
 use super::schema::{SECTIONS, SEGMENTS, SNMP};
 use super::secrets;
 use super::spec::{FieldKind, FieldSpec, SectionSpec};
-use super::values::{display, scalar, split_list};
+use super::values::{display, row_item, scalar, split_list};
 
-/// Changes that are listed for one section. The others are counted.
+/// Limit on the changes listed for one section. Further ones are only counted.
 const MAX_LISTED: usize = 50;
-/// Begins the alias that a site reports for a value which it keeps from the Web Admin.
+/// The prefix of the alias that a site reports for a value that it hides from the Web Admin.
 const ALIAS: &str = "masked:";
 
 /// The changes under one heading of the form.
@@ -44,110 +44,98 @@ type Entry = Vec<Option<String>>;
 
 /// Compares two masked texts. `None` if one is not TOML.
 pub(super) fn compare(old: &str, new: &str, mode: EditorMode) -> Option<Vec<SectionChanges>> {
-    let (old, new): (DocumentMut, DocumentMut) = (old.parse().ok()?, new.parse().ok()?);
-    let of_section = |section: &'static SectionSpec| {
+    let old: DocumentMut = old.parse().ok()?;
+    let new: DocumentMut = new.parse().ok()?;
+
+    let mut sections = Vec::new();
+    for section in SECTIONS {
         let comparison = Comparison { section, mode };
-        let [old, new] = [&old, &new]
-            .map(|document| section.path.split('.').try_fold(document.as_item(), |item, key| item.get(key)));
-        let mut changes =
-            if section.rows.is_some() { comparison.list(old, new) } else { comparison.table(old, new) };
+        let old_item = section.find_in(&old);
+        let new_item = section.find_in(&new);
+        let mut changes = if section.rows.is_some() {
+            comparison.list_changes(old_item, new_item)
+        } else {
+            comparison.table_changes(old_item, new_item)
+        };
+        if changes.is_empty() {
+            continue;
+        }
+
         let unlisted = changes.len().saturating_sub(MAX_LISTED);
         changes.truncate(MAX_LISTED);
-        (!changes.is_empty()).then_some(SectionChanges { title: section.title, changes, unlisted })
-    };
-    Some(SECTIONS.into_iter().filter_map(of_section).collect())
+        sections.push(SectionChanges { title: section.title, changes, unlisted });
+    }
+    Some(sections)
 }
 
+/// Compares the old and the new values of one section.
 struct Comparison {
     section: &'static SectionSpec,
     mode: EditorMode,
 }
 
 impl Comparison {
-    /// A secret's value is its placeholder, which is compared and never shown.
+    /// Reads a table or a row. A secret's value is its placeholder, which is compared but never shown.
     fn read(&self, table: Option<&Item>) -> Entry {
         let has_defaults =
             self.section.rows.is_some() || matches!(self.mode, EditorMode::Site | EditorMode::Remote);
-        let value = |(position, field): (usize, &FieldSpec)| {
-            let stored = table.and_then(|row| {
-                if row.is_str() { (position == 0).then_some(row) } else { row.get(field.key) }
-            });
-            match stored {
-                Some(item) if field.kind == FieldKind::Secret => item.as_value().map(scalar),
-                Some(item) => Some(display(field, item)),
-                None => has_defaults.then(|| field.default.to_owned()),
-            }
+        let value = |(position, field): (usize, &FieldSpec)| match table
+            .and_then(|row| row_item(row, position, field))
+        {
+            Some(item) if field.kind == FieldKind::Secret => item.as_value().map(scalar),
+            Some(item) => Some(display(field, item)),
+            None => has_defaults.then(|| field.default.to_owned()),
         };
         self.section.fields.iter().enumerate().map(value).collect()
     }
 
-    fn table(&self, old: Option<&Item>, new: Option<&Item>) -> Vec<SettingChange> {
+    fn read_rows(&self, list: Option<&Item>) -> Vec<Entry> {
+        (0..).map_while(|index: usize| list?.get(index)).map(|row| self.read(Some(row))).collect()
+    }
+
+    /// The changes of a section that is a single table.
+    fn table_changes(&self, old: Option<&Item>, new: Option<&Item>) -> Vec<SettingChange> {
         let mut changes = Vec::new();
         for ((field, old), new) in self.section.fields.iter().zip(self.read(old)).zip(self.read(new)) {
             let is_added_to = field.kind == FieldKind::Numbers && self.mode == EditorMode::Merge;
             if field.kind == FieldKind::Lines || is_added_to {
-                let [old, new] =
-                    [&old, &new].map(|list| split_list(field, list.as_deref().unwrap_or_default()));
-                for (verb, items, preposition, others) in
-                    [("Adds", &new, "to", &old), ("Removes", &old, "from", &new)]
-                {
-                    let mut seen: HashSet<&str> = others.iter().copied().collect();
-                    for item in items.iter().copied().filter(|item| seen.insert(*item)) {
-                        changes.push(sentence(format!(
-                            "{verb} {} {preposition} “{}”",
-                            shown(item),
-                            field.label
-                        )));
-                    }
-                }
-            } else if let Some(change) = self.field(field, old.as_deref(), new.as_deref()) {
+                let old = old.as_deref().unwrap_or_default();
+                let new = new.as_deref().unwrap_or_default();
+                changes.extend(item_changes(field, old, new));
+            } else if let Some(change) = self.field_change(field, old.as_deref(), new.as_deref()) {
                 changes.push(SettingChange { sentence: String::new(), fields: vec![change] });
             }
         }
         changes
     }
 
-    fn list(&self, old_list: Option<&Item>, new_list: Option<&Item>) -> Vec<SettingChange> {
-        let [old, new] = [old_list, new_list].map(|list| {
-            (0..)
-                .map_while(|index: usize| list?.get(index))
-                .map(|row| self.read(Some(row)))
-                .collect::<Vec<_>>()
-        });
-        let mut origins = vec![None; new.len()];
-        pair(&old, &new, &mut origins, Entry::clone);
-        pair(&old, &new, &mut origins, |entry| {
-            stored_secret(entry).map_or_else(|| entry.clone(), |place| vec![Some(place)])
-        });
-        pair(&old, &new, &mut origins, |entry| entry[self.naming_field()].clone());
+    /// The changes of a section that is a list of entries.
+    fn list_changes(&self, old_list: Option<&Item>, new_list: Option<&Item>) -> Vec<SettingChange> {
+        let old = self.read_rows(old_list);
+        let new = self.read_rows(new_list);
+        let origins = self.find_origins(&old, &new);
+
         let mut changes = Vec::new();
         for (index, (entry, origin)) in new.iter().zip(&origins).enumerate() {
-            let change = |(position, field): (usize, &FieldSpec)| {
-                let value = entry[position].as_deref();
-                match origin {
-                    Some(origin) => self.field(field, old[*origin][position].as_deref(), value),
-                    None if position == self.naming_field() || field.key == "zone" || value == Some("") => {
-                        None
-                    }
-                    None => self.field(field, None, value),
-                }
-            };
-            let fields: Vec<_> = self.section.fields.iter().enumerate().filter_map(change).collect();
+            let fields = self.entry_changes(origin.map(|origin| &old[origin]), entry);
             let sentence = match origin {
-                None => format!("Adds {}", self.name(entry, index)),
+                None => format!("Adds {}", self.entry_name(entry, index)),
                 Some(_) if fields.is_empty() => continue,
-                Some(origin) => format!("Changes {}", self.name(&old[*origin], *origin)),
+                Some(origin) => format!("Changes {}", self.entry_name(&old[*origin], *origin)),
             };
             changes.push(SettingChange { sentence, fields });
         }
+
         let kept: HashSet<usize> = origins.iter().flatten().copied().collect();
-        let removed = old.iter().enumerate().filter(|(index, _)| !kept.contains(index));
-        changes
-            .extend(removed.map(|(index, entry)| sentence(format!("Removes {}", self.name(entry, index)))));
-        // Of logins and placements, the first entry that fits counts.
+        for (index, entry) in old.iter().enumerate().filter(|(index, _)| !kept.contains(index)) {
+            changes.push(sentence(format!("Removes {}", self.entry_name(entry, index))));
+        }
+
+        // The order of logins and placements matters, because the first entry that matches is used.
         if matches!(self.section.path, "http_login" | "placement") && !origins.iter().flatten().is_sorted() {
             changes.push(sentence("Changes the order of the entries".to_owned()));
         }
+
         // `snmp = []` differs from no list, which means the default community.
         if self.section.path == SNMP.path
             && old.is_empty()
@@ -160,25 +148,58 @@ impl Comparison {
         changes
     }
 
-    fn field(&self, field: &FieldSpec, old: Option<&str>, new: Option<&str>) -> Option<FieldChange> {
-        let new = new.filter(|new| old != Some(*new))?;
-        let old = old.filter(|_| field.kind != FieldKind::Secret);
+    /// For each new entry, the index of the old entry that it comes from, if any.
+    ///
+    /// Equal entries are paired first, then those with the same stored secret, then those with the same name.
+    fn find_origins(&self, old: &[Entry], new: &[Entry]) -> Vec<Option<usize>> {
+        let mut origins = vec![None; new.len()];
+        pair_by(old, new, &mut origins, Entry::clone);
+        pair_by(old, new, &mut origins, |entry| {
+            stored_secret(entry).map_or_else(|| entry.clone(), |place| vec![Some(place)])
+        });
+        pair_by(old, new, &mut origins, |entry| entry[self.naming_field()].clone());
+        origins
+    }
+
+    /// The changed fields of an entry. For an added entry, the filled-in fields that its name does not show.
+    fn entry_changes(&self, old: Option<&Entry>, new: &Entry) -> Vec<FieldChange> {
+        let change = |(position, field): (usize, &FieldSpec)| {
+            let value = new[position].as_deref();
+            match old {
+                Some(old) => self.field_change(field, old[position].as_deref(), value),
+                None if position == self.naming_field() || field.key == "zone" || value == Some("") => None,
+                None => self.field_change(field, None, value),
+            }
+        };
+        self.section.fields.iter().enumerate().filter_map(change).collect()
+    }
+
+    /// `None` if the new value is unknown or the same as the old one.
+    fn field_change(&self, field: &FieldSpec, old: Option<&str>, new: Option<&str>) -> Option<FieldChange> {
+        let new = new?;
+        if old == Some(new) {
+            return None;
+        }
+
+        let old = if field.kind == FieldKind::Secret { None } else { old };
         let words = |value| value_in_words(field, value, self.mode);
         Some(FieldChange { label: self.mode.wording(field.label), old: old.map(words), new: words(new) })
     }
 
-    /// The position of the field that an entry is called by.
+    /// The position of the field that gives an entry its name.
     fn naming_field(&self) -> usize {
         let is_snmp_user = |field: &FieldSpec| self.section.path == SNMP.path && field.key == "user";
         self.section.fields.iter().position(is_snmp_user).unwrap_or(0)
     }
 
-    fn name(&self, entry: &Entry, index: usize) -> String {
+    /// How a sentence refers to an entry, such as "the network 10.1.0.0/24 in zone lab".
+    fn entry_name(&self, entry: &Entry, index: usize) -> String {
         let name = shown(entry[self.naming_field()].as_deref().unwrap_or_default());
         let mut fields = self.section.fields.iter().zip(entry);
         let zone = fields.find(|(field, _)| field.key == "zone").and_then(|(_, zone)| zone.as_deref());
         let zone =
             zone.filter(|zone| !zone.is_empty()).map(|zone| format!(" in zone {zone}")).unwrap_or_default();
+
         match self.section.path {
             SEGMENTS => format!("the network {name}{zone}"),
             "snmp" if !name.is_empty() => format!("the SNMPv3 user “{name}”"),
@@ -193,7 +214,23 @@ impl Comparison {
     }
 }
 
-/// A placeholder that names its stored place, and so tells the entry from those that look alike.
+/// One sentence for each item that is added to or removed from a field that holds a list.
+fn item_changes(field: &FieldSpec, old: &str, new: &str) -> Vec<SettingChange> {
+    let old = split_list(field, old);
+    let new = split_list(field, new);
+
+    let mut changes = Vec::new();
+    for (verb, items, preposition, others) in [("Adds", &new, "to", &old), ("Removes", &old, "from", &new)] {
+        let mut seen: HashSet<&str> = others.iter().copied().collect();
+        for item in items.iter().copied().filter(|item| seen.insert(*item)) {
+            changes.push(sentence(format!("{verb} {} {preposition} “{}”", shown(item), field.label)));
+        }
+    }
+    changes
+}
+
+/// The entry's first placeholder that names a stored secret's place. It distinguishes entries that otherwise look
+/// alike.
 fn stored_secret(entry: &Entry) -> Option<String> {
     entry.iter().flatten().find(|value| value.starts_with(secrets::STORED)).cloned()
 }
@@ -203,7 +240,7 @@ fn sentence(sentence: String) -> SettingChange {
 }
 
 /// Gives each new entry without an origin the first unpaired old entry that has the same key.
-fn pair<K: Eq + Hash>(
+fn pair_by<K: Eq + Hash>(
     old: &[Entry],
     new: &[Entry],
     origins: &mut [Option<usize>],
@@ -214,6 +251,7 @@ fn pair<K: Eq + Hash>(
     for (index, entry) in old.iter().enumerate().filter(|(index, _)| !paired.contains(index)) {
         free.entry(key(entry)).or_default().push_back(index);
     }
+
     for (entry, origin) in new.iter().zip(origins).filter(|(_, origin)| origin.is_none()) {
         *origin = free.get_mut(&key(entry)).and_then(VecDeque::pop_front);
     }
@@ -223,18 +261,21 @@ fn shown(value: &str) -> String {
     if value.starts_with(ALIAS) { "(hidden by the site)".to_owned() } else { secrets::readable_value(value) }
 }
 
-/// A field's value as a review names it.
+/// A field's value as the review shows it.
 pub(super) fn value_in_words(field: &FieldSpec, value: &str, mode: EditorMode) -> String {
     let options = match field.kind {
         FieldKind::Choice(options) | FieldKind::Set(options) => options,
         _ => field.suggestions,
     };
-    let item = |item: &str| match options.iter().find(|(option, label)| *option == item && !label.is_empty())
-    {
-        Some((_, label)) => mode.wording(label),
-        None if item.is_empty() => field.if_empty.to_owned(),
-        None => shown(item),
+    let item = |item: &str| {
+        let option = options.iter().find(|(option, label)| *option == item && !label.is_empty());
+        match option {
+            Some((_, label)) => mode.wording(label),
+            None if item.is_empty() => field.if_empty.to_owned(),
+            None => shown(item),
+        }
     };
+
     match field.kind {
         FieldKind::Secret if value.is_empty() => "Removed".to_owned(),
         FieldKind::Secret if secrets::is_typed(value) => "New, not shown".to_owned(),

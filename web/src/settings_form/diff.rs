@@ -1,4 +1,4 @@
-//! The difference of two settings texts as a page shows it, and their line diff. Neither has secrets.
+//! Renders the difference between two settings texts, in words and as a line diff. Neither shows secrets.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const CONTEXT_LINES: usize = 2;
 /// A table's header is repeated above each of its changes, up to this length.
 const MAX_HEADER_BYTES: usize = 200;
 /// After this long, the diff is finished with a coarser result.
-const TIME_LIMIT: Duration = Duration::from_millis(500);
+const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Template)]
 #[template(path = "settings/diff.html")]
@@ -30,43 +30,53 @@ pub fn diff(old: &str, new: &str, mode: EditorMode) -> String {
     DiffView { sections, hunks: hunks(old, new) }.to_string()
 }
 
-/// The line diff as plain text: lines begin with `+`, `-` or a space, and each group of them with a line `@@`.
+/// The line diff as plain text. Each line begins with `+`, `-` or a space, and each hunk with a line `@@`.
 pub fn unified_diff(old: &str, new: &str) -> String {
-    let group = |lines: Vec<(ChangeTag, String)>| {
-        lines.iter().fold("@@\n".to_owned(), |text, (tag, line)| text + &format!("{tag}{line}\n"))
-    };
-    hunks(old, new).into_iter().map(group).collect()
+    let mut text = String::new();
+    for hunk in hunks(old, new) {
+        text.push_str("@@\n");
+        for (tag, line) in hunk {
+            text.push_str(&format!("{tag}{line}\n"));
+        }
+    }
+    text
 }
 
 fn hunks(old: &str, new: &str) -> Vec<Vec<(ChangeTag, String)>> {
-    let [old, new] =
-        [old, new].map(|text| secrets::mask_all(text).lines().map(str::to_owned).collect::<Vec<_>>());
-    let [old, new] = [&old, &new].map(|lines| lines.iter().map(String::as_str).collect::<Vec<_>>());
-    let diff = TextDiff::configure().timeout(TIME_LIMIT).diff_slices(&old, &new);
+    let old_text = secrets::mask_all(old);
+    let new_text = secrets::mask_all(new);
+    let old: Vec<&str> = old_text.lines().collect();
+    let new: Vec<&str> = new_text.lines().collect();
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_slices(&old, &new);
     let headers: Vec<usize> = (0..old.len()).filter(|line| old[*line].starts_with('[')).collect();
+
     let mut hunks = Vec::new();
     for group in diff.grouped_ops(CONTEXT_LINES) {
         let changes = group.iter().flat_map(|operation| diff.iter_changes(operation));
         let mut lines: Vec<_> =
             changes.map(|change| (change.tag(), secrets::readable(change.value()))).collect();
-        // Names the table of a change whose header is further up.
-        let above =
-            group.first().and_then(|operation| old.get(..operation.old_range().start)).unwrap_or_default();
-        let first = lines.iter().map(|(_, line)| line.trim()).find(|line| !line.is_empty());
-        if let (Some(header), false) = (
-            headers[..headers.partition_point(|line| *line < above.len())].last().map(|line| &old[*line]),
-            first.is_some_and(|line| line.starts_with('[')),
-        ) {
-            let gap = (above.last() != Some(header)).then_some("⋮");
-            lines.splice(
-                0..0,
-                [&header[..header.floor_char_boundary(MAX_HEADER_BYTES)]]
-                    .into_iter()
-                    .chain(gap)
-                    .map(|line| (ChangeTag::Equal, line.to_owned())),
-            );
-        }
+
+        let start = group.first().map_or(0, |operation| operation.old_range().start);
+        prepend_header(&mut lines, old.get(..start).unwrap_or_default(), &headers);
         hunks.push(lines);
     }
     hunks
+}
+
+/// Puts the header of a hunk's table in front of it, unless the hunk begins with a header.
+///
+/// `above` has the old lines above the hunk, and `headers` the indexes of all old lines that are headers.
+fn prepend_header(hunk: &mut Vec<(ChangeTag, String)>, above: &[&str], headers: &[usize]) {
+    let first = hunk.iter().map(|(_, line)| line.trim()).find(|line| !line.is_empty());
+    if first.is_some_and(|line| line.starts_with('[')) {
+        return;
+    }
+    let headers_above = &headers[..headers.partition_point(|line| *line < above.len())];
+    let Some(&index) = headers_above.last() else { return };
+
+    let header = above[index];
+    if above.last() != Some(&header) {
+        hunk.insert(0, (ChangeTag::Equal, "⋮".to_owned()));
+    }
+    hunk.insert(0, (ChangeTag::Equal, header[..header.floor_char_boundary(MAX_HEADER_BYTES)].to_owned()));
 }

@@ -9,13 +9,14 @@ use super::secrets::{self, WEBHOOK};
 use super::spec::{FieldCondition, FieldKind, FieldSpec, SectionSpec};
 use super::values::{FormValues, MAILTO, is_option, row_prefix, scalar, split_list, webhooks};
 
-/// Makes each masked secret name its place, so that it still means the same secret after rows were removed.
+/// Adds each masked secret's place to its placeholder, so that it still means the same secret after rows are removed.
 pub(super) fn name_secret_places(document: &mut DocumentMut) {
     let mark = |value: &mut Value, place: &str| {
         if let Some(marked) = value.as_str().and_then(|text| secrets::with_place(text, place)) {
             replace_value(value, marked.into());
         }
     };
+
     for section in SECTIONS {
         let Some(item) = document.get_mut(section.path) else { continue };
         let tables: Vec<&mut dyn TableLike> = match item {
@@ -27,6 +28,7 @@ pub(super) fn name_secret_places(document: &mut DocumentMut) {
                 .collect(),
             table => table.as_table_like_mut().into_iter().collect(),
         };
+
         for (index, table) in tables.into_iter().enumerate() {
             for field in section.fields {
                 let place = format!("{}[{}].{}", section.path, index + 1, field.key);
@@ -44,7 +46,7 @@ pub(super) fn name_secret_places(document: &mut DocumentMut) {
     }
 }
 
-/// A form as it was shown and as it came back.
+/// A form as it was shown and as it was posted.
 #[derive(Clone, Copy)]
 pub(super) struct FormChange<'a> {
     pub(super) before: &'a FormValues,
@@ -73,6 +75,7 @@ impl FormChange<'_> {
         let is_new = !document.contains_key(section.path);
         let Some(table) = table_at(document, section.path) else { return };
         self.apply_fields(section, section.path, table, |_| false);
+
         // An empty `[mail]` would lack its required keys.
         if table.is_empty() && (is_new || section.path == "mail") {
             let removed = document.remove(section.path);
@@ -86,11 +89,14 @@ impl FormChange<'_> {
             None => (Some(document.as_table_mut() as &mut dyn TableLike), section.path),
         };
         let Some(parent) = parent else { return };
+
         let empty =
             if section.path == SEGMENTS { toml_edit::value(Array::new()) } else { toml_edit::array() };
         let ids = self.after.row_ids(section);
+        // A stored row's id is its position, from 1. A new row has no origin.
         let origins: Vec<Option<usize>> =
             ids.iter().map(|id| id.parse::<usize>().ok()?.checked_sub(1)).collect();
+
         let mut removed = Vec::new();
         match parent.entry(key).or_insert(empty) {
             Item::ArrayOfTables(rows) => {
@@ -112,14 +118,15 @@ impl FormChange<'_> {
             }
             _ => {}
         }
-        // `snmp = []` would switch off the default community, which the card promises without rows.
+
+        // `snmp = []` would switch off the default community, which the card promises while it has no rows.
         if ids.is_empty() && section.path != SEGMENTS {
             parent.remove(key);
         }
         keep_headings(document, removed.iter());
     }
 
-    /// An edited row of a list in brackets. A row that has only its first field is written as a plain text.
+    /// An edited row of an inline array. A network that has only its first field is written as a plain string.
     fn inline_row(self, section: &SectionSpec, id: &str, stored: Option<&Value>) -> Value {
         let first = section.fields.first().map_or("", |field| field.key);
         let mut row = match stored {
@@ -128,21 +135,28 @@ impl FormChange<'_> {
             Some(text) => InlineTable::from_iter([(first, text.clone())]),
             None => InlineTable::new(),
         };
+
         self.apply_row(section, id, &mut row);
         row.fmt();
-        match row.get(first).filter(|_| row.len() == 1 && section.path == SEGMENTS) {
-            Some(text) => text.clone(),
-            None => row.into(),
+
+        if section.path == SEGMENTS
+            && row.len() == 1
+            && let Some(text) = row.get(first)
+        {
+            return text.clone();
         }
+        row.into()
     }
 
     fn apply_row(self, section: &SectionSpec, id: &str, row: &mut dyn TableLike) {
-        let (prefix, is_new) = (row_prefix(section, id), id.starts_with('n'));
+        let prefix = row_prefix(section, id);
+        let is_new = id.starts_with('n');
         if is_new || self.is_changed(section, &prefix) {
             self.apply_fields(section, &prefix, row, |field| is_new && field.is_required);
         }
     }
 
+    /// Writes the fields that have changed or that `is_forced` selects, and removes those that do not apply.
     fn apply_fields(
         self,
         section: &SectionSpec,
@@ -153,7 +167,7 @@ impl FormChange<'_> {
         let is_usm = self.after.named(prefix, "version") == "3";
         for field in section.fields {
             let value = self.after.get(prefix, field);
-            // A secret that was just typed stays, so that the missing field is reported.
+            // A secret that was just typed is kept, so that validation reports the missing field that it needs.
             let is_filled = |name| !self.after.named(prefix, name).is_empty() || secrets::is_typed(value);
             let applies = match field.needs {
                 FieldCondition::Always => true,
@@ -165,6 +179,7 @@ impl FormChange<'_> {
                 }
                 FieldCondition::UsmAndFilled(name) => is_usm && is_filled(name),
             };
+
             if !applies {
                 table.remove(field.key);
             } else if value != self.before.get(prefix, field) || is_forced(field) {
@@ -180,10 +195,11 @@ fn table_at<'a>(document: &'a mut DocumentMut, name: &str) -> Option<&'a mut dyn
 }
 
 fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
-    // What is not a number is written as a text, and the settings' parser then names the mistake.
+    // An invalid number is written as a string, so that the settings' parser reports the mistake.
     let number = |text: &str| text.parse::<i64>().map_or_else(|_| Value::from(text), Value::from);
     let items = split_list(field, text);
     let texts = || items.iter().map(|item| Value::from(*item)).collect();
+
     let value = match field.kind {
         FieldKind::Lines | FieldKind::Names => return write_list(table, field, texts(), |_| true),
         FieldKind::Numbers => {
@@ -199,17 +215,7 @@ fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
                 items.iter().map(|item| format!("{MAILTO}{}", item.trim_start_matches(MAILTO)).into());
             return write_list(table, field, targets.collect(), |item| item.starts_with(MAILTO));
         }
-        FieldKind::Webhooks => {
-            let stored =
-                webhooks(table.get(field.key).and_then(Item::as_array).into_iter().flatten().map(scalar));
-            let target = |item: &&str| match stored.iter().find(|(shown, _)| shown == item) {
-                Some((_, target)) => Value::from(target),
-                None => format!("{WEBHOOK}{item}").into(),
-            };
-            return write_list(table, field, items.iter().map(target).collect(), |item| {
-                item.starts_with(WEBHOOK)
-            });
-        }
+        FieldKind::Webhooks => return write_webhooks(table, field, &items),
         FieldKind::Flag if text.is_empty() && field.default.is_empty() => None,
         FieldKind::Flag => Some(Value::from(text == "true")),
         _ if text.is_empty() => None,
@@ -220,6 +226,7 @@ fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
         | FieldKind::Secret
         | FieldKind::Choice(_) => Some(text.into()),
     };
+
     match (value, table.get_mut(field.key).and_then(Item::as_value_mut)) {
         (Some(value), Some(stored)) => replace_value(stored, value),
         (Some(value), None) => drop(table.insert(field.key, Item::Value(value))),
@@ -227,7 +234,17 @@ fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
     }
 }
 
-/// Replaces the items of a list that belong to a field. The other items stay.
+/// Writes a rule's webhooks. One that is still shown as before keeps its stored target, with its masked secret.
+fn write_webhooks(table: &mut dyn TableLike, field: &FieldSpec, items: &[&str]) {
+    let stored = webhooks(table.get(field.key).and_then(Item::as_array).into_iter().flatten().map(scalar));
+    let target = |item: &&str| match stored.iter().find(|(shown, _)| shown == item) {
+        Some((_, target)) => Value::from(target),
+        None => format!("{WEBHOOK}{item}").into(),
+    };
+    write_list(table, field, items.iter().map(target).collect(), |item| item.starts_with(WEBHOOK));
+}
+
+/// Replaces the items of a list that belong to a field, as `is_own` decides. The other items stay.
 fn write_list(
     table: &mut dyn TableLike,
     field: &FieldSpec,
@@ -237,23 +254,29 @@ fn write_list(
     let Some(list) = table.entry(field.key).or_insert(toml_edit::value(Array::new())).as_array_mut() else {
         return;
     };
+
     let mut own: HashMap<String, usize> = HashMap::new();
     let mut others = Vec::new();
     for (index, item) in list.iter().enumerate() {
-        match scalar(item) {
-            text if is_own(&text) => drop(own.entry(text).or_insert(index)),
-            _ => others.push((Some(index), item.clone())),
+        let text = scalar(item);
+        if is_own(&text) {
+            own.entry(text).or_insert(index);
+        } else {
+            others.push((Some(index), item.clone()));
         }
     }
-    let at = own.values().min().copied().unwrap_or(others.len());
+
+    // The wanted items go where the field's first item was. One that was there before keeps its stored form.
+    let position = own.values().min().copied().unwrap_or(others.len());
     let items = wanted.into_iter().map(|item| {
         let origin = own.remove(&scalar(&item));
         (origin, origin.and_then(|index| list.get(index).cloned()).unwrap_or(item))
     });
-    others.splice(at..at, items);
+    others.splice(position..position, items);
     rebuild(list, others);
 }
 
+/// Replaces a value, and keeps the white space and comments around it.
 fn replace_value(stored: &mut Value, mut value: Value) {
     *value.decor_mut() = stored.decor().clone();
     *stored = value;
@@ -263,32 +286,39 @@ fn raw(text: Option<&RawString>) -> &str {
     text.and_then(RawString::as_str).unwrap_or_default()
 }
 
-/// Replaces the items of a list. Each item comes with its former position, and takes its comments along.
-fn rebuild(list: &mut Array, items: Vec<(Option<usize>, Value)>) {
-    // The white space and comments before each item, and before the closing bracket.
-    let mut gaps: Vec<String> = vec![String::new()];
+/// The white space and comments before each item of a list, and before its closing bracket.
+fn gaps_of(list: &Array) -> Vec<String> {
+    let mut gaps = Vec::new();
+    let mut gap = String::new();
     for item in list.iter() {
-        if let Some(gap) = gaps.last_mut() {
-            gap.push_str(raw(item.decor().prefix()));
-        }
-        gaps.push(raw(item.decor().suffix()).to_owned());
+        gap.push_str(raw(item.decor().prefix()));
+        gaps.push(gap);
+        gap = raw(item.decor().suffix()).to_owned();
     }
-    if let Some(gap) = gaps.last_mut() {
-        gap.push_str(raw(Some(list.trailing())));
-    }
+    gap.push_str(raw(Some(list.trailing())));
+    gaps.push(gap);
+    gaps
+}
+
+/// Replaces the items of a list. Each item comes with its former position, and keeps the comments that it had there.
+fn rebuild(list: &mut Array, items: Vec<(Option<usize>, Value)>) {
+    let gaps = gaps_of(list);
     let is_multiline = gaps.iter().any(|gap| gap.contains('\n'));
+
     // A gap's first line follows the item before it; its other lines lead up to the next item.
     let split = |index: usize| gaps.get(index).and_then(|gap| gap.split_once('\n'));
     let indent =
         (0..list.len()).find_map(split).and_then(|(_, lines)| lines.rsplit('\n').next()).unwrap_or("    ");
     let mut line_end = split(0).map_or("", |(first, _)| first);
     let closing = split(list.len()).map_or("", |(_, lines)| lines);
+
     list.clear();
     for (origin, item) in items {
         let lead = origin.and_then(split).map_or(indent, |(_, lines)| lines);
         list.push_formatted(item.decorated(format!("{line_end}\n{lead}"), ""));
         line_end = origin.and_then(|index| split(index + 1)).map_or("", |(first, _)| first);
     }
+
     if is_multiline {
         list.set_trailing_comma(true);
         list.set_trailing(format!("{line_end}\n{closing}"));
@@ -297,13 +327,14 @@ fn rebuild(list: &mut Array, items: Vec<(Option<usize>, Value)>) {
     }
 }
 
-/// Keeps the comments that stood above removed tables with a blank line in between, such as a file's heading.
+/// Keeps the comments above removed tables that a blank line separated from them, such as a file's heading.
 fn keep_headings<'a>(document: &mut DocumentMut, removed: impl DoubleEndedIterator<Item = &'a Table>) {
     for table in removed.rev() {
         let above = raw(table.decor().prefix()).rsplit_once("\n\n").map_or("", |(above, _)| above);
         if !above.contains('#') {
             continue;
         }
+
         let tables = document.iter_mut().flat_map(|(_, item)| match item {
             Item::Table(table) => vec![table],
             Item::ArrayOfTables(rows) => rows.iter_mut().collect(),

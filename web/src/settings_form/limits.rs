@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::MAX_FORM_BYTES;
 
-/// Requests whose body is in memory. Further ones wait unread; the connection limit bounds them.
+/// Limits the requests whose body is in memory. Further ones wait unread; the connection limit bounds them.
 static BUFFERED: Semaphore = Semaphore::const_new(8);
-/// Requests that are being handled.
+/// Limits the requests that are being handled.
 static RUNNING: Semaphore = Semaphore::const_new(2);
 /// Limit on the fields of a form or the items of a JSON body, each of which takes about 100 bytes.
 const MAX_FIELDS: usize = MAX_ITEMS;
@@ -27,16 +27,16 @@ pub async fn limit_work(request: Request, next: Next) -> Response {
     if request.method().is_safe() {
         return next.run(request).await;
     }
+
     let buffered = BUFFERED.acquire().await;
     let (parts, body) = request.into_parts();
     let body = axum::body::to_bytes(body, MAX_FORM_BYTES).await.ok();
-    let Some(body) =
-        body.filter(|body| body.iter().filter(|byte| b"&,".contains(byte)).count() <= MAX_FIELDS)
-    else {
+    let Some(body) = body.filter(|body| count_separators(body) <= MAX_FIELDS) else {
         let why =
             format!("settings are sent in at most {} MiB and {MAX_FIELDS} fields", MAX_FORM_BYTES >> 20);
         return (StatusCode::PAYLOAD_TOO_LARGE, why).into_response();
     };
+
     let permits = (buffered, RUNNING.acquire().await);
     let disconnected = CancellationToken::new();
     let _cancel_on_drop = disconnected.clone().drop_guard();
@@ -45,18 +45,27 @@ pub async fn limit_work(request: Request, next: Next) -> Response {
         let handler = next.run(Request::from_parts(parts, Body::from(body)));
         Handle::current().block_on(disconnected.run_until_cancelled(handler))
     });
+
     handled.await.ok().flatten().unwrap_or_else(|| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-/// Checks that the posted text or fields can be settings within their size limits.
+/// Estimates the number of fields in a form or items in a JSON body.
+fn count_separators(body: &[u8]) -> usize {
+    body.iter().filter(|byte| b"&,".contains(byte)).count()
+}
+
+/// Checks that the posted text or fields are within the size limits of settings.
 pub(super) fn check_posted(posted: &BTreeMap<String, String>) -> Result<(), String> {
     if let Some(text) = posted.get("text") {
         toml_size::check(text)?;
     }
-    let values =
-        || posted.iter().filter(|(name, _)| !matches!(name.as_str(), "base" | "text")).map(|it| it.1);
+
+    let values = || {
+        posted.iter().filter(|(name, _)| !matches!(name.as_str(), "base" | "text")).map(|(_, value)| value)
+    };
     let items: usize = values().map(|value| value.matches(['\n', ',', ';', ' ']).count()).sum();
-    if items > MAX_ITEMS || values().map(String::len).sum::<usize>() > MAX_BYTES {
+    let bytes: usize = values().map(String::len).sum();
+    if items > MAX_ITEMS || bytes > MAX_BYTES {
         return Err(format!("settings have {MAX_BYTES} octets and {MAX_ITEMS} list items at the most"));
     }
     Ok(())

@@ -40,6 +40,7 @@ pub use reference::reference;
 pub use schema::HINT_SOURCES;
 use schema::{NETWORKS, SECTIONS, SNMP};
 use secrets::TypedSecrets;
+use spec::SectionSpec;
 use values::FormValues;
 use view::{CardSource, CardView, FieldControl, ProblemView};
 
@@ -52,12 +53,12 @@ const SECRETS_EXPIRED: &str = "The passwords that you typed earlier are no longe
 
 static DRAFTS: ExpiringStore<Arc<FormState>> = ExpiringStore::new(128, Duration::from_secs(30 * 60));
 
-/// Where the editor runs, and what becomes of its result.
+/// Where the editor runs, and how its result is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EditorMode {
     /// On site: everything can be changed.
     Site,
-    /// At the Web Admin: `[remote]` and `[privacy]` are read-only.
+    /// At the Web Admin: the site-only sections, such as `[remote]` and `[privacy]`, are read-only.
     Remote,
     /// At the Web Admin: empty forms, whose result is merged into the settings of several sites.
     Merge,
@@ -66,7 +67,7 @@ pub enum EditorMode {
 }
 
 impl EditorMode {
-    /// A text of the schema for this console: the Web Admin calls a node a collector.
+    /// Adapts a text of the schema to this console: the Web Admin calls a node a collector.
     fn wording(self, text: &str) -> String {
         match self {
             EditorMode::Site => text.to_owned(),
@@ -104,7 +105,7 @@ impl FormProblem {
 /// What the review shows beside the diff.
 #[derive(Debug, Default)]
 pub struct ReviewNotes {
-    /// What follows from the change, in sentences.
+    /// The consequences of the change, as sentences.
     pub effects: Vec<String>,
     /// Effects that the user may not expect.
     pub warnings: Vec<String>,
@@ -112,19 +113,20 @@ pub struct ReviewNotes {
     pub html: String,
 }
 
-/// What a console does with a posted form.
+/// What the console must do next with a posted form.
 pub enum EditorStep {
-    /// Shows this HTML.
+    /// Show this HTML.
     Page(StatusCode, String),
-    /// Validates the draft, and calls [`SettingsEditor::review`] or [`SettingsEditor::reject`].
+    /// Validate the draft, then call [`SettingsEditor::review`] or [`SettingsEditor::reject`].
     Check(SettingsDraft),
-    /// Applies the draft, and redirects or calls [`SettingsEditor::reject`].
+    /// Apply the draft, then redirect or call [`SettingsEditor::reject`].
     Save(SettingsDraft),
 }
 
 /// Edited settings that are not saved yet.
 pub struct SettingsDraft {
     state: FormState,
+    /// The masked text before the edit.
     before: String,
     masked: String,
     text: Zeroizing<String>,
@@ -136,7 +138,7 @@ impl SettingsDraft {
         &self.text
     }
 
-    /// The same with placeholders for typed secrets.
+    /// Like [`Self::text`], but with placeholders for typed secrets.
     pub fn masked_text(&self) -> &str {
         &self.masked
     }
@@ -147,7 +149,7 @@ impl SettingsDraft {
     }
 }
 
-/// All that one user has entered into the editor.
+/// Everything that one user has entered into the editor.
 #[derive(Clone)]
 struct FormState {
     owner: String,
@@ -172,11 +174,10 @@ pub struct SettingsEditor<'a> {
     pub action: &'a str,
     /// Identifies the login. A draft is available only to the same owner at the same URL.
     pub owner: &'a str,
-    /// The present settings, masked.
+    /// The current settings, masked.
     pub current: &'a str,
     /// Their version.
     pub version: u64,
-    /// Where the editor runs.
     pub mode: EditorMode,
     /// Shows the settings without buttons.
     pub read_only: bool,
@@ -201,7 +202,7 @@ struct EditorView<'a> {
     draft: String,
     message: &'a str,
     problems: &'a [ProblemView],
-    /// The text view has this, and no cards.
+    /// The TOML of the text view, which has no cards.
     text: Option<&'a str>,
     cards: Vec<CardView>,
 }
@@ -225,50 +226,52 @@ struct ConflictView {
 }
 
 impl SettingsEditor<'_> {
-    /// The editor with the present settings.
+    /// Renders the editor with the current settings.
     pub fn show(&self, query: &EditorQuery) -> String {
-        self.render(self.begin(self.current, self.version, query.view == "text"), &PageExtras::default())
+        let state = self.initial_state(self.current, self.version, query.view == "text");
+        self.render(state, &PageExtras::default())
     }
 
     /// Handles a posted form.
     pub fn submit(&self, fields: Vec<(String, String)>) -> EditorStep {
-        let mut posted: BTreeMap<String, String> = BTreeMap::new();
-        for (name, value) in fields {
-            let joined = posted.entry(name).or_default();
-            joined.extend([if joined.is_empty() { "" } else { "\n" }, value.as_str()]);
-        }
+        let posted = join_fields(fields);
         let field = |name: &str| posted.get(name).map_or("", String::as_str);
         if self.read_only {
-            return self.start_again(StatusCode::FORBIDDEN, "These settings cannot be changed from here.");
+            return self.restart(StatusCode::FORBIDDEN, "These settings cannot be changed from here.");
         }
         if let Err(why) = limits::check_posted(&posted) {
-            return self.start_again(StatusCode::PAYLOAD_TOO_LARGE, &format!("That is too large: {why}."));
+            return self.restart(StatusCode::PAYLOAD_TOO_LARGE, &format!("That is too large: {why}."));
         }
+
         let is_own = |state: &Arc<FormState>| state.owner == self.owner && state.action == self.action;
-        // A draft is saved only once.
-        let held = match field("step") {
+        // Saving takes the draft out of the store, so that it is saved only once.
+        let stored = match field("step") {
             "save" => DRAFTS.take(field("draft"), is_own),
             _ => DRAFTS.get(field("draft")).filter(is_own),
         };
-        match (field("step"), held.map(Arc::unwrap_or_clone)) {
+
+        match (field("step"), stored.map(Arc::unwrap_or_clone)) {
             ("save", Some(state)) => self.finish(state, EditorStep::Save),
             ("back", Some(state)) => EditorStep::Page(StatusCode::OK, self.render(state, &PageExtras::default())),
-            ("save" | "back", None) => self.start_again(
+            ("save" | "back", None) => self.restart(
                 StatusCode::CONFLICT,
                 "That change was already submitted, or it expired after 30 minutes. Check whether it is in effect.",
             ),
-            (_, held) => self.edit(&posted, held.map(|state| state.typed).filter(TypedSecrets::has_room)),
+            (_, stored) => {
+                let typed = stored.map(|state| state.typed).filter(TypedSecrets::has_room);
+                self.edit(&posted, typed)
+            }
         }
     }
 
-    /// The review of a valid draft, with the buttons to save it and to go back.
+    /// Renders the review of a valid draft, with the buttons to save it and to go back.
     pub fn review(&self, draft: SettingsDraft, notes: &ReviewNotes) -> String {
         let diff = self.diff(&draft.before, &draft.masked);
-        let removals = removals(&draft.before, &(self.normalize)(&draft.masked));
-        ReviewView { editor: self, draft: hold(draft.state), diff, removals, notes }.to_string()
+        let removals = removal_warnings(&draft.before, &(self.normalize)(&draft.masked));
+        ReviewView { editor: self, draft: store_draft(draft.state), diff, removals, notes }.to_string()
     }
 
-    /// The editor with what was typed, and why it was refused.
+    /// Renders the editor with the refused draft and its problems.
     pub fn reject(&self, draft: SettingsDraft, problems: &[FormProblem]) -> String {
         let problems = &problems[..problems.len().min(MAX_SHOWN_PROBLEMS)];
         self.render(draft.state, &PageExtras { problems, ..PageExtras::default() })
@@ -278,84 +281,96 @@ impl SettingsEditor<'_> {
         diff(&(self.normalize)(old), &(self.normalize)(new), self.mode)
     }
 
-    fn begin(&self, base: &str, version: u64, wants_text: bool) -> FormState {
+    /// The state of an editor that has just opened `base`. Settings that are not valid TOML open as text.
+    fn initial_state(&self, base: &str, version: u64, wants_text: bool) -> FormState {
         let base = base.replace("\r\n", "\n");
         let input = match base.parse::<DocumentMut>() {
             Ok(document) if !wants_text && self.mode != EditorMode::Replace => {
-                FormInput::Forms(self.read(&document))
+                FormInput::Forms(self.read_values(&document))
             }
             _ => FormInput::Text(base.clone()),
         };
-        let (owner, action) = (self.owner.to_owned(), self.action.to_owned());
-        FormState { owner, action, base, version, input, typed: TypedSecrets::default() }
+
+        FormState {
+            owner: self.owner.to_owned(),
+            action: self.action.to_owned(),
+            base,
+            version,
+            input,
+            typed: TypedSecrets::default(),
+        }
     }
 
-    fn read(&self, document: &DocumentMut) -> FormValues {
+    fn read_values(&self, document: &DocumentMut) -> FormValues {
         FormValues::read(document, self.mode != EditorMode::Merge)
     }
 
-    fn start_again(&self, status: StatusCode, message: &str) -> EditorStep {
-        let state = self.begin(self.current, self.version, false);
+    /// Discards the input, and shows the current settings with a message.
+    fn restart(&self, status: StatusCode, message: &str) -> EditorStep {
+        let state = self.initial_state(self.current, self.version, false);
         EditorStep::Page(status, self.render(state, &PageExtras { message, ..PageExtras::default() }))
     }
 
-    /// Takes over the posted input, then adds or removes a row, or goes on to the review.
+    /// Applies the posted input. Then it shows the form again if a row was added or removed, or goes on to the review.
     fn edit(&self, posted: &BTreeMap<String, String>, typed: Option<TypedSecrets>) -> EditorStep {
         let field = |name: &str| posted.get(name).map_or("", String::as_str);
         let Ok(version) = field("version").parse::<u64>() else {
-            return self
-                .start_again(StatusCode::BAD_REQUEST, "The form was incomplete. Make your change again.");
+            return self.restart(StatusCode::BAD_REQUEST, "The form was incomplete. Make your change again.");
         };
-        // The posted base serves only to show what was changed meanwhile.
-        let earlier = || String::from_utf8(BASE64URL_NOPAD.decode(field("base").as_bytes()).ok()?).ok();
-        let earlier = || earlier().filter(|text| toml_size::check(text).is_ok());
-        let base =
-            if version == self.version { self.current.to_owned() } else { earlier().unwrap_or_default() };
-        let mut state = self.begin(&base, version, posted.contains_key("text"));
-        let is_expired = typed.is_none() && posted.keys().any(|name| name.ends_with(".typed"));
+
+        // The posted base is only used to show what someone else has changed meanwhile.
+        let base = if version == self.version {
+            self.current.to_owned()
+        } else {
+            decode_base(field("base")).unwrap_or_default()
+        };
+        let mut state = self.initial_state(&base, version, posted.contains_key("text"));
+        let secrets_expired = typed.is_none() && posted.keys().any(|name| name.ends_with(".typed"));
         state.typed = typed.unwrap_or_default();
+
         let mut new_row = None;
         match &mut state.input {
             FormInput::Text(text) => *text = state.typed.hold_all(&field("text").replace("\r\n", "\n")),
-            FormInput::Forms(values) => {
-                for section in
-                    SECTIONS.iter().filter(|spec| self.mode == EditorMode::Site || !spec.is_site_only())
-                {
-                    values.update(posted, section, &mut state.typed);
-                    let argument = |button| field(button).strip_prefix(section.path)?.strip_prefix('.');
-                    if let Some(id) = argument("remove") {
-                        values.remove_row(section, id);
-                    }
-                    if let (Some(rows), Some(preset)) = (&section.rows, argument("add")) {
-                        let preset = preset.parse().ok().and_then(|index: usize| rows.presets.get(index));
-                        new_row = values.add_row(section, preset.map_or(&[], |(_, values)| values));
-                    }
-                }
-            }
+            FormInput::Forms(values) => new_row = self.update_forms(values, posted, &mut state.typed),
         }
-        let stays = is_expired || posted.contains_key("add") || posted.contains_key("remove");
-        if stays && version == self.version {
-            let message = if is_expired { SECRETS_EXPIRED } else { "" };
+
+        let stays_in_editor = secrets_expired || posted.contains_key("add") || posted.contains_key("remove");
+        if stays_in_editor && version == self.version {
+            let message = if secrets_expired { SECRETS_EXPIRED } else { "" };
             let extras = PageExtras { message, new_row: new_row.as_deref(), problems: &[] };
             return EditorStep::Page(StatusCode::OK, self.render(state, &extras));
         }
         self.finish(state, EditorStep::Check)
     }
 
+    /// Applies the posted fields and the Add or Remove button to each editable section. Returns an added row's prefix.
+    fn update_forms(
+        &self,
+        values: &mut FormValues,
+        posted: &BTreeMap<String, String>,
+        typed: &mut TypedSecrets,
+    ) -> Option<String> {
+        let mut new_row = None;
+        for section in SECTIONS.iter().filter(|spec| self.mode == EditorMode::Site || !spec.is_site_only()) {
+            values.update(posted, section, typed);
+
+            if let Some(id) = button_argument(posted, "remove", section.path) {
+                values.remove_row(section, id);
+            }
+            if let Some(rows) = &section.rows
+                && let Some(preset) = button_argument(posted, "add", section.path)
+            {
+                let preset = preset.parse().ok().and_then(|index: usize| rows.presets.get(index));
+                new_row = values.add_row(section, preset.map_or(&[], |(_, values)| values));
+            }
+        }
+        new_row
+    }
+
     /// Turns the input into a draft, unless it changes nothing or the settings were changed meanwhile.
     fn finish(&self, mut state: FormState, step: fn(SettingsDraft) -> EditorStep) -> EditorStep {
-        let (before, masked) = match &mut state.input {
-            FormInput::Text(text) => (state.base.clone(), text.clone()),
-            FormInput::Forms(values) => {
-                values.remove_blank_rows();
-                let mut document: DocumentMut = state.base.parse().unwrap_or_default();
-                let shown = self.read(&document);
-                edit::name_secret_places(&mut document);
-                let before = document.to_string();
-                FormChange { before: &shown, after: values }.apply(&mut document);
-                (before, document.to_string())
-            }
-        };
+        let (before, masked) = self.before_and_after(&mut state);
+
         if state.version != self.version {
             let view = if matches!(state.input, FormInput::Text(_)) { "text" } else { "" };
             let editor = self.show(&EditorQuery { view: view.to_owned() });
@@ -370,6 +385,7 @@ impl SettingsEditor<'_> {
             let extras = PageExtras { message: "Nothing was changed.", ..PageExtras::default() };
             return EditorStep::Page(StatusCode::OK, self.render(state, &extras));
         }
+
         match state.typed.restore(&masked) {
             Ok(text) => step(SettingsDraft { state, before, masked, text }),
             Err(lines) => {
@@ -382,36 +398,47 @@ impl SettingsEditor<'_> {
         }
     }
 
-    fn render(&self, state: FormState, extras: &PageExtras<'_>) -> String {
-        let draft = if state.typed.is_empty() { String::new() } else { hold(state.clone()) };
-        let in_text = |problem: &FormProblem| {
-            let line = problem.line.map(|line| format!("Line {line}"));
-            let place = line.into_iter().chain(Some(problem.key.clone()).filter(|key| !key.is_empty()));
-            let place = place.collect::<Vec<_>>().join(", ");
-            ProblemView {
-                target: "settings-text".to_owned(),
-                place,
-                reason: view::with_quotes(&problem.reason),
-            }
-        };
-        let (problems, text, cards): (Vec<_>, _, _) = match &state.input {
-            FormInput::Text(text) => {
-                (extras.problems.iter().map(in_text).collect(), Some(text.as_str()), Vec::new())
-            }
+    /// The masked TOML before and after the edit. Removes new rows that were left empty from `state`.
+    fn before_and_after(&self, state: &mut FormState) -> (String, String) {
+        match &mut state.input {
+            FormInput::Text(text) => (state.base.clone(), text.clone()),
             FormInput::Forms(values) => {
-                let problems: Vec<_> =
-                    extras.problems.iter().map(|problem| view::locate(values, problem, self.mode)).collect();
-                let cards =
-                    CardSource { values, mode: self.mode, problems: &problems, new_row: extras.new_row }
-                        .cards();
-                (problems, None, cards)
+                values.remove_blank_rows();
+
+                let mut document: DocumentMut = state.base.parse().unwrap_or_default();
+                let shown = self.read_values(&document);
+                edit::name_secret_places(&mut document);
+                let before = document.to_string();
+
+                FormChange { before: &shown, after: values }.apply(&mut document);
+                (before, document.to_string())
+            }
+        }
+    }
+
+    fn render(&self, state: FormState, extras: &PageExtras<'_>) -> String {
+        // Typed secrets must stay on the server until the next request.
+        let draft = if state.typed.is_empty() { String::new() } else { store_draft(state.clone()) };
+
+        let locate = |problem: &FormProblem| match &state.input {
+            FormInput::Text(_) => view::locate_in_text(problem),
+            FormInput::Forms(values) => view::locate(values, problem, self.mode),
+        };
+        let problems: Vec<ProblemView> = extras.problems.iter().map(locate).collect();
+
+        let (text, cards) = match &state.input {
+            FormInput::Text(text) => (Some(text.as_str()), Vec::new()),
+            FormInput::Forms(values) => {
+                let source =
+                    CardSource { values, mode: self.mode, problems: &problems, new_row: extras.new_row };
+                (None, source.cards())
             }
         };
-        let (version, base) = (state.version, BASE64URL_NOPAD.encode(state.base.as_bytes()));
+
         EditorView {
             editor: self,
-            version,
-            base,
+            version: state.version,
+            base: BASE64URL_NOPAD.encode(state.base.as_bytes()),
             draft,
             message: extras.message,
             problems: &problems,
@@ -434,17 +461,44 @@ impl SettingsEditor<'_> {
     }
 }
 
-/// Warns of each list that a change leaves empty, and of the end of the default community.
-fn removals(before: &str, after: &str) -> Vec<String> {
-    let [before, after] =
-        [before, after].map(|text| FormValues::read(&text.parse().unwrap_or_default(), false));
-    let emptied = SECTIONS
-        .into_iter()
-        .filter(|list| !before.row_ids(list).is_empty() && after.row_ids(list).is_empty());
-    let mut warnings: Vec<_> =
-        emptied.map(|list| format!("This removes every entry under “{}”.", list.title)).collect();
-    let has = |values: &FormValues, list| !values.row_ids(list).is_empty();
-    if has(&before, &NETWORKS) && !has(&before, &SNMP) && has(&after, &SNMP) {
+/// The posted fields by name. The values of a repeated field, such as a set of checkboxes, are joined by line breaks.
+fn join_fields(fields: Vec<(String, String)>) -> BTreeMap<String, String> {
+    let mut posted: BTreeMap<String, String> = BTreeMap::new();
+    for (name, value) in fields {
+        let joined = posted.entry(name).or_default();
+        if !joined.is_empty() {
+            joined.push('\n');
+        }
+        joined.push_str(&value);
+    }
+    posted
+}
+
+/// The settings in a form's hidden `base` field; `None` if they are malformed or too large.
+fn decode_base(encoded: &str) -> Option<String> {
+    let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?;
+    String::from_utf8(bytes).ok().filter(|text| toml_size::check(text).is_ok())
+}
+
+/// A button's value is `<section's path>.<argument>`. Returns the argument if the button was pressed in this section.
+fn button_argument<'p>(posted: &'p BTreeMap<String, String>, button: &str, path: &str) -> Option<&'p str> {
+    posted.get(button)?.strip_prefix(path)?.strip_prefix('.')
+}
+
+/// Warns of each list that a change leaves empty, and that a first SNMP credential replaces the default community.
+fn removal_warnings(before: &str, after: &str) -> Vec<String> {
+    let read = |text: &str| FormValues::read(&text.parse().unwrap_or_default(), false);
+    let before = read(before);
+    let after = read(after);
+    let has_rows = |values: &FormValues, list: &SectionSpec| !values.row_ids(list).is_empty();
+
+    let mut warnings = Vec::new();
+    for list in SECTIONS {
+        if has_rows(&before, list) && !has_rows(&after, list) {
+            warnings.push(format!("This removes every entry under “{}”.", list.title));
+        }
+    }
+    if has_rows(&before, &NETWORKS) && !has_rows(&before, &SNMP) && has_rows(&after, &SNMP) {
         let text = "Until now Quire used the community “public”. If printers need it, it must be among the credentials.";
         warnings.push(text.to_owned());
     }
@@ -452,7 +506,7 @@ fn removals(before: &str, after: &str) -> Vec<String> {
 }
 
 /// Keeps a form's state on the server, and returns its key.
-fn hold(state: FormState) -> String {
+fn store_draft(state: FormState) -> String {
     DRAFTS.limit(MAX_DRAFTS_PER_LOGIN - 1, |other| other.owner == state.owner);
     DRAFTS.insert(Arc::new(state)).unwrap_or_default()
 }

@@ -37,12 +37,15 @@ pub fn outcome_in_words(summary: &str, mode: EditorMode) -> Vec<String> {
             _ => parts.push(piece.to_owned()),
         }
     }
-    let sentence = |part: String| {
-        let text = translate(&part, mode).unwrap_or(part);
-        let mut letters = text.trim_end_matches('.').chars();
-        letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
-    };
-    parts.into_iter().map(sentence).collect()
+
+    parts.into_iter().map(|part| as_sentence(&translate(&part, mode).unwrap_or(part))).collect()
+}
+
+/// Begins a text with a capital and ends it with one full stop.
+fn as_sentence(text: &str) -> String {
+    let mut letters = text.trim_end_matches('.').chars();
+    let capital = letters.next().into_iter().flat_map(char::to_uppercase);
+    capital.chain(letters).chain(['.']).collect()
 }
 
 fn translate(part: &str, mode: EditorMode) -> Option<String> {
@@ -52,9 +55,11 @@ fn translate(part: &str, mode: EditorMode) -> Option<String> {
     if let Some(version) = part.strip_prefix("rollback to ") {
         return Some(format!("Restored {version}"));
     }
+
     let (subject, rest) = part.split_once(": ")?;
     let (noun, verb) = subject.rsplit_once(' ').unwrap_or((subject, ""));
     let preposition = if verb == "added" { "to" } else { "from" };
+
     Some(match (noun, verb) {
         ("note" | "warning", "") => note_in_words(rest, mode),
         ("http_login", "") => format!("Web logins: {rest}"),
@@ -73,27 +78,35 @@ fn translate(part: &str, mode: EditorMode) -> Option<String> {
     })
 }
 
+/// Translates `metering.every` and `1h -> 5h` into the field's label and both values in words.
 fn changed_value(key: &str, values: &str, mode: EditorMode) -> Option<String> {
-    let ((path, key), (old, new)) = (key.split_once('.')?, values.split_once(" -> ")?);
+    let (path, key) = key.split_once('.')?;
+    let (old, new) = values.split_once(" -> ")?;
     let sections = SECTIONS.into_iter().filter(|section| section.path == path);
     let field = sections.flat_map(|section| section.fields).find(|field| field.key == key)?;
-    let [old, new] = [old, new].map(|value| {
-        let value = match value.strip_prefix('[').and_then(|list| list.strip_suffix(']')) {
-            Some(list) => list.replace('"', "").replace(", ", "\n"),
-            None if matches!(value, "unset" | "none") => String::new(),
-            None => value.to_owned(),
-        };
-        value_in_words(field, &value, mode)
-    });
+
+    let old = value_in_words(field, &as_field_value(old), mode);
+    let new = value_in_words(field, &as_field_value(new), mode);
     Some(format!("{}: {old} → {new}", mode.wording(field.label)))
 }
 
-/// A note up to the clause that names a command or a flag.
+/// Converts a value of a summary to the form that a field holds: a list has one item on each line.
+fn as_field_value(value: &str) -> String {
+    match value.strip_prefix('[').and_then(|list| list.strip_suffix(']')) {
+        Some(list) => list.replace('"', "").replace(", ", "\n"),
+        None if matches!(value, "unset" | "none") => String::new(),
+        None => value.to_owned(),
+    }
+}
+
+/// Rewords a note for a page, and cuts it before the clause that names a command or a flag.
 fn note_in_words(note: &str, mode: EditorMode) -> String {
     let note = note.replace("the nodes'", &mode.wording("the nodes'"));
     let note = PHRASES.iter().fold(note, |text, (phrase, words)| text.replace(phrase, words));
+
     let command = ["`quire", " --"].into_iter().filter_map(|mark| note.find(mark)).min();
-    let end =
-        command.and_then(|at| [". ", "; ", ": "].into_iter().filter_map(|mark| note[..at].rfind(mark)).max());
+    let end = command.and_then(|command_start| {
+        [". ", "; ", ": "].into_iter().filter_map(|mark| note[..command_start].rfind(mark)).max()
+    });
     with_quotes(&note[..end.unwrap_or(note.len())])
 }

@@ -11,7 +11,7 @@ pub fn reference() -> String {
             sections
                 .flat_map(|section| section.fields)
                 .filter(|field| field.name == field.key)
-                .map(entry)
+                .map(describe_key)
                 .collect()
         }
         None => format!("{line}\n"),
@@ -19,8 +19,10 @@ pub fn reference() -> String {
     include_str!("reference.txt").lines().map(expand).collect()
 }
 
-fn entry(field: &FieldSpec) -> String {
+/// The Markdown list item for one key.
+fn describe_key(field: &FieldSpec) -> String {
     let default = default_as_toml(field).map(|value| format!(" (`{value}`)")).unwrap_or_default();
+
     let options = match field.kind {
         FieldKind::Choice(options) | FieldKind::Set(options) if options.len() > 1 => options,
         _ => &[],
@@ -30,6 +32,7 @@ fn entry(field: &FieldSpec) -> String {
         _ => format!("`\"{value}\"`"),
     };
     let options: Vec<String> = options.iter().filter(|(value, _)| !value.is_empty()).map(option).collect();
+
     let text = match (field.doc, options.join(", ").as_str()) {
         ("", "") => format!("{}. {}", field.label, field.hint),
         ("", options) => format!("{}: {options}. {}", field.label, field.hint),

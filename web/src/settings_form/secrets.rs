@@ -1,7 +1,7 @@
 //! Keeps secrets out of pages. A typed secret is replaced by a placeholder on arrival, and put back only into the
 //! text that is applied.
 //!
-//! Three values stand for a secret. Each follows the host in a webhook's address:
+//! Three placeholders stand for a secret. In a webhook's address, the placeholder follows the host.
 //!
 //! | value | meaning |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | `…@snmp[2].community` | the secret stored at that place, which stays right when rows are removed |
 //! | `…new-1a2b3c4d` | a typed secret that [`TypedSecrets`] holds |
 //!
-//! Texts are scanned without parsing them, because a text with a syntax error also goes back to its author.
+//! Texts are scanned, not parsed, because a text with a syntax error is also shown to its author again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 pub(super) const MASK: &str = "…";
 pub(super) const WEBHOOK: &str = "webhook:";
-/// The part of a key that is examined for each of its values.
+/// Only this much of a key is examined, because that is repeated for each of its values.
 const MAX_KEY_BYTES: usize = 64;
 pub(super) const STORED: &str = "…@";
 const TYPED: &str = "…new-";
@@ -49,7 +49,7 @@ impl TypedSecrets {
     }
 
     fn hold_value(&mut self, public: &str, toml: String) -> String {
-        // Random, so that a placeholder from an expired form names no other secret.
+        // The id is random, so that a placeholder from an expired form cannot refer to another secret.
         let id = getrandom::u32().unwrap_or_default();
         let placeholder = format!("{public}{TYPED}{id:08x}{}", self.0.len());
         self.0.insert(placeholder.clone(), Zeroizing::new(toml));
@@ -60,7 +60,7 @@ impl TypedSecrets {
         self.0.is_empty()
     }
 
-    /// False once a series of forms has typed more than any settings can hold.
+    /// False once the secrets typed over a series of forms are larger than any settings can be.
     pub(super) fn has_room(&self) -> bool {
         self.0.iter().map(|(name, secret)| name.len() + secret.len()).sum::<usize>() <= toml_size::MAX_BYTES
     }
@@ -69,7 +69,7 @@ impl TypedSecrets {
         self.0.contains_key(placeholder)
     }
 
-    /// Puts the secrets back. The error lists the lines whose secret is not held.
+    /// Puts the secrets back into a text. The error lists the lines whose secret is not held.
     pub(super) fn restore(&self, text: &str) -> Result<Zeroizing<String>, Vec<usize>> {
         let mut lost = Vec::new();
         let restored = rewrite(text, |token| {
@@ -79,6 +79,7 @@ impl TypedSecrets {
             }
             secret.map(|secret| secret.to_string())
         });
+
         if lost.is_empty() { Ok(Zeroizing::new(restored)) } else { Err(lost) }
     }
 }
@@ -88,7 +89,7 @@ pub(super) fn is_typed(value: &str) -> bool {
     value.contains(TYPED)
 }
 
-/// A masked value that names its place in the stored settings. `None` for any other value.
+/// Adds its place in the stored settings to a masked value. `None` for any other value.
 pub(super) fn with_place(value: &str, place: &str) -> Option<String> {
     Some(format!("{}{STORED}{place}", value.strip_suffix(MASK)?))
 }
@@ -103,7 +104,7 @@ pub(super) fn mask_all(text: &str) -> String {
     rewrite(text, |token| Some(quoted(&format!("{}{TYPED}", token.public_part()?))))
 }
 
-/// A line of masked text for people: `…` for a stored secret, and `… (new)` for a typed one.
+/// A line of masked text as a page shows it: `…` for a stored secret, and `… (new)` for a typed one.
 pub(super) fn readable(line: &str) -> String {
     rewrite(line, |token| {
         let shown = readable_value(&token.content);
@@ -111,11 +112,12 @@ pub(super) fn readable(line: &str) -> String {
     })
 }
 
-/// The same for one value.
+/// Like [`readable`], for one value.
 pub(super) fn readable_value(value: &str) -> String {
-    value
-        .split_once(TYPED)
-        .map_or_else(|| without_place(value), |(public, _)| format!("{public}{MASK} (new)"))
+    match value.split_once(TYPED) {
+        Some((public, _)) => format!("{public}{MASK} (new)"),
+        None => without_place(value),
+    }
 }
 
 /// Whether a value is a mask or a placeholder, and nothing else.
@@ -126,14 +128,18 @@ fn is_masked(value: &str) -> bool {
         || [STORED, TYPED].iter().any(|marker| value.strip_prefix(marker).is_some_and(is_plain))
 }
 
-/// The start of an address up to its secret, which is a login or all that follows the host. `None` without a secret.
+/// The part of a URL before its secret, which is a login or all that follows the host. `None` without a secret.
 fn public_part(address: &str) -> Option<&str> {
-    let host = address.find("://").map_or(0, |at| at + 3);
-    let end = address[host..].find(['/', '?', '#']).map_or(address.len(), |at| host + at);
-    if address[host..end].contains('@') && host > 0 {
-        return Some(&address[..host]);
+    let host_start = address.find("://").map_or(0, |offset| offset + 3);
+    let host_end =
+        address[host_start..].find(['/', '?', '#']).map_or(address.len(), |offset| host_start + offset);
+    let has_login = host_start > 0 && address[host_start..host_end].contains('@');
+    if has_login {
+        return Some(&address[..host_start]);
     }
-    let (public, secret) = address.split_at(end + usize::from(address[end..].starts_with('/')));
+
+    let has_slash = address[host_end..].starts_with('/');
+    let (public, secret) = address.split_at(host_end + usize::from(has_slash));
     (!secret.is_empty() && !is_masked(secret)).then_some(public)
 }
 
@@ -161,44 +167,53 @@ impl ValueToken<'_> {
     }
 }
 
-/// Also true of likely misspellings, which are refused and so come back in a page.
+/// Also matches likely misspellings, because a text with one is refused and then shown in a page again.
 fn is_secret_key(key: &str) -> bool {
     ["pass", "pwd", "munity", "commun", "secret"].iter().any(|part| key.contains(part))
 }
 
-/// Calls `replace` for each string value, and for each unquoted value of a secret key.
+/// Copies a text, and replaces the values for which `replace` returns a new text.
+///
+/// `replace` is called for each string value, and for each unquoted value of a secret key.
 fn rewrite(text: &str, mut replace: impl FnMut(&ValueToken<'_>) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
-    let (mut at, mut copied) = (0, 0);
-    let (mut word, mut key) = ("", String::new());
-    // From the equals sign to the first token behind it.
+    // `out` has the text up to here.
+    let mut copied: usize = 0;
+    let mut offset: usize = 0;
+    // The last word. It becomes the key when `=` or `:` follows.
+    let mut word = "";
+    let mut key = String::new();
+    // True from the equals sign of a secret key to the first token after it.
     let mut expects_secret = false;
-    while let Some(c) = text[at..].chars().next() {
-        let rest = &text[at..];
-        let line = || rest.find('\n').unwrap_or(rest.len());
+
+    while let Some(c) = text[offset..].chars().next() {
+        let rest = &text[offset..];
         let is_string = matches!(c, '"' | '\'');
         let mut length = c.len_utf8();
+
         if is_string || (expects_secret && !c.is_whitespace()) {
-            length = if is_string { string_length(rest) } else { line() };
+            length = if is_string { string_length(rest) } else { line_length(rest) };
             let after = rest[length..].trim_start_matches([' ', '\t']);
             // A quote inside a secret ends the string early: the rest of the line belongs to the secret, too.
             if expects_secret && !after.is_empty() && !after.starts_with(['\n', '\r', '#', ',', '}']) {
-                length += rest[length..].find('\n').unwrap_or(rest.len() - length);
+                length += line_length(&rest[length..]);
             }
+
             let raw = &rest[..length];
-            if !expects_secret && after.starts_with('=') {
+            let is_quoted_key = !expects_secret && after.starts_with('=');
+            if is_quoted_key {
                 word = raw.trim_matches(c);
             } else {
-                let parsed = raw.parse::<Value>().ok().and_then(|value| value.as_str().map(str::to_owned));
-                let content = parsed.unwrap_or_else(|| raw.trim_matches(['"', '\'']).to_owned());
-                if let Some(new) = replace(&ValueToken { key: &key, span: at..at + length, raw, content }) {
-                    out.extend([&text[copied..at], new.as_str()]);
-                    copied = at + length;
+                let token =
+                    ValueToken { key: &key, span: offset..offset + length, raw, content: unquoted(raw) };
+                if let Some(new) = replace(&token) {
+                    out.extend([&text[copied..offset], new.as_str()]);
+                    copied = offset + length;
                 }
             }
             expects_secret = false;
         } else if c == '#' {
-            length = line();
+            length = line_length(rest);
         } else if c == '=' || c == ':' {
             key = word[..word.floor_char_boundary(MAX_KEY_BYTES)].to_lowercase();
             expects_secret = is_secret_key(&key);
@@ -208,23 +223,36 @@ fn rewrite(text: &str, mut replace: impl FnMut(&ValueToken<'_>) -> Option<String
             length = rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '-').unwrap_or(rest.len());
             word = &rest[..length];
         }
-        at += length;
+
+        offset += length;
     }
     out + &text[copied..]
+}
+
+/// The length of a text's first line.
+fn line_length(text: &str) -> usize {
+    text.find('\n').unwrap_or(text.len())
+}
+
+/// The content of a TOML string. If `raw` is not one, only its quotes are trimmed.
+fn unquoted(raw: &str) -> String {
+    let parsed = raw.parse::<Value>().ok().and_then(|value| value.as_str().map(str::to_owned));
+    parsed.unwrap_or_else(|| raw.trim_matches(['"', '\'']).to_owned())
 }
 
 /// The length of the string at the start of a text. An unterminated one ends with its line, or with the text.
 fn string_length(text: &str) -> usize {
     let is_multiline = text.starts_with("\"\"\"") || text.starts_with("'''");
     let delimiter = &text[..if is_multiline { 3 } else { 1 }];
+
     let mut chars = text.char_indices().skip(delimiter.len());
-    while let Some((at, c)) = chars.next() {
-        if text[at..].starts_with(delimiter) {
-            let quotes = text[at..].chars().take(5).take_while(|next| *next == c).count();
-            return at + if is_multiline { quotes } else { 1 };
+    while let Some((offset, c)) = chars.next() {
+        if text[offset..].starts_with(delimiter) {
+            let quotes = text[offset..].chars().take(5).take_while(|next| *next == c).count();
+            return offset + if is_multiline { quotes } else { 1 };
         } else if c == '\n' && !is_multiline {
-            return at;
-        } else if c == '\\' && delimiter.starts_with('"') && !text[at..].starts_with("\\\n") {
+            return offset;
+        } else if c == '\\' && delimiter.starts_with('"') && !text[offset..].starts_with("\\\n") {
             chars.next();
         }
     }

@@ -1,4 +1,6 @@
-//! The types that `schema` describes the settings with.
+//! The types in which `schema` describes the settings.
+
+use toml_edit::{DocumentMut, Item};
 
 /// Pairs of a stored value and its label.
 pub(super) type Options = &'static [(&'static str, &'static str)];
@@ -32,9 +34,9 @@ pub(super) struct FieldSpec {
     pub(super) label: &'static str,
     pub(super) hint: &'static str,
     pub(super) kind: FieldKind,
-    /// What the settings mean without the key.
+    /// The value that applies if the key is left out.
     pub(super) default: &'static str,
-    /// What a review calls the empty field.
+    /// How the review shows an empty value.
     pub(super) if_empty: &'static str,
     /// The key's text in the reference, where label and hint do not say enough.
     pub(super) doc: &'static str,
@@ -57,7 +59,7 @@ pub(super) enum FieldKind {
     Secret,
     Flag,
     Choice(Options),
-    /// A list of texts, one a line.
+    /// A list of texts, one per line.
     Lines,
     /// A list of texts on one line.
     Names,
@@ -88,12 +90,18 @@ pub(super) enum FieldCondition {
 }
 
 impl SectionSpec {
+    /// The section's table or list in the settings.
+    pub(super) fn find_in<'d>(&self, document: &'d DocumentMut) -> Option<&'d Item> {
+        self.path.split('.').try_fold(document.as_item(), |item, key| item.get(key))
+    }
+
     /// Whether only the site itself may change it.
     pub(super) fn is_site_only(&self) -> bool {
         matches!(self.path, "remote" | "privacy" | "update" | "exposure")
     }
 }
 
+/// A field with default options, which the methods of [`FieldSpec`] change.
 pub(super) const fn field(
     key: &'static str,
     label: &'static str,

@@ -62,12 +62,14 @@ fn unescape(html: &str) -> String {
 
 /// The fields that a browser would post from a page, with some of them replaced or added.
 fn fields(page: &str, changes: &[(&str, &str)]) -> Vec<(String, String)> {
-    let (mut found, mut select) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut select = String::new();
     for element in page.split('<') {
         let (tag, content) = element.split_once('>').unwrap_or_default();
         let attribute =
             |name: &str| Some(unescape(tag.split_once(&format!(" {name}=\""))?.1.split('"').next()?));
-        let (name, value) = (attribute("name").unwrap_or_default(), attribute("value").unwrap_or_default());
+        let name = attribute("name").unwrap_or_default();
+        let value = attribute("value").unwrap_or_default();
         match tag.split(' ').next().unwrap() {
             "input" if !tag.contains("checkbox") || tag.contains(" checked") => found.push((name, value)),
             "textarea" => found.push((name, unescape(&content[1..]).replace('\n', "\r\n"))),
@@ -76,6 +78,7 @@ fn fields(page: &str, changes: &[(&str, &str)]) -> Vec<(String, String)> {
             _ => {}
         }
     }
+
     found.retain(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
     found.extend(changes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     found
@@ -108,7 +111,7 @@ fn changed_lines(draft: &SettingsDraft) -> String {
 }
 
 #[test]
-fn an_unchanged_form_changes_nothing() {
+fn unchanged_form_changes_nothing() {
     let inline = "snmp = [{ version = '1', community = '…' }]\r\nmetering.every = '5m'\r\n[[discovery.segments]]\r\nprefix = '10.0.0.0/8'";
     for (current, mode) in [
         (STORED, EditorMode::Site),
@@ -125,6 +128,7 @@ fn an_unchanged_form_changes_nothing() {
             );
         }
     }
+
     assert!(
         page(edit(EDITOR, &[("snmp.rows", "1 2 3 n1")])).contains("Nothing was changed."),
         "an empty new row"
@@ -156,21 +160,23 @@ fn only_changed_keys_are_written() {
 }
 
 #[test]
-fn rows_take_their_comments_along() {
+fn edited_rows_keep_their_comments() {
     let changes = [
         ("discovery.segments.rows", "1 3 n1"),
         ("discovery.segments.1.zone", "hq"),
         ("discovery.segments.n1.prefix", "10.4.0.0/24"),
     ];
+
     let edited = draft(edit(EDITOR, &changes));
     let list = "segments = [\n  { prefix = \"10.1.0.0/16\", zone = \"hq\" }, # office\n  \"10.9.0.0/24\", # lab\n  \"10.4.0.0/24\",\n]\n";
     assert!(edited.text().contains(list), "{}", edited.text());
 }
 
 #[test]
-fn a_kept_secret_names_its_stored_place() {
+fn kept_secret_refers_to_its_stored_place_after_a_row_is_removed() {
     let removed = page(edit(EDITOR, &[("remove", "snmp.1")]));
     let edited = draft(EDITOR.submit(fields(&removed, &[("alert.1.webhook", "https://hooks.example/…2")])));
+
     let text = edited.text();
     assert!(
         text.starts_with("# Acme Berlin\n\n[[snmp]]\nversion = \"2c\"\ncommunity = \"…@snmp[2].community\""),
@@ -178,6 +184,7 @@ fn a_kept_secret_names_its_stored_place() {
     );
     let notify = r#"notify = ["webhook:https://hooks.example/…@alert[1].notify[4]", "mailto:it@example.org", "upstream"]"#;
     assert!(text.contains(notify) && text.contains("…@mail[1].password"), "{text}");
+
     assert!(!EDITOR.review(edited, &ReviewNotes::default()).contains("…@"));
 }
 
@@ -190,6 +197,7 @@ fn keys_that_no_longer_apply_are_removed() {
         ("mail.from", ""),
         ("mail.user", ""),
     ];
+
     let edited = draft(edit(EDITOR, &changes));
     assert!(
         edited.text().contains("version = \"1\"\ncommunity = \"new one\"\n\n[discovery]"),
@@ -197,6 +205,7 @@ fn keys_that_no_longer_apply_are_removed() {
         edited.text()
     );
     assert!(!edited.text().contains("[mail]"));
+
     let last = SettingsEditor { current: "snmp = [{ version = '1', community = '…' }]\n", ..EDITOR };
     let emptied = draft(edit(last, &[("snmp.rows", "")]));
     assert_eq!(emptied.text(), "");
@@ -212,34 +221,40 @@ fn typed_secrets_survive_every_step_and_appear_in_no_page() {
         ("alert.1.webhook", "https://chat.example/hush2"),
         ("add", "alert.0"),
     ];
+
     let added = page(edit(editor, &typed));
     let problem =
         FormProblem { line: Some(3), key: "alert[2].name".to_owned(), reason: "is <taken>".to_owned() };
     let rejected =
         editor.reject(draft(editor.submit(fields(&added, &[("metering.every", "2h")]))), &[problem]);
     assert!(rejected.contains(r##"<a href="#alert.n1.name">Rule 2, Rule name</a>: is &#60;taken&#62;"##));
+
     let review = editor.review(draft(editor.submit(fields(&rejected, &[]))), &ReviewNotes::default());
     assert!(unescape(&review).contains(r#"community = "… (new)""#), "{review}");
+
     let back = page(editor.submit(fields(&review, &[("step", "back")])));
     for html in [&added, &rejected, &review, &back] {
         assert!(!html.contains("hush") && !html.contains("sh 1"));
     }
+
     let save = fields(&review, &[("step", "save")]);
     for other in [SettingsEditor { owner: "bob", ..editor }, SettingsEditor { action: "/other", ..editor }] {
         assert!(page(other.submit(save.clone())).contains("expired"));
         assert!(page(other.submit(fields(&back, &[]))).contains("Enter them again"));
     }
+
     let EditorStep::Save(saved) = editor.submit(save.clone()) else { panic!("not saved") };
     let document: DocumentMut = saved.text().parse().unwrap();
     assert_eq!(document["snmp"][0]["community"].as_str(), Some("hu\"sh 1"));
     assert_eq!(document["alert"][0]["notify"][0].as_str(), Some("webhook:https://chat.example/hush2"));
     assert_eq!(document["alert"][1]["notify"][0].as_str(), Some("upstream"));
     assert_eq!(document["metering"]["every"].as_str(), Some("2h"));
+
     assert!(page(editor.submit(save)).contains("already submitted"));
 }
 
 #[test]
-fn secrets_in_a_broken_text_do_not_come_back() {
+fn secrets_in_invalid_toml_are_masked_in_the_page_and_kept_in_the_draft() {
     let editor = SettingsEditor { owner: "text", ..EDITOR };
     let shown = editor.show(&EditorQuery { view: "text".to_owned() });
     for line in [
@@ -264,12 +279,13 @@ fn secrets_in_a_broken_text_do_not_come_back() {
 }
 
 #[test]
-fn a_change_made_meanwhile_is_not_overwritten() {
+fn concurrent_change_shows_a_conflict_with_both_diffs() {
     let current = STORED.replace("1_000", "50");
     let later = SettingsEditor { current: &current, version: 8, owner: "conflict", ..EDITOR };
     let editor = SettingsEditor { owner: "conflict", ..EDITOR };
     let form = fields(&editor.show(&EditorQuery::default()), &[("metering.every", "3h")]);
     let review = editor.review(draft(editor.submit(form.clone())), &ReviewNotes::default());
+
     for posted in [form, fields(&review, &[("step", "save")])] {
         let EditorStep::Page(StatusCode::CONFLICT, html) = later.submit(posted) else {
             panic!("no conflict")
@@ -280,29 +296,31 @@ fn a_change_made_meanwhile_is_not_overwritten() {
 }
 
 #[test]
-fn only_the_site_changes_remote_and_privacy() {
+fn remote_and_privacy_sections_can_only_be_changed_on_site() {
     let changes = [("remote.deny", "script"), ("remote.deny", "bundle"), ("privacy.mask", "mac")];
     assert_eq!(
         changed_lines(&draft(edit(EDITOR, &changes))),
         "+[remote]\n+deny = [\"script\", \"bundle\"]\n+[privacy]\n+mask = [\"mac\"]\n"
     );
+
     assert!(
         page(edit(SettingsEditor { mode: EditorMode::Remote, ..EDITOR }, &changes))
             .contains("Nothing was changed.")
     );
+
     let viewer = SettingsEditor { read_only: true, ..EDITOR };
     assert!(matches!(edit(viewer, &changes), EditorStep::Page(StatusCode::FORBIDDEN, _)));
 }
 
 #[test]
-fn the_first_credential_warns_that_it_replaces_the_default() {
+fn first_snmp_credential_warns_that_it_replaces_the_default_community() {
     let editor = SettingsEditor { current: "discovery.segments = ['10.1.0.0/24']\n", ..EDITOR };
     let edited = draft(edit(editor, &[("snmp.rows", "n1"), ("snmp.n1.community", "hush")]));
     assert!(editor.review(edited, &ReviewNotes::default()).contains("Until now Quire used the community"));
 }
 
 #[test]
-fn a_merge_has_only_what_was_filled_in() {
+fn merge_draft_has_only_the_filled_in_fields() {
     let editor = SettingsEditor { current: "", mode: EditorMode::Merge, ..EDITOR };
     let edited = draft(edit(editor, &[("metering.every", "1h"), ("discovery.without_snmp", "false")]));
     assert_eq!(edited.text(), "[discovery]\nwithout_snmp = false\n\n[metering]\nevery = \"1h\"\n");

@@ -11,7 +11,7 @@ use super::schema::SECTIONS;
 use super::secrets::{self, MASK, TypedSecrets, WEBHOOK};
 use super::spec::{FieldKind, FieldSpec, SectionSpec};
 
-/// Further rows of a posted form are ignored, and no more can be added.
+/// Limit on the new rows of a list. Further ones in a posted form are ignored, and no more can be added.
 const MAX_NEW_ROWS: usize = 500;
 pub(super) const MAILTO: &str = "mailto:";
 
@@ -28,69 +28,86 @@ impl FormValues {
     pub(super) fn read(document: &DocumentMut, show_defaults: bool) -> FormValues {
         let mut values = FormValues::default();
         for section in SECTIONS {
-            let item = section.path.split('.').try_fold(document.as_item(), |item, key| item.get(key));
-            if section.rows.is_none() {
-                for field in section.fields {
-                    let stored =
-                        item.and_then(|table| table.get(field.key)).map(|value| display(field, value));
-                    let value = stored.or_else(|| show_defaults.then(|| field.default.to_owned()));
-                    values.set(section.path, field, value.unwrap_or_default());
-                }
-                continue;
-            }
-            let rows = (0..).map_while(|index: usize| item?.get(index)).enumerate();
-            for (index, row) in rows {
-                let id = (index + 1).to_string();
-                for (position, field) in section.fields.iter().enumerate() {
-                    let stored =
-                        if row.is_str() { Some(row).filter(|_| position == 0) } else { row.get(field.key) };
-                    let value =
-                        stored.map_or_else(|| field.default.to_owned(), |value| display(field, value));
-                    values.set(&row_prefix(section, &id), field, value);
-                }
-                values.rows.entry(section.path).or_default().push(id);
+            let item = section.find_in(document);
+            if section.rows.is_some() {
+                values.read_rows(section, item);
+            } else {
+                values.read_table(section, item, show_defaults);
             }
         }
         values
     }
 
-    /// Takes over a posted form. A field that was not posted keeps its value; typed secrets move to `typed`.
+    fn read_table(&mut self, section: &SectionSpec, table: Option<&Item>, show_defaults: bool) {
+        for field in section.fields {
+            let value = match table.and_then(|table| table.get(field.key)) {
+                Some(item) => display(field, item),
+                None if show_defaults => field.default.to_owned(),
+                None => String::new(),
+            };
+            self.set(section.path, field, value);
+        }
+    }
+
+    fn read_rows(&mut self, section: &SectionSpec, list: Option<&Item>) {
+        let rows = (0..).map_while(|index: usize| list?.get(index));
+        for (index, row) in rows.enumerate() {
+            let id = (index + 1).to_string();
+            let prefix = row_prefix(section, &id);
+            for (position, field) in section.fields.iter().enumerate() {
+                let value = match row_item(row, position, field) {
+                    Some(item) => display(field, item),
+                    None => field.default.to_owned(),
+                };
+                self.set(&prefix, field, value);
+            }
+            self.rows.entry(section.path).or_default().push(id);
+        }
+    }
+
+    /// Applies a section of a posted form. A field that was not posted keeps its value; typed secrets move to `typed`.
     pub(super) fn update(
         &mut self,
         posted: &BTreeMap<String, String>,
         section: &SectionSpec,
         typed: &mut TypedSecrets,
     ) {
-        if let (Some(_), Some(ids)) = (&section.rows, posted.get(&format!("{}.rows", section.path))) {
-            let stored = self.rows.remove(section.path).unwrap_or_default();
-            let ids: BTreeSet<&str> = ids.split(' ').collect();
-            self.rows
-                .insert(section.path, stored.into_iter().filter(|id| ids.contains(id.as_str())).collect());
-            let new: BTreeSet<u16> = ids.iter().filter_map(|id| id.strip_prefix('n')?.parse().ok()).collect();
-            for number in new.into_iter().take(MAX_NEW_ROWS) {
-                self.insert_row(section, format!("n{number}"));
-            }
+        if section.rows.is_some()
+            && let Some(ids) = posted.get(&format!("{}.rows", section.path))
+        {
+            self.set_rows(section, ids);
         }
+
         for prefix in self.prefixes(section) {
             for field in section.fields {
                 let name = field_name(&prefix, field);
                 let Some(value) = posted.get(&name) else { continue };
-                let earlier =
-                    posted.get(&format!("{name}.typed")).filter(|placeholder| typed.holds(placeholder));
+
                 let value = match field.kind {
                     FieldKind::Secret if !value.is_empty() && value != MASK => typed.hold(value),
-                    FieldKind::Secret => earlier.map_or(self.get(&prefix, field), String::as_str).to_owned(),
-                    FieldKind::Webhooks => {
-                        let targets = value.split_whitespace().map(|line| line.trim_start_matches(WEBHOOK));
-                        let masked =
-                            targets.map(|address| typed.hold_webhook(&format!("{WEBHOOK}{address}")));
-                        let shown = masked.map(|target| target.trim_start_matches(WEBHOOK).to_owned());
-                        shown.collect::<Vec<_>>().join("\n")
+                    FieldKind::Secret => {
+                        // Nothing was typed now, so keep the secret that was typed earlier, or else the stored one.
+                        let earlier = posted
+                            .get(&format!("{name}.typed"))
+                            .filter(|placeholder| typed.holds(placeholder));
+                        earlier.map_or(self.get(&prefix, field), String::as_str).to_owned()
                     }
+                    FieldKind::Webhooks => hold_webhooks(value, typed),
                     _ => canonical(field, value),
                 };
                 self.set(&prefix, field, value);
             }
+        }
+    }
+
+    /// Keeps the stored rows that are among the space-separated `ids`, and adds the new ones.
+    fn set_rows(&mut self, section: &SectionSpec, ids: &str) {
+        let ids: BTreeSet<&str> = ids.split(' ').collect();
+        self.rows.entry(section.path).or_default().retain(|id| ids.contains(id.as_str()));
+
+        let new: BTreeSet<u16> = ids.iter().filter_map(|id| new_row_number(id)).collect();
+        for number in new.into_iter().take(MAX_NEW_ROWS) {
+            self.insert_row(section, format!("n{number}"));
         }
     }
 
@@ -110,7 +127,7 @@ impl FormValues {
         self.rows.get(section.path).map_or(&[], Vec::as_slice)
     }
 
-    /// What the names of a card's fields begin with: one prefix for each row, or the table's path.
+    /// The prefixes of a card's field names: one for each row, or the table's path.
     pub(super) fn prefixes(&self, section: &SectionSpec) -> Vec<String> {
         match section.rows {
             Some(_) => self.row_ids(section).iter().map(|id| row_prefix(section, id)).collect(),
@@ -120,10 +137,12 @@ impl FormValues {
 
     /// Appends a row with defaults and the given values, and returns its prefix.
     pub(super) fn add_row(&mut self, section: &SectionSpec, preset: &[(&str, &str)]) -> Option<String> {
-        let new: Vec<u16> =
-            self.row_ids(section).iter().filter_map(|id| id.strip_prefix('n')?.parse().ok()).collect();
-        let number =
-            new.last().map_or(Some(1), |last| last.checked_add(1)).filter(|_| new.len() < MAX_NEW_ROWS)?;
+        let new: Vec<u16> = self.row_ids(section).iter().filter_map(|id| new_row_number(id)).collect();
+        if new.len() >= MAX_NEW_ROWS {
+            return None;
+        }
+
+        let number = new.last().copied().unwrap_or(0).checked_add(1)?;
         let prefix = self.insert_row(section, format!("n{number}"));
         self.fields
             .extend(preset.iter().map(|(name, value)| (format!("{prefix}.{name}"), (*value).to_owned())));
@@ -158,6 +177,26 @@ impl FormValues {
     }
 }
 
+/// The number in a new row's id; `None` for a stored row.
+fn new_row_number(id: &str) -> Option<u16> {
+    id.strip_prefix('n')?.parse().ok()
+}
+
+/// Moves the secret parts of a field's webhooks to `typed`, and returns what the field may show.
+fn hold_webhooks(value: &str, typed: &mut TypedSecrets) -> String {
+    let mut shown = Vec::new();
+    for line in value.split_whitespace() {
+        let target = format!("{WEBHOOK}{}", line.trim_start_matches(WEBHOOK));
+        shown.push(typed.hold_webhook(&target).trim_start_matches(WEBHOOK).to_owned());
+    }
+    shown.join("\n")
+}
+
+/// A row's value for the field at `position`. A row that is a plain string has only the first field.
+pub(super) fn row_item<'i>(row: &'i Item, position: usize, field: &FieldSpec) -> Option<&'i Item> {
+    if row.is_str() { (position == 0).then_some(row) } else { row.get(field.key) }
+}
+
 pub(super) fn row_prefix(section: &SectionSpec, id: &str) -> String {
     format!("{}.{id}", section.path)
 }
@@ -177,7 +216,8 @@ pub(super) fn split_list<'a>(field: &FieldSpec, value: &'a str) -> Vec<&'a str> 
     value.split(separators).map(str::trim).filter(|item| !item.is_empty()).collect()
 }
 
-/// The one spelling of a field's value, so that a value which was only shown and posted compares as unchanged.
+/// The canonical spelling of a field's value, so that a value that was only shown and posted back compares as
+/// unchanged.
 fn canonical(field: &FieldSpec, value: &str) -> String {
     let items = split_list(field, value);
     match field.kind {
@@ -232,7 +272,8 @@ pub(super) fn webhooks(targets: impl Iterator<Item = String>) -> Vec<(String, St
     let show = |target: String| {
         let shown = secrets::without_place(target.strip_prefix(WEBHOOK)?);
         let count = seen.entry(shown.clone()).and_modify(|count| *count += 1).or_insert(1);
-        Some((if *count > 1 && shown.ends_with(MASK) { format!("{shown}{count}") } else { shown }, target))
+        let shown = if *count > 1 && shown.ends_with(MASK) { format!("{shown}{count}") } else { shown };
+        Some((shown, target))
     };
     targets.filter_map(show).collect()
 }

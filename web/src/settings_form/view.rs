@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::schema::SECTIONS;
 use super::secrets::{self, MASK};
-use super::spec::{FieldCondition, FieldKind, FieldSpec, SectionSpec};
+use super::spec::{FieldCondition, FieldKind, FieldSpec, Options, SectionSpec};
 use super::values::{FormValues, field_name};
 use super::{EditorMode, FormProblem};
 
@@ -54,6 +54,14 @@ pub(super) struct OptionView {
     pub(super) is_chosen: bool,
 }
 
+impl OptionView {
+    /// `current` is the field's value, with one chosen option on each line.
+    fn new(value: &str, label: &str, current: &str) -> Self {
+        let is_chosen = current.split('\n').any(|chosen| chosen == value);
+        OptionView { value: value.to_owned(), label: label.to_owned(), is_chosen }
+    }
+}
+
 /// A line of the list of problems above the form.
 pub(super) struct ProblemView {
     /// The id of its field or card, or empty.
@@ -77,44 +85,77 @@ impl FieldView {
     }
 }
 
+/// Describes a problem for the text view, by its line and key.
+pub(super) fn locate_in_text(problem: &FormProblem) -> ProblemView {
+    let mut place = Vec::new();
+    if let Some(line) = problem.line {
+        place.push(format!("Line {line}"));
+    }
+    if !problem.key.is_empty() {
+        place.push(problem.key.clone());
+    }
+    ProblemView {
+        target: "settings-text".to_owned(),
+        place: place.join(", "),
+        reason: with_quotes(&problem.reason),
+    }
+}
+
 /// Finds the field that a problem's key names, such as `snmp[2].auth_pass` or `discovery.exclude[3]`.
 pub(super) fn locate(values: &FormValues, problem: &FormProblem, mode: EditorMode) -> ProblemView {
-    let in_section = |section: &&'static SectionSpec| {
-        let mut rest = problem.key.strip_prefix(section.path)?;
-        let (mut prefix, mut place) = (section.path.to_owned(), section.title.to_owned());
-        if let Some(rows) = &section.rows {
-            let Some((number, after)) = rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) else {
-                return rest.is_empty().then(|| (section.id.to_owned(), place));
-            };
-            prefix =
-                values.prefixes(section).into_iter().nth(number.parse::<usize>().ok()?.checked_sub(1)?)?;
-            (rest, place) = (after, format!("{} {number}", rows.noun));
-        }
-        if rest.is_empty() {
-            let first = section.fields.first().filter(|_| section.rows.is_some());
-            return Some((first.map_or(section.id.to_owned(), |field| field_name(&prefix, field)), place));
-        }
-        let key = rest.strip_prefix('.')?.split('[').next()?;
-        let mut candidates = section.fields.iter().filter(|field| field.key == key);
-        let field = candidates.next()?;
-        // Several fields share `notify`, and the parser's message says which kind of target is wrong.
-        let field = candidates
-            .find(|other| problem.reason.contains(other.name.trim_end_matches("to")))
-            .unwrap_or(field);
-        Some((field_name(&prefix, field), format!("{place}, {}", mode.wording(field.label))))
-    };
-    let (target, place) =
-        SECTIONS.iter().find_map(in_section).unwrap_or_else(|| (String::new(), problem.key.clone()));
+    let found = SECTIONS.into_iter().find_map(|section| locate_in_section(section, values, problem, mode));
+    let (target, place) = found.unwrap_or_else(|| (String::new(), problem.key.clone()));
     ProblemView { target, place, reason: with_quotes(&problem.reason) }
 }
 
-/// Replaces the backticks of a message for the command line by quotation marks.
+/// The `target` and `place` of a [`ProblemView`], if the problem's key is in this section.
+fn locate_in_section(
+    section: &SectionSpec,
+    values: &FormValues,
+    problem: &FormProblem,
+    mode: EditorMode,
+) -> Option<(String, String)> {
+    let mut rest = problem.key.strip_prefix(section.path)?;
+    let mut prefix = section.path.to_owned();
+    let mut place = section.title.to_owned();
+
+    // In a list, the key goes on with the row's number, from 1.
+    if let Some(rows) = &section.rows {
+        if rest.is_empty() {
+            return Some((section.id.to_owned(), place));
+        }
+        let (number, after) = rest.strip_prefix('[')?.split_once(']')?;
+        let index = number.parse::<usize>().ok()?.checked_sub(1)?;
+        prefix = values.prefixes(section).into_iter().nth(index)?;
+        place = format!("{} {number}", rows.noun);
+        rest = after;
+    }
+
+    // A problem of a whole row points to its first field, and one of a whole table to its card.
+    if rest.is_empty() {
+        let target = match section.fields.first() {
+            Some(first) if section.rows.is_some() => field_name(&prefix, first),
+            _ => section.id.to_owned(),
+        };
+        return Some((target, place));
+    }
+
+    let key = rest.strip_prefix('.')?.split('[').next()?;
+    let mut candidates = section.fields.iter().filter(|field| field.key == key);
+    let first = candidates.next()?;
+    // Several fields share `notify`, and the parser's message says which kind of target is wrong.
+    let field =
+        candidates.find(|other| problem.reason.contains(other.name.trim_end_matches("to"))).unwrap_or(first);
+    Some((field_name(&prefix, field), format!("{place}, {}", mode.wording(field.label))))
+}
+
+/// Replaces the backticks of a command-line message with quotation marks.
 pub(super) fn with_quotes(message: &str) -> String {
     let marks = [""].into_iter().chain(["“", "”"].into_iter().cycle());
     marks.zip(message.split('`')).flat_map(|(mark, part)| [mark, part]).collect()
 }
 
-/// Stored rows of one card that have fields. A site may have thousands of networks.
+/// Limit on the stored rows of a card that get fields. A site may have thousands of networks.
 const MAX_SHOWN_ROWS: usize = 100;
 
 /// What the cards are rendered from.
@@ -132,6 +173,7 @@ impl CardSource<'_> {
         for problem in self.problems {
             errors.entry(&problem.target).or_default().push(&problem.reason);
         }
+
         let shown =
             SECTIONS.into_iter().filter(|spec| self.mode != EditorMode::Merge || !spec.is_site_only());
         let card = |spec: &'static SectionSpec| CardView {
@@ -151,26 +193,27 @@ impl CardSource<'_> {
     /// are not posted, and so keep their values.
     fn shown_rows(&self, spec: &SectionSpec) -> Vec<String> {
         let is_needed = |prefix: &str| {
-            let has_error =
-                |problem: &ProblemView| problem.target.rsplit_once('.').is_some_and(|it| it.0 == prefix);
-            prefix.rsplit('.').next().is_some_and(|id| id.starts_with('n'))
-                || self.problems.iter().any(has_error)
+            let is_new = prefix.rsplit('.').next().is_some_and(|id| id.starts_with('n'));
+            let is_in_row =
+                |problem: &ProblemView| problem.target.rsplit_once('.').is_some_and(|(row, _)| row == prefix);
+            is_new || self.problems.iter().any(is_in_row)
         };
 
         let rows = self.values.prefixes(spec).into_iter().enumerate();
-        rows.filter(|(at, prefix)| *at < MAX_SHOWN_ROWS || is_needed(prefix))
+        rows.filter(|(index, prefix)| *index < MAX_SHOWN_ROWS || is_needed(prefix))
             .map(|(_, prefix)| prefix)
             .collect()
     }
 
     fn group(&self, spec: &SectionSpec, prefix: String, errors: &BTreeMap<&str, Vec<&str>>) -> FieldGroup {
+        let is_optional = self.mode == EditorMode::Merge && spec.rows.is_none();
         let mut group =
             FieldGroup { prefix, fields: Vec::new(), advanced: Vec::new(), shows_advanced: false };
         for field in spec.fields {
-            let mut view =
-                self.field(field, &group.prefix, self.mode == EditorMode::Merge && spec.rows.is_none());
+            let mut view = self.field(field, &group.prefix, is_optional);
             view.error = errors.get(view.name.as_str()).map(|reasons| reasons.join("; ")).unwrap_or_default();
             view.has_focus = group.fields.is_empty() && self.new_row == Some(group.prefix.as_str());
+
             if field.is_advanced {
                 let is_set = !view.value.is_empty() && view.value != field.default;
                 group.shows_advanced |= is_set || !view.error.is_empty();
@@ -185,34 +228,20 @@ impl CardSource<'_> {
     /// With `is_optional`, an empty field means that the setting stays as each site has it.
     fn field(&self, field: &FieldSpec, prefix: &str, is_optional: bool) -> FieldView {
         let mut value = self.values.get(prefix, field).to_owned();
-        let (control, options) = match field.kind {
-            FieldKind::Secret => (FieldControl::Password, &[][..]),
-            FieldKind::Flag if is_optional => (FieldControl::Select, FLAG_OPTIONS),
-            FieldKind::Flag => (FieldControl::Checkbox, &[][..]),
-            FieldKind::Choice(options) => (FieldControl::Select, options),
-            FieldKind::Set(options) => (FieldControl::Checkboxes, options),
-            FieldKind::Lines | FieldKind::Webhooks => (FieldControl::Lines, &[][..]),
-            _ => (FieldControl::Line, field.suggestions),
-        };
-        let option = |option: &str, label: &str| OptionView {
-            value: option.to_owned(),
-            label: label.to_owned(),
-            is_chosen: value.split('\n').any(|chosen| chosen == option),
-        };
-        let mut options: Vec<_> =
-            options.iter().map(|(value, label)| option(value, &self.mode.wording(label))).collect();
-        if field.kind == FieldKind::TimeZone {
-            options = time_zones().iter().map(|zone| option(zone, "")).collect();
-        }
+        let (control, choices) = control_and_choices(field, is_optional);
+        let mut options = self.options(field, choices, &value);
         if matches!(control, FieldControl::Select) {
             if is_optional {
-                options.insert(0, option("", "No change"));
+                options.insert(0, OptionView::new("", "No change", &value));
             }
+            // A value that the schema does not list must stay selected.
             if !options.iter().any(|option| option.is_chosen) {
-                options.push(option(&value, &value));
+                options.push(OptionView::new(&value, &value, &value));
             }
         }
-        let (mut hint, mut placeholder) = (self.mode.wording(field.hint), "");
+
+        let mut hint = self.mode.wording(field.hint);
+        let mut placeholder = "";
         if is_optional && !matches!(control, FieldControl::Lines) {
             placeholder = "No change";
             hint = hint.split(" Empty means").next().unwrap_or_default().replace("; empty means none", "");
@@ -224,6 +253,7 @@ impl CardSource<'_> {
                 value.clear();
             }
         }
+
         let width = if field.is_wide && !matches!(control, FieldControl::Select) { " full" } else { "" };
         let class = format!("field{width}{}", version_class(field));
         let name = field_name(prefix, field);
@@ -239,6 +269,30 @@ impl CardSource<'_> {
             class,
             has_focus: false,
         }
+    }
+
+    fn options(&self, field: &FieldSpec, choices: Options, current: &str) -> Vec<OptionView> {
+        if field.kind == FieldKind::TimeZone {
+            return time_zones().iter().map(|zone| OptionView::new(zone, "", current)).collect();
+        }
+        choices
+            .iter()
+            .map(|(value, label)| OptionView::new(value, &self.mode.wording(label), current))
+            .collect()
+    }
+}
+
+/// A field's control, and its options or suggestions.
+fn control_and_choices(field: &FieldSpec, is_optional: bool) -> (FieldControl, Options) {
+    const NONE: Options = &[];
+    match field.kind {
+        FieldKind::Secret => (FieldControl::Password, NONE),
+        FieldKind::Flag if is_optional => (FieldControl::Select, FLAG_OPTIONS),
+        FieldKind::Flag => (FieldControl::Checkbox, NONE),
+        FieldKind::Choice(options) => (FieldControl::Select, options),
+        FieldKind::Set(options) => (FieldControl::Checkboxes, options),
+        FieldKind::Lines | FieldKind::Webhooks => (FieldControl::Lines, NONE),
+        _ => (FieldControl::Line, field.suggestions),
     }
 }
 
@@ -258,6 +312,7 @@ fn time_zones() -> Vec<String> {
     let all = jiff::tz::db().available().map(|name| name.to_string());
     let mut zones: Vec<_> =
         all.filter(|name| name.split_once('/').is_some_and(|(area, _)| AREAS.contains(&area))).collect();
+
     zones.sort();
     zones.insert(0, "UTC".to_owned());
     zones

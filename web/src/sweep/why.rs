@@ -53,107 +53,136 @@ pub struct AddressAnswer {
     pub others: Vec<AddressAnswer>,
 }
 
-/// Each outcome, whether sweeps ask the address, its sentence and its remedy. Only the Web Admin has the last three.
-const OUTCOMES: [(&str, bool, &str, &str); 18] = [
-    ("printer", true, "A printer answered, and it is listed.", "Nothing needs to be done."),
-    (
-        "other-device",
-        true,
-        "A device answered, but it is not a printer.",
-        "Compare the address with the one on the printer's panel. If it is right, record the device with `quire record` \
-         for a bug report.",
-    ),
-    (
-        "silent",
-        true,
-        "Nothing answered.",
-        "Check that the printer is on and has this address, that SNMP is on, and that no firewall blocks it. A printer \
-         does not answer a wrong community: add the right one to the settings.",
-    ),
-    (
-        "rejected",
-        true,
-        "A device answered, but rejected the login.",
-        "Correct the SNMPv3 user in the settings.",
-    ),
-    (
-        "needs-credentials",
-        true,
-        "A device answered, but accepts none of the credentials.",
-        "Add its community or SNMPv3 user to the settings.",
-    ),
-    (
-        "incomplete",
-        true,
-        "A printer answered, but stopped answering during the read.",
-        "Ask it again. If this stays, check for packet loss, or lower the packet rate.",
-    ),
-    (
-        "moved",
-        true,
-        "The printer that answered here is listed under another address.",
-        "Open the device to see it.",
-    ),
-    (
-        "expired",
-        true,
-        "The printer at this address was not read for so long that it has left the list.",
-        "Switch it on, and check its network cable and its SNMP credentials. It returns when it answers.",
-    ),
-    ("not-swept", true, "The first sweep has not reached it yet.", "Wait for the sweep, or ask it now."),
-    (
-        "not-asked",
-        true,
-        "The last sweep did not ask it: it is a network, broadcast or router address, or was excluded then.",
-        "Compare the address with the one on the printer's panel. If it is right, ask it now, or add it as a network \
-         of its own.",
-    ),
-    (
-        "unassigned",
-        false,
-        "Its network is in the settings, but no node can search it.",
-        "Check that a node is online and has a route there. The health checks name the cause.",
-    ),
-    ("not-searched", false, "It is in no network that is searched.", "Add its network to the settings."),
-    (
-        "excluded",
-        false,
-        "The settings exclude it, so it is never contacted.",
-        "Remove it from the exclusions in the settings.",
-    ),
-    ("refused", false, "Its network was found, but refused.", "Accept the network under Networks."),
-    (
-        "proposed",
-        false,
-        "Its network was found, but waits for a decision.",
-        "Accept the network under Networks.",
-    ),
-    (
-        "no-printer",
-        true,
-        "No printer answered.",
-        "Have the customer check that the printer is on and has this address, that SNMP is on, and its community.",
-    ),
-    (
-        "not-reported",
-        true,
-        "The site's report does not say what happened at this address.",
-        "The customer's IT can search for the address in the collector's console.",
-    ),
-    (
-        "masked",
-        false,
-        "This site keeps its addresses private.",
-        "Search by serial number. The customer's IT can search for the address in the collector's console.",
-    ),
+/// The fixed part of the answer for one outcome. The fields are those of [`AddressAnswer`].
+#[derive(Clone, Copy, Default)]
+struct OutcomeText {
+    outcome: &'static str,
+    searched: bool,
+    what: &'static str,
+    remedy: &'static str,
+}
+
+/// Only the Web Admin uses the last three.
+const OUTCOMES: [OutcomeText; 18] = [
+    OutcomeText {
+        outcome: "printer",
+        searched: true,
+        what: "A printer answered, and it is listed.",
+        remedy: "Nothing needs to be done.",
+    },
+    OutcomeText {
+        outcome: "other-device",
+        searched: true,
+        what: "A device answered, but it is not a printer.",
+        remedy: "Compare the address with the one on the printer's panel. If it is right, record the device with `quire record` \
+                 for a bug report.",
+    },
+    OutcomeText {
+        outcome: "silent",
+        searched: true,
+        what: "Nothing answered.",
+        remedy: "Check that the printer is on and has this address, that SNMP is on, and that no firewall blocks it. A printer \
+                 does not answer a wrong community: add the right one to the settings.",
+    },
+    OutcomeText {
+        outcome: "rejected",
+        searched: true,
+        what: "A device answered, but rejected the login.",
+        remedy: "Correct the SNMPv3 user in the settings.",
+    },
+    OutcomeText {
+        outcome: "needs-credentials",
+        searched: true,
+        what: "A device answered, but accepts none of the credentials.",
+        remedy: "Add its community or SNMPv3 user to the settings.",
+    },
+    OutcomeText {
+        outcome: "incomplete",
+        searched: true,
+        what: "A printer answered, but stopped answering during the read.",
+        remedy: "Ask it again. If this stays, check for packet loss, or lower the packet rate.",
+    },
+    OutcomeText {
+        outcome: "moved",
+        searched: true,
+        what: "The printer that answered here is listed under another address.",
+        remedy: "Open the device to see it.",
+    },
+    OutcomeText {
+        outcome: "expired",
+        searched: true,
+        what: "The printer at this address was not read for so long that it has left the list.",
+        remedy: "Switch it on, and check its network cable and its SNMP credentials. It returns when it answers.",
+    },
+    OutcomeText {
+        outcome: "not-swept",
+        searched: true,
+        what: "The first sweep has not reached it yet.",
+        remedy: "Wait for the sweep, or ask it now.",
+    },
+    OutcomeText {
+        outcome: "not-asked",
+        searched: true,
+        what: "The last sweep did not ask it: it is a network, broadcast or router address, or was excluded then.",
+        remedy: "Compare the address with the one on the printer's panel. If it is right, ask it now, or add it as a network \
+                 of its own.",
+    },
+    OutcomeText {
+        outcome: "unassigned",
+        searched: false,
+        what: "Its network is in the settings, but no node can search it.",
+        remedy: "Check that a node is online and has a route there. The health checks name the cause.",
+    },
+    OutcomeText {
+        outcome: "not-searched",
+        searched: false,
+        what: "It is in no network that is searched.",
+        remedy: "Add its network to the settings.",
+    },
+    OutcomeText {
+        outcome: "excluded",
+        searched: false,
+        what: "The settings exclude it, so it is never contacted.",
+        remedy: "Remove it from the exclusions in the settings.",
+    },
+    OutcomeText {
+        outcome: "refused",
+        searched: false,
+        what: "Its network was found, but refused.",
+        remedy: "Accept the network under Networks.",
+    },
+    OutcomeText {
+        outcome: "proposed",
+        searched: false,
+        what: "Its network was found, but waits for a decision.",
+        remedy: "Accept the network under Networks.",
+    },
+    OutcomeText {
+        outcome: "no-printer",
+        searched: true,
+        what: "No printer answered.",
+        remedy: "Have the customer check that the printer is on and has this address, that SNMP is on, and its community.",
+    },
+    OutcomeText {
+        outcome: "not-reported",
+        searched: true,
+        what: "The site's report does not say what happened at this address.",
+        remedy: "The customer's IT can search for the address in the collector's console.",
+    },
+    OutcomeText {
+        outcome: "masked",
+        searched: false,
+        what: "This site keeps its addresses private.",
+        remedy: "Search by serial number. The customer's IT can search for the address in the collector's console.",
+    },
 ];
 
 impl AddressAnswer {
-    /// The answer with the words of an outcome. One of a later release is not reported.
+    /// The answer with an outcome's wording. An unknown outcome, from a later release, becomes `not-reported`.
     pub fn new(address: IpAddr, outcome: &str) -> AddressAnswer {
-        let words = |outcome: &str| OUTCOMES.into_iter().find(|known| known.0 == outcome);
-        let (outcome, searched, what, remedy) =
-            words(outcome).or_else(|| words("not-reported")).unwrap_or_default();
+        let find = |outcome: &str| OUTCOMES.into_iter().find(|known| known.outcome == outcome);
+        let OutcomeText { outcome, searched, what, remedy } =
+            find(outcome).or_else(|| find("not-reported")).unwrap_or_default();
 
         AddressAnswer {
             address: address.to_string(),
@@ -165,7 +194,7 @@ impl AddressAnswer {
         }
     }
 
-    /// Whether the address is searched, where and by whom, as a sentence.
+    /// A sentence on whether the address is searched, by which node, and in which network.
     pub fn whereabouts(&self) -> String {
         let mut text = match self.outcome.as_str() {
             "masked" => return format!("Nothing is known here about {}.", self.address),
@@ -173,7 +202,9 @@ impl AddressAnswer {
             _ => format!("{} is not searched", self.address),
         };
 
-        if let Some(node) = self.node.as_ref().filter(|_| self.searched) {
+        if self.searched
+            && let Some(node) = &self.node
+        {
             text += &format!(" by {node}");
         }
         if let Some(network) = &self.network {
@@ -219,7 +250,7 @@ impl AddressAnswer {
     }
 }
 
-/// The address that a search is for, in any notation.
+/// Parses a search query as an address, in any notation.
 pub fn searched_address(query: &str) -> Option<IpAddr> {
     canonical_target(query).ok()?.parse().ok().map(|ip: IpAddr| ip.to_canonical())
 }

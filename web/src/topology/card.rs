@@ -20,20 +20,23 @@ pub(super) struct NodeCard {
     pub(super) role: &'static str,
     pub(super) icon: &'static str,
     pub(super) state: &'static str,
-    /// The CSS classes of the state and of the card.
+    /// The CSS class of the state.
     pub(super) tone: &'static str,
+    /// The CSS class of the card.
     pub(super) class: &'static str,
     pub(super) networks: Vec<String>,
     /// The line below the networks. `None` if the site does not report them.
     pub(super) share: Option<String>,
     pub(super) sweep_percent: Option<u64>,
-    /// Set for a node without lines.
+    /// The link to the leader, for a node that has no lines.
     pub(super) to_leader: Option<NodePair>,
 }
 
 impl NodeCard {
     pub(super) fn new(facts: TopologyFacts<'_>, position: usize, to_leader: Option<NodePair>) -> Self {
-        let (node, activity) = (&facts.nodes[position], facts.activity.get(position));
+        let node = &facts.nodes[position];
+        let activity = facts.activity.get(position);
+
         let (role, icon) = match node.role.as_str() {
             _ if node.leader && facts.is_stale => ("Last leader", CROWN_ICON),
             _ if node.leader => ("Leader", CROWN_ICON),
@@ -42,19 +45,23 @@ impl NodeCard {
             "witness" => ("Witness, only votes", EYE_ICON),
             _ => ("", SERVER_ICON),
         };
-        let running = if node.leader { "leads" } else { "" };
+
+        let running_class = if node.leader { "leads" } else { "" };
         let (state, tone, class) = match node.alive {
             true if facts.is_stale => ("Was online", "off", "unsure"),
             false if facts.is_stale => ("Was offline", "off", "unsure"),
             false if facts.is_down(position) => ("Offline", "bad", "down"),
             false => ("State unknown", "off", "unsure"),
-            true if !node.trouble.is_empty() => ("Cannot read printers", "bad", running),
-            true if node.draining => ("Drained", "warn", running),
-            true => ("Online", "good", running),
+            true if !node.trouble.is_empty() => ("Cannot read printers", "bad", running_class),
+            true if node.draining => ("Drained", "warn", running_class),
+            true => ("Online", "good", running_class),
         };
-        let networks = activity.iter().flat_map(|it| &it.networks).take(MAX_LISTED_NETWORKS);
+
+        let networks = activity.iter().flat_map(|activity| &activity.networks).take(MAX_LISTED_NETWORKS);
         let networks: Vec<String> = networks.map(|name| strip_bidi(name).into_owned()).collect();
-        let sweep = activity.and_then(|it| it.sweep).filter(|_| node.alive && !facts.is_stale);
+        let is_running = node.alive && !facts.is_stale;
+        let sweep = if is_running { activity.and_then(|activity| activity.sweep) } else { None };
+
         NodeCard {
             name: strip_bidi(&node.name).into_owned(),
             zone: strip_bidi(&node.zone).into_owned(),
@@ -66,7 +73,7 @@ impl NodeCard {
             share: activity.map(|activity| describe_share(activity, networks.len())),
             networks,
             sweep_percent: sweep
-                .map(|it| it.done.min(it.addresses).saturating_mul(100) / it.addresses.max(1)),
+                .map(|sweep| sweep.done.min(sweep.addresses).saturating_mul(100) / sweep.addresses.max(1)),
             to_leader,
         }
     }

@@ -82,17 +82,23 @@ pub(super) struct LinkMatrix<'a> {
 impl<'a> LinkMatrix<'a> {
     pub(super) fn new(facts: TopologyFacts<'a>, shown: impl Iterator<Item = usize>) -> Self {
         use LinkCondition::{Broken, Lossy, Relayed, Works};
-        let (count, mut probes) = (facts.nodes.len(), BTreeMap::new());
-        let running: Vec<usize> = shown.filter(|at| !facts.is_down(*at)).collect();
-        for &from in running.iter().filter(|_| !facts.is_stale) {
-            let Some(links) = facts.activity.get(from).and_then(|it| it.links.as_ref()) else { continue };
+        let running: Vec<usize> = shown.filter(|position| !facts.is_down(*position)).collect();
+        let mut probes = BTreeMap::new();
+        if facts.is_stale {
+            return LinkMatrix { facts, running, probes };
+        }
+
+        for &from in &running {
+            let Some(links) = facts.activity.get(from).and_then(|activity| activity.links.as_ref()) else {
+                continue;
+            };
             for (peers, result) in [
                 (&links.direct, Works),
                 (&links.relayed, Relayed),
                 (&links.lossy, Lossy),
                 (&links.failed, Broken),
             ] {
-                for to in peers.iter().map(|to| *to as usize).filter(|to| *to < count) {
+                for to in peers.iter().map(|to| *to as usize).filter(|to| *to < facts.nodes.len()) {
                     probes.insert((from, to), result);
                 }
             }
@@ -102,17 +108,21 @@ impl<'a> LinkMatrix<'a> {
 
     pub(super) fn pair(&self, one: usize, other: usize) -> NodePair {
         use LinkCondition::{Broken, Lossy, OneWay, Relayed, Unknown, Works};
-        let [out, back] =
-            [(one, other), (other, one)].map(|key| self.probes.get(&key).copied().unwrap_or(Unknown));
-        let (better, worse) = (out.min(back), out.max(back));
+        let probe = |from: usize, to: usize| self.probes.get(&(from, to)).copied().unwrap_or(Unknown);
+        let out = probe(one, other);
+        let back = probe(other, one);
+
+        let better = out.min(back);
+        let worse = out.max(back);
         let condition = match (better, worse) {
             (Lossy, _) => Lossy,
             (Works, Relayed | Broken) => OneWay,
             _ => worse,
         };
+
         let is_reversed = condition == OneWay && back == Works;
         let ends = if is_reversed { [other, one] } else { [one, other] };
-        let [first, second] = ends.map(|at| strip_bidi(&self.facts.nodes[at].name));
+        let [first, second] = ends.map(|position| strip_bidi(&self.facts.nodes[position].name));
         let text = match condition {
             Works => format!("The link between {first} and {second} works."),
             Unknown => format!("The link between {first} and {second} is unknown."),

@@ -13,20 +13,20 @@ struct Site {
 
 impl Site {
     fn of(count: u32) -> Site {
-        let node = |at| ReportedNode {
-            name: format!("n{at}"),
+        let node = |index| ReportedNode {
+            name: format!("n{index}"),
             zone: "hq".into(),
-            role: if at < 5 { "voter" } else { "learner" }.into(),
-            leader: at == 0,
+            role: if index < 5 { "voter" } else { "learner" }.into(),
+            leader: index == 0,
             alive: true,
             ..ReportedNode::default()
         };
-        let activity = |at| ReportedActivity {
+        let activity = |index| ReportedActivity {
             links: Some(ReportedLinks {
-                direct: (0..count).filter(|to| *to != at).collect(),
+                direct: (0..count).filter(|to| *to != index).collect(),
                 ..ReportedLinks::default()
             }),
-            networks: vec![format!("10.{at}.0.0/16")],
+            networks: vec![format!("10.{index}.0.0/16")],
             network_count: 4,
             ranges: 9,
             sweep: Some(ReportedSweep { addresses: 200, done: 80, seconds_left: None }),
@@ -61,7 +61,7 @@ fn names(zones: &[Vec<NodeCard>]) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn a_link_works_only_if_both_ends_say_so() {
+fn link_works_only_if_both_ends_report_that_it_does() {
     for (out, back, expected) in [
         (Works, Works, Works),
         (Works, Unknown, Unknown),
@@ -75,6 +75,7 @@ fn a_link_works_only_if_both_ends_say_so() {
         let mut site = Site::of(2);
         site.set_probe(0, 1, out);
         site.set_probe(1, 0, back);
+
         let links = LinkMatrix::new(site.facts(), 0..2);
         let pairs = [links.pair(0, 1), links.pair(1, 0)];
         assert!(pairs.iter().all(|pair| pair.condition == expected), "{out:?} and {back:?}");
@@ -86,27 +87,34 @@ fn a_link_works_only_if_both_ends_say_so() {
 }
 
 #[test]
-fn a_fail_over_moves_the_uplink_and_no_card() {
+fn fail_over_moves_the_uplink_but_no_card() {
     let mut site = Site::of(3);
     site.nodes[1].zone = "lab".into();
     let before = site.diagram();
-    (site.nodes[0].leader, site.nodes[0].alive, site.nodes[2].leader) = (false, false, true);
+
+    site.nodes[0].leader = false;
+    site.nodes[0].alive = false;
+    site.nodes[2].leader = true;
     site.set_probe(2, 0, Broken);
     let after = site.diagram();
+
     assert_eq!(names(&before.wired), [vec!["n0", "n2"], vec!["n1"]]);
     assert_eq!(names(&after.wired), names(&before.wired));
     let conditions: Vec<_> = after.mesh.wires.iter().map(|wire| wire.pair.condition).collect();
     assert_eq!(conditions, [Broken, Works, Unknown], "the dead node's last report does not count");
     assert!(after.faults.is_empty());
-    assert!(before.uplink_paths.unwrap().level.ends_with("16.7 36V80"));
-    assert!(after.uplink_paths.unwrap().level.ends_with("50.0 36V80"));
+    assert!(before.uplink_paths.unwrap().horizontal.ends_with("16.7 36V80"));
+    assert!(after.uplink_paths.unwrap().horizontal.ends_with("50.0 36V80"));
 }
 
 #[test]
-fn cards_name_role_state_and_work() {
+fn cards_show_role_state_and_work() {
     let mut site = Site::of(6);
-    (site.nodes[1].draining, site.nodes[2].alive) = (true, false);
-    (site.nodes[3].trouble, site.nodes[4].role) = ("disk full".into(), "witness".into());
+    site.nodes[1].draining = true;
+    site.nodes[2].alive = false;
+    site.nodes[3].trouble = "disk full".into();
+    site.nodes[4].role = "witness".into();
+
     let cards = site.diagram().wired.remove(0);
     assert_eq!(
         cards.iter().map(|card| (card.role, card.state)).collect::<Vec<_>>(),
@@ -121,15 +129,18 @@ fn cards_name_role_state_and_work() {
     );
     assert_eq!(cards[0].share.as_deref(), Some("9 address ranges in 4 networks"));
     assert_eq!([cards[0].sweep_percent, cards[2].sweep_percent], [Some(40), None]);
+
     site.nodes[0].leader = false;
     assert_eq!(site.diagram().wired[0][2].state, "State unknown");
 }
 
 #[test]
-fn a_stale_report_shows_nothing_as_healthy() {
+fn stale_report_shows_nothing_as_healthy() {
     let site = Site::of(8);
     let stale = TopologyFacts { is_stale: true, uplink: Some(UplinkCondition::Down), ..site.facts() };
-    let (current, stale) = (site.diagram().to_string(), TopologyDiagram::new(stale).to_string());
+    let current = site.diagram().to_string();
+    let stale = TopologyDiagram::new(stale).to_string();
+
     for healthy in ["works", "good", "Online", "leads", "Sweep"] {
         let has = |page: &str| page.split(|c: char| !c.is_alphabetic()).any(|word| word == healthy);
         assert!(has(&current) && !has(&stale), "{healthy}");
@@ -137,25 +148,26 @@ fn a_stale_report_shows_nothing_as_healthy() {
 }
 
 #[test]
-fn the_report_of_a_check_in_is_named_as_such() {
+fn check_in_report_is_labelled_as_of_the_last_check_in() {
     let site = Site::of(1);
     let facts = TopologyFacts { uplink: Some(UplinkCondition::CheckedIn), ..site.facts() };
     assert!(TopologyDiagram::new(facts).to_string().contains("As of the last check-in."));
 }
 
 #[test]
-fn an_earlier_release_has_unknown_links_and_no_work() {
+fn site_of_an_earlier_release_shows_unknown_links_and_no_work() {
     let diagram = Site { activity: Vec::new(), ..Site::of(3) }.diagram();
     assert_eq!(diagram.legend, BTreeSet::from([Unknown]));
     assert!(diagram.remark.is_some() && !diagram.to_string().contains("address range"));
 }
 
 #[test]
-fn a_large_cluster_has_lines_between_voters_and_lists_other_faults() {
+fn large_cluster_has_lines_between_voters_and_lists_other_faults() {
     let mut site = Site::of(30);
     for to in 10..20 {
         site.set_probe(29, to, Broken);
     }
+
     let diagram = site.diagram();
     assert_eq!((diagram.mesh.wires.len(), diagram.further[0].len()), (10, 25));
     assert_eq!(diagram.further[0][0].to_leader.as_ref().unwrap().text, "The link between n5 and n0 works.");
@@ -163,33 +175,36 @@ fn a_large_cluster_has_lines_between_voters_and_lists_other_faults() {
 }
 
 #[test]
-fn lines_end_at_their_cards_and_share_no_stretch() {
+fn lines_end_at_their_cards_and_do_not_overlap() {
     for count in 1..=6 {
         let wires = Site::of(count).diagram().mesh.wires;
         assert_eq!(wires.len() as u32, count * (count - 1) / 2);
         for (index, wire) in wires.iter().enumerate() {
-            let [one, other] = [wire.start, wire.end].map(|at| (at * count as f32 / 100.0) as u32);
+            let [one, other] =
+                [wire.start, wire.end].map(|position| (position * count as f32 / 100.0) as u32);
             assert_eq!(wire.pair.text, format!("The link between n{one} and n{other} works."));
-            assert!(
-                wires[..index]
-                    .iter()
-                    .all(|it| it.lane != wire.lane || it.end < wire.start || wire.end < it.start)
-            );
+            assert!(wires[..index].iter().all(|earlier| earlier.lane != wire.lane
+                || earlier.end < wire.start
+                || wire.end < earlier.start));
         }
     }
 }
 
 #[test]
-fn an_inconsistent_report_is_bounded_and_stays_text() {
+fn inconsistent_report_is_truncated_and_escaped() {
     let mut site = Site::of(120);
     site.nodes[0].name = "<b>\u{202e}".into();
     site.set_probe(0, u32::MAX, Broken);
     site.activity[0].sweep = Some(ReportedSweep { addresses: 0, done: u64::MAX, seconds_left: None });
+
     let html = site.diagram().to_string();
     assert!(html.contains("The table has 20 more") && html.contains("Sweep: 0 %"));
     assert!(!html.contains("<b>") && !html.contains('\u{202e}') && !html.contains("style="));
-    (site.nodes[0].leader, site.nodes[119].leader) = (false, true);
+
+    site.nodes[0].leader = false;
+    site.nodes[119].leader = true;
     assert_eq!(site.diagram().wired[0].iter().filter(|card| card.role == "Leader").count(), 1);
+
     site.nodes.clear();
     assert!(site.diagram().wired.is_empty());
 }

@@ -1,10 +1,10 @@
-//! The words for a cluster's fail-overs. `templates/timeline.html` shows them.
+//! The wording of a cluster's fail-overs. `templates/timeline.html` shows it.
 
 use quire_proto::upstream::ReportedTakeover;
 
 use crate::{counted, format_duration, grouped};
 
-/// Entries that a page shows before it is asked for more.
+/// Entries that a page shows until the user asks for more.
 pub const RECENT_ENTRIES: usize = 6;
 
 /// What happened: `n2 took the lead from n1`.
