@@ -11,32 +11,31 @@ use zeroize::Zeroizing;
 
 use crate::cluster::{StartOptions, VoteOption, holds_node};
 
-/// Everything that `quire node` was told.
+/// The options of `quire node`.
 #[derive(Default)]
 pub(crate) struct NodeOptions {
-    /// Where the node keeps everything.
     pub data_dir: PathBuf,
-    /// Its name; `None` keeps what it was, at first the host's name.
+    /// `None` keeps the stored name, which is the host's name at first.
     pub name: Option<String>,
-    /// Its zone; `None` keeps what it was, at first `default`.
+    /// `None` keeps the stored zone, which is `default` at first.
     pub zone: Option<String>,
-    /// Where other nodes reach it.
+    /// The address on which the node listens for other nodes.
     pub listen: Option<SocketAddr>,
-    /// What it tells others, where that differs.
+    /// The address that other nodes connect to, if it differs from `listen`.
     pub advertise: Option<String>,
-    /// Console and API.
+    /// The address of the console and the API.
     pub console: Option<SocketAddr>,
     /// The console needs a login on a loopback address, too.
     pub login: bool,
-    /// Make a cluster of this name.
+    /// Create a cluster with this name.
     pub init: Option<String>,
-    /// Join the cluster of this member with this token.
+    /// Join a cluster: the address of a member, and a token.
     pub join: Option<(String, Zeroizing<String>)>,
     /// Serve the set-up page if the data directory holds no node.
     pub setup: bool,
     /// Vote and keep the log, collect nothing.
     pub witness: bool,
-    /// Whether it should vote; `None` keeps what it was.
+    /// Whether the node should vote. `None` keeps the stored choice.
     pub vote: Option<VoteOption>,
     /// First make this node the only member of its cluster.
     pub recover: bool,
@@ -48,7 +47,7 @@ impl NodeOptions {
         self.setup && self.init.is_none() && self.join.is_none() && !holds_node(&self.data_dir)
     }
 
-    /// The options of a start by the running process. The data directory remembers all others.
+    /// The options for a restart within the running process. All other options are stored in the data directory.
     pub(crate) fn for_restart(&self) -> NodeOptions {
         NodeOptions { data_dir: self.data_dir.clone(), login: self.login, ..NodeOptions::default() }
     }
@@ -83,7 +82,7 @@ pub(crate) struct ConfigFile {
     pub(crate) vote: Option<VoteOption>,
 }
 
-/// Where the console listens unless told otherwise: this machine only.
+/// The console's default address, which only this machine can reach.
 pub(crate) const DEFAULT_CONSOLE: &str = "127.0.0.1:7480";
 
 /// File in the data directory that stores the console's address for later starts.
@@ -98,7 +97,10 @@ impl ConfigFile {
         let text = quire_web::input_file::read_text(path, MAX_CONFIG_BYTES)?;
         let explain = |error: toml::de::Error| {
             let is_toml = text.parse::<toml::Table>().is_ok();
-            let hint = error.span().and_then(|span| syntax_hint(&text, span.start)).filter(|_| !is_toml);
+            let hint = match error.span() {
+                Some(span) if !is_toml => syntax_hint(&text, span.start),
+                _ => None,
+            };
             anyhow::anyhow!("understand {}: {error}{}", path.display(), hint.unwrap_or_default())
         };
         toml::from_str(&text).map_err(explain)
@@ -112,8 +114,8 @@ pub(crate) fn stored_console_address(data_dir: &Path) -> anyhow::Result<Option<S
 }
 
 /// The console's address: the given one, else the stored one, else the default.
-pub(crate) fn console_address(data_dir: &Path, told: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
-    match told.or(stored_console_address(data_dir)?) {
+pub(crate) fn console_address(data_dir: &Path, given: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
+    match given.or(stored_console_address(data_dir)?) {
         Some(address) => Ok(address),
         None => DEFAULT_CONSOLE.parse().context("understand the default console"),
     }
@@ -124,6 +126,7 @@ pub(crate) fn store_console_address(data_dir: &Path, address: SocketAddr) -> any
     if stored_console_address(data_dir)? == Some(address) {
         return Ok(());
     }
+
     let path = data_dir.join(CONSOLE_FILE);
     let file = ConfigFile { console: Some(address), ..ConfigFile::default() };
     let text = toml::to_string(&file).context("write the console's address")?;

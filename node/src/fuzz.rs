@@ -31,17 +31,16 @@ use crate::snmp::fuzz_input::{FuzzInput, encode_chunks};
 
 /// One decoder, or a group of them.
 pub struct FuzzTarget {
-    /// What the command line calls it.
+    /// The target's name on the command line.
     pub name: &'static str,
-    /// One round.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// What it begins with: `None` where there are no recordings on this machine.
+    /// Returns the initial inputs. The argument is the directory of device recordings, if this machine has one.
     pub seeds: fn(Option<&Path>) -> Vec<Vec<u8>>,
     /// Rounds of the bounded run in the tests, so that each target takes a few seconds unoptimised.
     pub rounds: u32,
 }
 
-/// All of them.
 pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "message", run: snmp::message, seeds: message_seeds, rounds: 20_000 },
     FuzzTarget { name: "engine", run: snmp::engine, seeds: engine_seeds, rounds: 6_000 },
@@ -81,7 +80,9 @@ fn trap(data: &[u8]) {
 }
 
 fn announcement(parse: fn(&[u8], IpAddr) -> Option<Announcement>, data: &[u8]) {
-    let addresses = parse(data, IpAddr::from([10, 0, 0, 1])).map(|it| it.addresses).unwrap_or_default();
+    let addresses = parse(data, IpAddr::from([10, 0, 0, 1]))
+        .map(|announcement| announcement.addresses)
+        .unwrap_or_default();
     assert!(addresses.len() <= 8 && addresses.iter().all(|ip| !ip.is_multicast() && !ip.is_loopback()));
 }
 
@@ -95,22 +96,26 @@ fn wsd_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     vec![wsd::envelope("Hello", body), wsd::envelope("ProbeMatch", body)]
 }
 
-/// Files below a directory of the recordings, those with one of these endings; sorted, so that a seed replays.
-fn files(devices: Option<&Path>, below: &str, endings: &[&str]) -> Vec<Vec<u8>> {
-    let mut folders: Vec<PathBuf> = devices.map(|devices| devices.join(below)).into_iter().collect();
+/// Reads the files under `subdirectory` of the recordings that have one of `extensions`, or all if that is empty. They
+/// are sorted by path, so that a run with the same seed repeats.
+fn read_files(devices: Option<&Path>, subdirectory: &str, extensions: &[&str]) -> Vec<Vec<u8>> {
+    let mut folders: Vec<PathBuf> = devices.map(|devices| devices.join(subdirectory)).into_iter().collect();
     let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
-            let fits = endings.is_empty()
-                || path.extension().is_some_and(|end| endings.iter().any(|wanted| end == *wanted));
+            let is_wanted = extensions.is_empty()
+                || path
+                    .extension()
+                    .is_some_and(|extension| extensions.iter().any(|wanted| extension == *wanted));
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() => folders.push(path),
-                Ok(kind) if kind.is_file() && fits => found.push(path),
+                Ok(kind) if kind.is_file() && is_wanted => found.push(path),
                 _ => {}
             }
         }
     }
+
     found.sort();
     found.iter().filter_map(|path| std::fs::read(path).ok()).collect()
 }
@@ -119,7 +124,7 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// Octets of every kind, the same each time.
+/// Pseudo-random bytes, the same on every call.
 fn noise(_: Option<&Path>) -> Vec<Vec<u8>> {
     let mut state = 1u32;
     let mut next = || {
@@ -131,48 +136,58 @@ fn noise(_: Option<&Path>) -> Vec<Vec<u8>> {
 
 fn message_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = Vec::new();
-    for file in files(devices, "recordings", &["snmprec"]) {
+    for file in read_files(devices, "recordings", &["snmprec"]) {
         let text = String::from_utf8_lossy(&file);
-        let line = |line: &str| {
-            let mut parts = line.splitn(3, '|');
-            let oid: Oid = parts.next()?.parse().ok()?;
-            let (tag, text) = (parts.next()?, parts.next()?);
-            let bytes = match tag.ends_with('x') {
-                true => data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?,
-                false => text.as_bytes().to_vec(),
-            };
-            Some((oid, tag.trim_end_matches('x').parse().ok()?, bytes))
-        };
-        let varbinds: Vec<(Oid, u8, Vec<u8>)> = text.lines().filter_map(line).take(24).collect();
+        let varbinds: Vec<(Oid, u8, Vec<u8>)> =
+            text.lines().filter_map(parse_snmprec_line).take(24).collect();
         seeds.push(snmp::datagram(&varbinds));
     }
-    let one = [("1.3.6.1.2.1.1.1.0".parse().unwrap_or_else(|_| Oid::new(&[1, 3])), 4, b"sim".to_vec())];
-    seeds.push(snmp::datagram(&one));
+
+    let sys_descr = [("1.3.6.1.2.1.1.1.0".parse().unwrap_or_else(|_| Oid::new(&[1, 3])), 4, b"sim".to_vec())];
+    seeds.push(snmp::datagram(&sys_descr));
     seeds.extend(noise(None));
     seeds
+}
+
+/// Parses `oid|tag|value`. The value is hexadecimal if the tag ends in `x`.
+fn parse_snmprec_line(line: &str) -> Option<(Oid, u8, Vec<u8>)> {
+    let mut parts = line.splitn(3, '|');
+    let oid: Oid = parts.next()?.parse().ok()?;
+    let tag = parts.next()?;
+    let text = parts.next()?;
+
+    let bytes = match tag.ends_with('x') {
+        true => data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?,
+        false => text.as_bytes().to_vec(),
+    };
+    Some((oid, tag.trim_end_matches('x').parse().ok()?, bytes))
 }
 
 fn engine_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
     let mut seeds = noise(None);
     for message in message_seeds(devices).iter().take(8) {
-        let ask = [0u8, 2, 0, 0, 0, 1, 1, 0, 1, 0, 0, 0, 0, 1, 2, 0];
+        let request = [0u8, 2, 0, 0, 0, 1, 1, 0, 1, 0, 0, 0, 0, 1, 2, 0];
         seeds.push(
-            [&ask[..], &encode_chunks([message.as_slice()]), &[6, 0, 255, 1, 0, 2, 0, 3, 1, 2, 3]].concat(),
+            [&request[..], &encode_chunks([message.as_slice()]), &[6, 0, 255, 1, 0, 2, 0, 3, 1, 2, 3]]
+                .concat(),
         );
     }
     seeds
 }
 
 fn recording_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
-    let own = "1.3.6.1.2.1.1.1.0|4|Brother NC-8700w\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n\
+    let sample = "1.3.6.1.2.1.1.1.0|4|Brother NC-8700w\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n\
         1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n\
         1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black\n1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|-3\n";
-    let mut all = texts(&[own]);
-    for below in ["recordings", "routers", "not-printers"] {
-        // Longer ones are rows of the same tables again.
-        all.extend(files(devices, below, &["snmprec"]).into_iter().filter(|file| file.len() < 200_000));
+    let mut recordings = texts(&[sample]);
+    for subdirectory in ["recordings", "routers", "not-printers"] {
+        // Longer recordings only have more rows of the same tables.
+        recordings.extend(
+            read_files(devices, subdirectory, &["snmprec"]).into_iter().filter(|file| file.len() < 200_000),
+        );
     }
-    all.into_iter().enumerate().map(|(n, file)| [&[(n % 64) as u8][..], &file].concat()).collect()
+
+    recordings.into_iter().enumerate().map(|(n, file)| [&[(n % 64) as u8][..], &file].concat()).collect()
 }
 
 fn page_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
@@ -181,12 +196,12 @@ fn page_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
         "<table><tr><td>Total</td><td>1,234</td></tr></table><dl><dt>Model</dt><dd>X</dd></dl>",
         "{ status: { hrDeviceStatus: 2 }, toner_black: { opt: 1, remaining: 80 } }",
     ]);
-    seeds.extend(files(devices, "web", &["html", "htm", "xml", "json", "js", "asp", "cgi", "txt"]));
+    seeds.extend(read_files(devices, "web", &["html", "htm", "xml", "json", "js", "asp", "cgi", "txt"]));
     seeds
 }
 
 fn attribute_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
-    let mut seeds = files(devices, "ipp", &[]);
+    let mut seeds = read_files(devices, "ipp", &[]);
     seeds.extend(noise(None));
     seeds
 }
@@ -199,6 +214,7 @@ fn header_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
         b"Basic realm=\"x\", Digest realm=\"\\\"\", nonce=n, stale=TRUE, algorithm=MD5-sess".as_slice();
     let cookie = b"id=7; Path=/; HttpOnly".as_slice();
     let page = b"<?xml version='1.0' encoding='ISO-8859-2'?>\xb1".as_slice();
+
     let all = encode_chunks([digest, both, cookie, b"text/html; charset=Shift_JIS".as_slice()]);
     vec![
         [&[3][..], all.as_slice(), page].concat(),
@@ -245,11 +261,12 @@ fn script_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Everything that lies on a disk as a message: readings and rows.
+/// Decodes the input as each message type that is stored on disk: readings and rows.
 fn rows(data: &[u8]) {
     if let Ok(reading) = convert::decode(data) {
         assert_eq!(convert::decode(&convert::encode(&reading)).ok().as_ref(), Some(&reading));
     }
+
     drop(reading_wire::Reading::decode(data));
     drop(row::Member::decode(data));
     drop(row::UnitRow::decode(data));
@@ -262,7 +279,7 @@ fn rows(data: &[u8]) {
     drop(row::Meta::decode(data));
 }
 
-fn reading() -> Reading {
+fn sample_reading() -> Reading {
     let counters = Counters { total: Some(7), unit: Some("sheets".to_owned()), ..Counters::default() };
     let mut reading = Reading { counters, via: vec![Via::SnmpV2c], ..Reading::default() };
     reading.facts.serial = Some("CND8F5PF0F".to_owned());
@@ -272,7 +289,7 @@ fn reading() -> Reading {
 }
 
 fn row_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
-    let reading = convert::encode(&reading());
+    let reading = convert::encode(&sample_reading());
     let device = row::DeviceRow {
         id: "d-1".to_owned(),
         unit: "u".to_owned(),
@@ -280,6 +297,7 @@ fn row_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
         reading: reading.clone(),
         ..row::DeviceRow::default()
     };
+
     let mut seeds = command_messages();
     seeds.extend([reading.to_vec(), device.encode_to_vec()]);
     seeds
@@ -297,13 +315,15 @@ fn command_messages() -> Vec<Vec<u8>> {
     };
     let sweep = row::SweepMark { started_at_ms: 5, done: 64, total: 254, ..row::SweepMark::default() };
     let observations = [
-        observation(1, What::Reading(convert::encode(&reading()))),
+        observation(1, What::Reading(convert::encode(&sample_reading()))),
         observation(2, What::Silence(row::Silence { device: "d-1".to_owned() })),
         observation(3, What::Sweep(sweep)),
     ];
     let observations = observations.map(|observation| observation.encode_to_vec().into()).to_vec();
+
     let grant = row::Grant { unit: "hq/10.1.0.0/24".to_owned(), node: 1, ..row::Grant::default() };
     let member = row::Member { id: 1, name: "n1".to_owned(), ..row::Member::default() };
+
     let kinds = [
         Kind::Bootstrap(row::Bootstrap {
             cluster_name: "c".to_owned(),
@@ -317,6 +337,7 @@ fn command_messages() -> Vec<Vec<u8>> {
         Kind::Ack(row::Ack { claim: 0, through: 1, sent_bytes: 0 }),
         Kind::RemoveMember(row::RemoveMember { id: 1, by: "x".to_owned() }),
     ];
+
     kinds
         .map(|kind| {
             row::Command { at_ms: 9_000, kind: Some(kind), ..row::Command::default() }.encode_to_vec()
@@ -324,15 +345,16 @@ fn command_messages() -> Vec<Vec<u8>> {
         .to_vec()
 }
 
-/// Entries of the log, one after another: none of them may break the tables, and none may panic.
+/// Applies a sequence of log entries. No entry may cause a storage error or a panic.
 fn commands(data: &[u8]) {
-    let mut dice = FuzzInput::new(data);
+    let mut input = FuzzInput::new(data);
     let mut tables = MemoryTables::default();
     for index in 1..64 {
-        if dice.is_empty() {
+        if input.is_empty() {
             break;
         }
-        let Ok(command) = row::Command::decode(dice.chunk()) else { continue };
+        let Ok(command) = row::Command::decode(input.chunk()) else { continue };
+
         let mut overlay = Overlay::new(&tables);
         if let Err(fault) = state::apply(&mut overlay, index, &command) {
             panic!("entry {index} breaks the tables: {fault}");
@@ -350,13 +372,15 @@ fn command_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     ]
 }
 
-/// Settings and what is in them; what is accepted is accepted again, and nothing changes between the two.
+/// Parses the input as a schedule and as settings. Valid settings must not differ from themselves, and must seal.
 fn settings(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     drop(Schedule::parse(text));
+
     let Ok(settings) = Settings::parse(text) else { return };
     assert!(settings.changes(&settings).is_empty());
     Settings::default().changes(&settings);
+
     let sealed = quire_coordinator::settings::seal_secrets(text, &mut |_, _| "sealed:QUJD".to_owned());
     assert!(sealed.is_ok(), "good settings do not seal: {sealed:?}");
 }
@@ -376,12 +400,12 @@ fn settings_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     ])
 }
 
-/// Names that people and rows bring: addresses, ranges, OIDs, units, hardware addresses.
+/// Parses the input as each kind of name in user input and rows: address, range, OID, unit and MAC address.
 fn names(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(target) = text.parse::<Address>() {
         assert!(target.count() > 0);
-        // The first ones stand for all: a range may have 2^32.
+        // Checks only the first hosts, because a range may have 2^32.
         assert!(target.hosts().take(300).count() <= 300);
     }
     if let Ok(oid) = text.parse::<Oid>() {
@@ -415,7 +439,7 @@ fn token_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     vec![cluster::token_seed(), b"quire1.AAAA".to_vec()]
 }
 
-/// A mark of this many committed observations, and observations under these numbers.
+/// Each seed has a count of committed observations, followed by observations with the given sequence numbers.
 fn spool_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     let spool = |committed: u64, numbers: &[u64]| {
         let count = u8::try_from(numbers.len()).unwrap_or(15);
@@ -438,21 +462,24 @@ fn spool_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
     ]
 }
 
-/// Both directions of the link, and the window that a server's numbers move.
+/// Decodes messages of both directions of the upstream link, and feeds the server's sequence numbers to the send
+/// window.
 fn upstream(data: &[u8]) {
-    let mut dice = FuzzInput::new(data);
-    let mut window = SendWindow::new(u64::from(dice.byte()));
-    window.handle_appended(u64::from(dice.byte()) * 8);
-    while !dice.is_empty() {
-        let piece = dice.chunk();
-        drop(RegisterReply::decode(piece));
-        if let Ok(FromSite { what: Some(from_site::What::Batch(batch)), .. }) = FromSite::decode(piece) {
+    let mut input = FuzzInput::new(data);
+    let mut window = SendWindow::new(u64::from(input.byte()));
+    window.handle_appended(u64::from(input.byte()) * 8);
+
+    while !input.is_empty() {
+        let chunk = input.chunk();
+        drop(RegisterReply::decode(chunk));
+        if let Ok(FromSite { what: Some(from_site::What::Batch(batch)), .. }) = FromSite::decode(chunk) {
             for entry in &batch.entries {
                 let row = row::OutboxEntry::decode(entry.clone()).ok().and_then(|entry| entry.row);
                 drop(row.map(|row| convert::decode(&row.reading)));
             }
         }
-        let Ok(ToSite { what: Some(what), .. }) = ToSite::decode(piece) else { continue };
+
+        let Ok(ToSite { what: Some(what), .. }) = ToSite::decode(chunk) else { continue };
         let pending = window.pending();
         match what {
             to_site::What::Welcome(welcome) => drop(window.handle_welcome(welcome.through)),
@@ -469,23 +496,27 @@ fn upstream(data: &[u8]) {
             | to_site::What::ReleaseChunk(_)
             | to_site::What::Resend(_) => {}
         }
-        if let Some(want) = window.next_batch() {
-            assert!(want.from <= want.through);
-            window.handle_sent(want.from, Millis(1));
+
+        if let Some(batch) = window.next_batch() {
+            assert!(batch.from <= batch.through);
+            window.handle_sent(batch.from, Millis(1));
         }
         window.take_ack();
     }
 }
 
 fn upstream_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
-    let down = |what| ToSite { what: Some(what), ..ToSite::default() }.encode_to_vec();
+    let to_site_bytes = |what| ToSite { what: Some(what), ..ToSite::default() }.encode_to_vec();
     let welcome = quire_proto::upstream::Welcome { through: 3, site: "s".to_owned(), ..Default::default() };
-    let welcome = down(to_site::What::Welcome(welcome));
-    let received = |through| down(to_site::What::Received(quire_proto::upstream::Received { through }));
+    let welcome = to_site_bytes(to_site::What::Welcome(welcome));
+    let received =
+        |through| to_site_bytes(to_site::What::Received(quire_proto::upstream::Received { through }));
+
     let entry = row::OutboxEntry { seq: 4, ..row::OutboxEntry::default() }.encode_to_vec();
     let batch = quire_proto::upstream::Batch { first_seq: 4, entries: vec![entry.into()] };
-    let up = FromSite { epoch: 1, what: Some(from_site::What::Batch(batch)) }.encode_to_vec();
-    let all = [welcome, received(4), received(5), up];
+    let from_site_bytes = FromSite { epoch: 1, what: Some(from_site::What::Batch(batch)) }.encode_to_vec();
+
+    let all = [welcome, received(4), received(5), from_site_bytes];
     vec![[&[4, 9][..], encode_chunks(all.iter().map(Vec::as_slice)).as_slice()].concat()]
 }
 
@@ -496,6 +527,7 @@ fn cluster_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
         configs: vec![proto::NodeSet { ids: vec![1, 2] }],
         nodes: vec![proto::RaftNode { id: 1, ..proto::RaftNode::default() }],
     };
+
     let entry = |payload| proto::Entry { id: Some(id), payload: Some(payload) };
     let blank = entry(proto::entry::Payload::Blank(true));
     let member = entry(proto::entry::Payload::Membership(change.clone()));
@@ -505,6 +537,7 @@ fn cluster_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
         entries: vec![blank.clone(), member.clone(), command.clone()],
         ..proto::AppendRequest::default()
     };
+
     vec![
         blank.encode_to_vec(),
         member.encode_to_vec(),

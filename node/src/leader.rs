@@ -1,8 +1,8 @@
 //! The leader's periodic duties besides replication: its claim, the unit plan, membership, the cluster
 //! version, updates and key rotation.
 //!
-//! `task` has the loop, which the simulation runs too, and this file a real node's I/O for it. `cluster::health` decides when the
-//! leadership moves.
+//! `task` has the loop, which the simulation runs too. This file gives that loop the I/O of a real node.
+//! `cluster::health` decides when the leadership moves.
 //!
 //! Invariant: Raft's role alone never proves leadership. The leader plans, and holds the upstream link, only
 //! under a claim that was committed in its current term and is renewed by further commits. The claim's
@@ -31,31 +31,31 @@ use crate::clock;
 use crate::cluster::{Cluster, DbView, NodeHost, ProposeError, RaftStatus, SettingsError, while_claim_held};
 use task::{COMMIT_TIMEOUT, LeaderHost, MemberContact};
 
-/// Does the leader's duties while this node leads, until told to stop. `held` publishes the claim's epoch, without which the
-/// upstream link closes. `link` is that link's state, which the claim carries to all nodes.
+/// Does the leader's duties while this node leads, until `stop` is cancelled. `held_claim` publishes the claim's
+/// epoch, without which the upstream link closes. `link` is that link's state, which the claim carries to all nodes.
 pub(crate) async fn run(
     cluster: Cluster,
-    held: watch::Sender<Option<Epoch>>,
+    held_claim: watch::Sender<Option<Epoch>>,
     link: watch::Receiver<Link>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let host = NodeHost { cluster: &cluster, claim: None };
     let findings =
-        while_claim_held(held.subscribe(), &stop, |epoch| exposure::watch_findings(&cluster, epoch));
-    let ended = tokio::select! {
-        ended = task::run_leader(&host, &held, link) => ended,
-        ended = findings => ended,
+        while_claim_held(held_claim.subscribe(), &stop, |epoch| exposure::watch_findings(&cluster, epoch));
+    let result = tokio::select! {
+        result = task::run_leader(&host, &held_claim, link) => result,
+        result = findings => result,
     };
 
-    held.send_replace(None);
-    ended
+    held_claim.send_replace(None);
+    result
 }
 
 impl LeaderHost for NodeHost<'_> {
     type Tables = DbView;
 
-    fn read<T>(&self, look: impl FnOnce(&DbView) -> T) -> T {
-        look(&self.cluster.view())
+    fn read<T>(&self, reader: impl FnOnce(&DbView) -> T) -> T {
+        reader(&self.cluster.view())
     }
 
     fn me(&self) -> NodeId {
@@ -106,7 +106,8 @@ impl LeaderHost for NodeHost<'_> {
     }
 
     fn web_admin_clock_off_ms(&self) -> i64 {
-        self.cluster.timing().wrong_clocks(self.me()).1
+        let (_, web_admin_off_ms) = self.cluster.timing().wrong_clocks(self.me());
+        web_admin_off_ms
     }
 
     fn commit_delay_ms(&self) -> u64 {

@@ -78,55 +78,59 @@ static HEAP: Heap = Heap;
 pub(crate) enum AfterStop {
     /// The process exits.
     Exit,
-    /// It starts again, as the only member of its cluster.
+    /// The node starts again, as the only member of its cluster.
     Recover,
-    /// It starts again, and so tells the other members its new address.
+    /// The node starts again, which announces its new address to the other members.
     Restart,
 }
 
-/// Runs a node until it is told to stop. The top-level tasks are spawned here, each under a name.
-///
-/// # Errors
-/// When the node cannot start, or a task ends unexpectedly.
+/// A node whose cluster is open, before its tasks are spawned.
+struct StartedNode {
+    cluster: Cluster,
+    data_dir: PathBuf,
+    console_address: SocketAddr,
+    /// The socket of the set-up page, if that was served. The console takes it over.
+    console_socket: Option<tokio::net::TcpListener>,
+    /// The console needs no login.
+    is_open: bool,
+    signals: StopSignals,
+}
+
+/// The handles that the collection tasks need.
+struct CollectionHandles {
+    cluster: Cluster,
+    snmp: Snmp,
+    reporter: Reporter,
+    scripts: ProfileRegistry,
+    browser: Browser,
+}
+
+/// Runs a node until it gets a stop signal or must restart. The top-level tasks are spawned here, each under a name.
+/// Fails if the node cannot start, or a task ends unexpectedly.
 pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
-    let data_dir = options.data_dir.clone();
-    console::check_socket_path(&data_dir)?;
-    let console_address = config::console_address(&data_dir, options.console)?;
-    let is_open = console_address.ip().is_loopback() && !options.login;
-    net::dns::persist_in(&data_dir);
-    // A set-up or a join can wait for long. A service manager or container must be able to stop it.
-    let can_wait = options.needs_setup() || options.join.is_some();
-    let mut signals = can_wait.then(listen_for_stop).transpose()?;
-    let (cluster, console_socket) = tokio::select! {
-        started = start(options, console_address) => started?,
-        Some(_) = OptionFuture::from(signals.as_mut().map(StopSignals::recv)) => {
-            tracing::info!("stopped before this node was set up or had joined");
-            return Ok(AfterStop::Exit);
-        }
-    };
-    let signals = signals.map_or_else(listen_for_stop, Ok)?;
-    console::remove_setup_link(&data_dir);
-    // As its directory remembers it: later starts need no flags.
+    let Some(started) = start_node(options).await? else { return Ok(AfterStop::Exit) };
+    let StartedNode { cluster, data_dir, console_address, console_socket, is_open, signals } = started;
+    // The data directory remembers this, so later starts need no flag.
     let witness = cluster.me().witness;
-    config::store_console_address(&data_dir, console_address)?;
-    let me = cluster.me();
-    tracing::info!(node = %me.name, id = %me.id, cluster = %me.cluster_name, "started");
+
     let snmp = Snmp::bind(snmp::SnmpOptions::default()).await.context("open the SNMP sockets")?;
     let stop = CancellationToken::new();
-    let (collect, recover) = (stop.child_token(), CancellationToken::new());
-    let (held, claim) = watch::channel(None);
-    let (tell_link, link) = watch::channel(Link::default());
+    let stop_collecting = stop.child_token();
+    let recover = CancellationToken::new();
+    let (claim_sender, held_claim) = watch::channel(None);
+    let (link_sender, link) = watch::channel(Link::default());
     let (reporter, proposer) = Reporter::new(cluster.clone());
     let scripts = ProfileRegistry::with_recordings(data_dir.join("recordings"));
     let browser = Browser::new(&data_dir);
-    let site = Arc::new(ConsoleState {
+
+    let console_state = Arc::new(ConsoleState {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         snmp: snmp.clone(),
         devices: console::DeviceIndex::default(),
         metrics: metrics_handle()?,
         sessions: console::ConsoleSessions::open(&data_dir, cluster.me()),
-        enroll: enroll_with(cluster.clone()),
+        enroll: enroll_fn(cluster.clone()),
         doctor: CheckContext {
             cluster: cluster.clone(),
             browser: browser.clone(),
@@ -138,75 +142,124 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         recover: recover.clone(),
     });
     console::describe_metrics();
-    let tools = upstream::UpstreamContext {
+
+    let upstream_context = upstream::UpstreamContext {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
-        bundler: bundle_of(&site),
-        checks: checks_of(&site),
+        bundler: bundle_builder(&console_state),
+        checks: findings_cache(&console_state),
         chunks: update::ChunkQueue::new(),
     };
 
     let mut tasks = Tasks::default();
-    tasks.spawn("leader", leader::run(cluster.clone(), held, link, stop.clone()));
-    tasks.spawn("health", cluster.clone().watch_health(claim.clone(), stop.clone()));
+    tasks.spawn("leader", leader::run(cluster.clone(), claim_sender, link, stop.clone()));
+    tasks.spawn("health", cluster.clone().watch_health(held_claim.clone(), stop.clone()));
     tasks.spawn(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
-    tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), tools.chunks.clone(), stop.clone()));
-    tasks.spawn("upstream", upstream::run(tools, claim.clone(), tell_link, stop.clone()));
-    tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), claim.clone(), stop.clone()));
-    tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), claim, stop.clone()));
+    let chunks = upstream_context.chunks.clone();
+    tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), chunks, stop.clone()));
+    tasks.spawn("upstream", upstream::run(upstream_context, held_claim.clone(), link_sender, stop.clone()));
+    tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), held_claim.clone(), stop.clone()));
+    tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), held_claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
     tasks.spawn("hints", hints::run(cluster.clone(), snmp.clone(), stop.clone()));
     tasks.spawn("proposer", proposer.run(stop.clone()));
-    tasks.spawn("console", console::serve(Arc::clone(&site), console_address, console_socket));
-    tasks.spawn("control", console::serve_control(site, data_dir.clone()));
+    tasks.spawn("console", console::serve(Arc::clone(&console_state), console_address, console_socket));
+    tasks.spawn("control", console::serve_control(console_state, data_dir.clone()));
     if !witness {
-        let collector =
-            Collector::new(cluster.clone(), snmp.clone(), reporter.clone(), scripts.clone(), browser.clone());
-        let explorer = collector.explorer().run(stop.clone());
-        tasks.spawn("explorer", after_catch_up(cluster.clone(), stop.clone(), explorer));
-        let neighbours = collector.neighbour_watcher().run(stop.clone());
-        tasks.spawn("neighbours", after_catch_up(cluster.clone(), stop.clone(), neighbours));
-        let checker = collector.exposure_checker().run(collect.clone());
-        tasks.spawn("exposure check", after_catch_up(cluster.clone(), collect.clone(), checker));
-        tasks.spawn(
-            "collector",
-            after_catch_up(cluster.clone(), collect.clone(), collector.run(collect.clone())),
-        );
-        let capabilities = collector::publish_capabilities(cluster.clone(), stop.clone());
-        tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
-        tasks.spawn("local", LocalPrinters::new(cluster.clone(), reporter).run(stop.clone()));
-        tasks.spawn("scripts", ProfileSync::new(cluster.clone(), scripts).run(stop.clone()));
-        let reachability = ReachMonitor::new(cluster.clone(), snmp).run(stop.clone());
-        tasks.spawn("reachability", after_catch_up(cluster.clone(), stop.clone(), reachability));
+        let handles =
+            CollectionHandles { cluster: cluster.clone(), snmp, reporter, scripts, browser: browser.clone() };
+        spawn_collection_tasks(&mut tasks, handles, &stop, &stop_collecting);
     }
-    let (first, next) = tokio::select! {
-        ended = tasks.wait_for_stop(signals) => (ended, AfterStop::Exit),
+
+    let (first_exit, after_stop) = tokio::select! {
+        exit = tasks.wait_for_stop(signals) => (exit, AfterStop::Exit),
         () = recover.cancelled() => (None, AfterStop::Recover),
         address = cluster.wait_for_new_address() => {
             tracing::warn!(was = %cluster.me().address, %address, "this host has a new address: starting again");
             (None, AfterStop::Restart)
         }
     };
-    if first.is_none() && next == AfterStop::Exit && !recover.is_cancelled() {
-        collect.cancel();
+
+    let is_stopped_by_signal =
+        first_exit.is_none() && after_stop == AfterStop::Exit && !recover.is_cancelled();
+    if is_stopped_by_signal {
+        stop_collecting.cancel();
         graceful_shutdown(&cluster).await;
     }
-    let ended = tasks.stop(first, &stop, &cluster.watch_status()).await;
-    if let Err(error) = &ended {
+
+    let result = tasks.stop(first_exit, &stop, &cluster.watch_status()).await;
+    if let Err(error) = &result {
         refusal::record_damage(&data_dir, &format!("{error:#}"));
     }
     browser.close().await;
     cluster.shutdown().await;
-    ended.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { next })
+    result.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { after_stop })
 }
 
-/// Starts the metrics once. Where a process cannot replace itself, a node runs a second time in it after a recovery.
+/// Sets up, joins or opens the cluster. `None` if a stop signal arrives while it waits for a set-up or a join.
+async fn start_node(options: NodeOptions) -> anyhow::Result<Option<StartedNode>> {
+    let data_dir = options.data_dir.clone();
+    console::check_socket_path(&data_dir)?;
+    let console_address = config::console_address(&data_dir, options.console)?;
+    let is_open = console_address.ip().is_loopback() && !options.login;
+    net::dns::persist_in(&data_dir);
+
+    // A set-up or a join can wait for a long time. A service manager or container must be able to stop it.
+    let can_wait = options.needs_setup() || options.join.is_some();
+    let mut signals = if can_wait { Some(listen_for_stop()?) } else { None };
+    let (cluster, console_socket) = tokio::select! {
+        started = start_cluster(options, console_address) => started?,
+        Some(_) = OptionFuture::from(signals.as_mut().map(StopSignals::recv)) => {
+            tracing::info!("stopped before this node was set up or had joined");
+            return Ok(None);
+        }
+    };
+    let signals = signals.map_or_else(listen_for_stop, Ok)?;
+
+    console::remove_setup_link(&data_dir);
+    config::store_console_address(&data_dir, console_address)?;
+    let me = cluster.me();
+    tracing::info!(node = %me.name, id = %me.id, cluster = %me.cluster_name, "started");
+    Ok(Some(StartedNode { cluster, data_dir, console_address, console_socket, is_open, signals }))
+}
+
+/// Spawns the tasks that a witness does not run. `stop_collecting` ends the collector and the exposure check early, so
+/// that a graceful shutdown can empty the spool.
+fn spawn_collection_tasks(
+    tasks: &mut Tasks,
+    handles: CollectionHandles,
+    stop: &CancellationToken,
+    stop_collecting: &CancellationToken,
+) {
+    let CollectionHandles { cluster, snmp, reporter, scripts, browser } = handles;
+    let collector = Collector::new(cluster.clone(), snmp.clone(), reporter.clone(), scripts.clone(), browser);
+
+    let explorer = collector.explorer().run(stop.clone());
+    tasks.spawn("explorer", after_catch_up(cluster.clone(), stop.clone(), explorer));
+    let neighbours = collector.neighbour_watcher().run(stop.clone());
+    tasks.spawn("neighbours", after_catch_up(cluster.clone(), stop.clone(), neighbours));
+    let checker = collector.exposure_checker().run(stop_collecting.clone());
+    tasks.spawn("exposure check", after_catch_up(cluster.clone(), stop_collecting.clone(), checker));
+    let collecting = collector.run(stop_collecting.clone());
+    tasks.spawn("collector", after_catch_up(cluster.clone(), stop_collecting.clone(), collecting));
+
+    let capabilities = collector::publish_capabilities(cluster.clone(), stop.clone());
+    tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
+    tasks.spawn("local", LocalPrinters::new(cluster.clone(), reporter).run(stop.clone()));
+    tasks.spawn("scripts", ProfileSync::new(cluster.clone(), scripts).run(stop.clone()));
+    let reachability = ReachMonitor::new(cluster.clone(), snmp).run(stop.clone());
+    tasks.spawn("reachability", after_catch_up(cluster, stop.clone(), reachability));
+}
+
+/// Installs the metrics recorder, once per process. Where a process cannot replace itself, a node runs a second time
+/// in the same process after a recovery.
 fn metrics_handle() -> anyhow::Result<PrometheusHandle> {
     static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
     if let Some(handle) = HANDLE.get() {
         return Ok(handle.clone());
     }
+
     let handle = PrometheusBuilder::new().install_recorder().context("start the metrics")?;
     Ok(HANDLE.get_or_init(|| handle).clone())
 }
@@ -217,12 +270,12 @@ async fn after_catch_up(
     stop: CancellationToken,
     task: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    // Told to stop, the task sees that for itself.
+    // If `stop` ends the wait, the task still runs, and sees the cancellation itself.
     stop.run_until_cancelled(cluster.wait_caught_up()).await;
     task.await
 }
 
-/// Name of the task whose errors are reported as they are: they give the cluster's verdict on this node.
+/// Name of the task whose errors get no added context, because they already say why this node may not continue.
 const IDENTITY_TASK: &str = "identity";
 
 /// Ends the process if other members find its data directory stale or cloned, or if its Raft has failed. The
@@ -246,50 +299,55 @@ fn stopped_error(why: &str) -> anyhow::Error {
 }
 
 /// Waits until this node cannot continue, and returns the reason.
-async fn wait_for_failure(mut standing: watch::Receiver<RaftStatus>) -> String {
+async fn wait_for_failure(mut status: watch::Receiver<RaftStatus>) -> String {
     loop {
-        if let Some(why) = &standing.borrow_and_update().failed {
+        if let Some(why) = &status.borrow_and_update().failed {
             return why.clone();
         }
-        if standing.changed().await.is_err() {
+        if status.changed().await.is_err() {
             return "nothing follows its Raft any more".to_owned();
         }
     }
 }
 
-/// What the console does when told to enrol.
-fn enroll_with(cluster: Cluster) -> console::EnrollFn {
+/// The callback with which the console enrols the cluster at a Web Admin.
+fn enroll_fn(cluster: Cluster) -> console::EnrollFn {
     Box::new(move |request| Box::pin(upstream::enroll(cluster.clone(), request)))
 }
 
-/// How upstream gets the findings for the site report.
-fn checks_of(site: &Arc<ConsoleState>) -> upstream::FindingsCache {
-    let site = Arc::clone(site);
+/// The source of `doctor`'s findings for the site report.
+fn findings_cache(console_state: &Arc<ConsoleState>) -> upstream::FindingsCache {
+    let console_state = Arc::clone(console_state);
     upstream::FindingsCache::new(Arc::new(move || {
-        let site = Arc::clone(&site);
-        Box::pin(async move { site.doctor.run_checks_for_report().await })
+        let console_state = Arc::clone(&console_state);
+        Box::pin(async move { console_state.doctor.run_checks_for_report().await })
     }))
 }
 
-/// How upstream gets a bundle: without what identifies devices, and without what is hidden.
-fn bundle_of(site: &Arc<ConsoleState>) -> upstream::BundleBuilder {
-    let site = Arc::clone(site);
-    Arc::new(move || console::bundle::stream(&site, BundleOptions { with_devices: false, upstream: true }))
+/// The source of support bundles for the Web Admin. They leave out device identifiers and what the site hides.
+fn bundle_builder(console_state: &Arc<ConsoleState>) -> upstream::BundleBuilder {
+    let console_state = Arc::clone(console_state);
+    Arc::new(move || {
+        console::bundle::stream(&console_state, BundleOptions { with_devices: false, upstream: true })
+    })
 }
 
 /// Tests the console's port before a first start, so that a port in use does not waste the join token. A joining node waits
 /// for its host to get the address.
 async fn check_console_port(options: &NodeOptions, address: SocketAddr) -> anyhow::Result<()> {
-    let is_first = options.init.is_some() || options.join.is_some();
-    // What a node that runs has of its own ports is no news: `open` says that it runs.
-    if !is_first || is_data_dir_locked(&options.data_dir) == Some(true) {
+    let is_first_start = options.init.is_some() || options.join.is_some();
+    // If a node already runs here, it holds the port. `open_cluster` reports that with a better message.
+    if !is_first_start || is_data_dir_locked(&options.data_dir) == Some(true) {
         return Ok(());
     }
+
     let mut retry = JoinRetry::new(true);
     while let Err(error) = console::listen(address).await {
-        let is_absent = error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::AddrNotAvailable);
+        let is_address_missing =
+            error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::AddrNotAvailable);
         let why = format!("this host does not have the address {} of --console", address.ip());
-        if !(options.join.is_some() && is_absent && retry.pause(&why).await) {
+        let should_retry = options.join.is_some() && is_address_missing && retry.pause(&why).await;
+        if !should_retry {
             return Err(error);
         }
     }
@@ -300,25 +358,28 @@ fn listen_for_stop() -> anyhow::Result<StopSignals> {
     StopSignals::listen().context("listen for signals")
 }
 
-/// Starts the cluster's node. One that needs a set-up first serves the set-up page, and also returns that page's socket.
-async fn start(
+/// Opens the cluster. A node that needs a set-up first serves the set-up page, and also returns that page's socket.
+async fn start_cluster(
     options: NodeOptions,
     console: SocketAddr,
 ) -> anyhow::Result<(Cluster, Option<tokio::net::TcpListener>)> {
     if !options.needs_setup() {
         check_console_port(&options, console).await?;
-        return Ok((open(options).await?, None));
+        return Ok((open_cluster(options).await?, None));
     }
+
     let server = console::SetupServer::bind(options.start_options(), console).await?;
     cli::print_setup_link(server.link(), console);
     let file = options.data_dir.join(console::SETUP_LINK_FILE);
     tracing::info!(file = %file.display(), "waiting to be set up in a browser; the file has the link");
+
     let (cluster, socket) = server.run().await?;
     Ok((cluster, Some(socket)))
 }
 
-async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
-    let (data_dir, start) = (options.data_dir.clone(), options.start_options());
+async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
+    let data_dir = options.data_dir.clone();
+    let start = options.start_options();
     let opened = match (options.init, options.join) {
         (Some(name), _) => Cluster::init(start, &name).await,
         (None, Some((seed, token))) => Cluster::join(start, &seed, &token).await,
@@ -327,6 +388,7 @@ async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
             None => Cluster::open(start).await,
         },
     };
+
     match &opened {
         Err(OpenError::Fenced(why)) => refusal::record(&data_dir, why),
         Err(error @ OpenError::Start(..)) => refusal::record_damage(&data_dir, &error.to_string()),
@@ -335,7 +397,7 @@ async fn open(options: NodeOptions) -> anyhow::Result<Cluster> {
     Ok(opened?)
 }
 
-/// The long-lived tasks; the end of any of them is the end of all.
+/// The long-lived tasks. When one ends, all are stopped.
 #[derive(Default)]
 struct Tasks(JoinSet<(&'static str, anyhow::Result<()>)>);
 
@@ -344,7 +406,7 @@ impl Tasks {
         self.0.spawn(async move { (name, task.await) });
     }
 
-    /// Waits for a signal or the first task that ends.
+    /// Waits for a stop signal, which gives `None`, or for the first task that ends.
     async fn wait_for_stop(&mut self, mut signals: StopSignals) -> Option<TaskExit> {
         tokio::select! {
             _ = signals.recv() => None,
@@ -352,12 +414,12 @@ impl Tasks {
         }
     }
 
-    /// Stops all others, and says what `first` means.
+    /// Stops all tasks. Returns an error if `first_exit` names a task that ended by itself.
     async fn stop(
         mut self,
-        first: Option<TaskExit>,
+        first_exit: Option<TaskExit>,
         stop: &CancellationToken,
-        standing: &watch::Receiver<RaftStatus>,
+        status: &watch::Receiver<RaftStatus>,
     ) -> anyhow::Result<()> {
         stop.cancel();
         let drained =
@@ -365,7 +427,8 @@ impl Tasks {
         if drained.await.is_err() {
             tracing::warn!("some tasks did not stop in time");
         }
-        let failed = match first {
+
+        let failure = match first_exit {
             None => return Ok(()),
             Some(Ok((IDENTITY_TASK, Err(error)))) => return Err(error),
             Some(Ok((name, Ok(())))) => anyhow!("the {name} task ended"),
@@ -373,7 +436,7 @@ impl Tasks {
             Some(Err(error)) => anyhow!(error).context("a task panicked"),
         };
         // A task that follows a stopped Raft may end before `exit_if_fenced` does, without knowing the cause.
-        Err(standing.borrow().failed.as_ref().map_or(failed, |why| stopped_error(why)))
+        Err(status.borrow().failed.as_ref().map_or(failure, |why| stopped_error(why)))
     }
 }
 
@@ -385,10 +448,12 @@ type TaskExit = Result<(&'static str, anyhow::Result<()>), tokio::task::JoinErro
 async fn graceful_shutdown(cluster: &Cluster) {
     cluster.hand_over_only_vote(VOTE_HANDOVER_TIMEOUT).await;
 
-    let timeout = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
     cluster.hand_over(HANDOVER_TIMEOUT).await;
     let spool = cluster.spool();
-    while !spool.is_empty() && cluster.watch_status().borrow().quorum && tokio::time::Instant::now() < timeout
+    while !spool.is_empty()
+        && cluster.watch_status().borrow().quorum
+        && tokio::time::Instant::now() < deadline
     {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
@@ -408,30 +473,32 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_whose_raft_has_stopped_does_not_live_on() {
-        let (tell, standing) = watch::channel(RaftStatus::default());
-        let ending = wait_for_failure(standing);
-        tokio::pin!(ending);
-        assert!(futures::poll!(ending.as_mut()).is_pending());
-        tell.send_modify(|now| now.failed = Some("no space left on device".to_owned()));
-        assert_eq!(ending.await, "no space left on device");
+    async fn wait_for_failure_returns_when_raft_fails_or_its_status_channel_closes() {
+        let (sender, status) = watch::channel(RaftStatus::default());
+        let waiting = wait_for_failure(status);
+        tokio::pin!(waiting);
+        assert!(futures::poll!(waiting.as_mut()).is_pending());
+        sender.send_modify(|current| current.failed = Some("no space left on device".to_owned()));
+        assert_eq!(waiting.await, "no space left on device");
 
-        let (tell, standing) = watch::channel(RaftStatus::default());
-        drop(tell);
-        assert!(wait_for_failure(standing).await.contains("any more"));
+        let (sender, status) = watch::channel(RaftStatus::default());
+        drop(sender);
+        assert!(wait_for_failure(status).await.contains("any more"));
     }
 
     #[tokio::test]
-    async fn a_node_ends_with_the_cause_and_not_with_what_came_of_it() {
-        async fn said(standing: &watch::Receiver<RaftStatus>) -> String {
+    async fn exit_error_names_the_raft_failure_instead_of_the_task_that_it_ended() {
+        async fn stop_error(status: &watch::Receiver<RaftStatus>) -> String {
             let first = Ok(("leader", Err(anyhow!("channel closed"))));
-            let ended = Tasks::default().stop(Some(first), &CancellationToken::new(), standing).await;
+            let ended = Tasks::default().stop(Some(first), &CancellationToken::new(), status).await;
             format!("{:#}", ended.unwrap_err())
         }
-        let (tell, standing) = watch::channel(RaftStatus::default());
-        assert_eq!(said(&standing).await, "the leader task failed: channel closed");
-        tell.send_modify(|now| now.failed = Some("Corruption: 000007.sst".to_owned()));
-        drop(tell);
-        assert_eq!(said(&standing).await, "this node has stopped: Corruption: 000007.sst");
+
+        let (sender, status) = watch::channel(RaftStatus::default());
+        assert_eq!(stop_error(&status).await, "the leader task failed: channel closed");
+
+        sender.send_modify(|current| current.failed = Some("Corruption: 000007.sst".to_owned()));
+        drop(sender);
+        assert_eq!(stop_error(&status).await, "this node has stopped: Corruption: 000007.sst");
     }
 }

@@ -22,14 +22,14 @@ fn networks(wanted: impl Fn(&HostAddress) -> bool) -> impl Iterator<Item = IpNet
     routes::addresses().into_iter().filter(move |address| wanted(address)).map(|address| address.network)
 }
 
-/// The prefixes on this machine's own links that run, loopback included.
+/// The prefixes of this host's links that are up, including loopback.
 pub(crate) fn links() -> Vec<IpNet> {
     networks(|address| address.running).map(|net| net.trunc()).collect()
 }
 
-/// Those of them that make it a part of a site's network: no tunnels, and none that end inside this machine.
+/// The prefixes of the links that connect this host to a site's network: no tunnels, and no host-internal links.
 pub(crate) fn lans() -> Vec<IpNet> {
-    networks(|address| leads_outside(address) && !address.point_to_point).map(|net| net.trunc()).collect()
+    networks(is_lan).map(|net| net.trunc()).collect()
 }
 
 /// This host's addresses on links that are down. The kernel keeps the route of an unplugged link and still
@@ -38,26 +38,33 @@ pub(crate) fn down_link_addresses() -> Vec<IpAddr> {
     networks(|address| !address.running).map(|net| net.addr()).collect()
 }
 
-/// Addresses that answered ARP or ND; empty where the kernel does not tell.
+/// Addresses that answered ARP or ND. Empty if the kernel's table cannot be read.
 pub(crate) fn neighbours() -> BTreeSet<IpAddr> {
     neighbour_table().into_iter().map(|(ip, _)| ip).collect()
 }
 
-/// The same with their MAC addresses.
+/// The [`neighbours`] with their MAC addresses.
 pub(crate) fn neighbour_table() -> Vec<(IpAddr, Mac)> {
     let table = routes::neighbours()
         .inspect_err(|error| tracing::debug!(%error, "the kernel's neighbours are not known"));
     table.into_iter().flatten().collect()
 }
 
-/// This host's address on each of its LANs, with the interface's index: one of each kind for an interface.
-pub(crate) fn lan_interfaces() -> Vec<(u32, IpAddr)> {
-    let lans =
-        routes::addresses().into_iter().filter(|address| leads_outside(address) && !address.point_to_point);
-    let mut interfaces: Vec<_> =
-        lans.map(|address| (address.interface.index, address.network.addr())).collect();
+/// One address of this host on a LAN.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LanInterface {
+    pub(crate) index: u32,
+    pub(crate) address: IpAddr,
+}
+
+/// This host's addresses on its LANs: at most one IPv4 and one IPv6 address per interface.
+pub(crate) fn lan_interfaces() -> Vec<LanInterface> {
+    let lans = routes::addresses().into_iter().filter(is_lan);
+    let mut interfaces: Vec<LanInterface> =
+        lans.map(|lan| LanInterface { index: lan.interface.index, address: lan.network.addr() }).collect();
+
     interfaces.sort_unstable();
-    interfaces.dedup_by_key(|(index, ip)| (*index, ip.is_ipv4()));
+    interfaces.dedup_by_key(|interface| (interface.index, interface.address.is_ipv4()));
     interfaces
 }
 
@@ -75,6 +82,10 @@ pub(crate) fn own_view() -> RouterView {
     }
 }
 
+fn is_lan(address: &HostAddress) -> bool {
+    leads_outside(address) && !address.point_to_point
+}
+
 fn leads_outside(address: &HostAddress) -> bool {
     address.running && !address.loopback && !is_host_internal(&address.interface)
 }
@@ -89,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bridges_of_containers_end_inside_this_host() {
+    fn container_bridges_are_host_internal() {
         let internal = |name: &str, host_internal| {
             is_host_internal(&HostInterface { index: 1, name: name.into(), host_internal })
         };

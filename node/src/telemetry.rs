@@ -41,7 +41,7 @@ pub(crate) fn init(format: LogFormat, default: &str) {
     init_with(format, default, BoxMakeWriter::new(io::stderr));
 }
 
-/// Starts logging to the service's files. Errors and panics also go to the system's log.
+/// Starts logging to the service's files. Errors and panics also go to the system log.
 pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'static dyn ServiceManager) {
     let failures = (move || FailureWriter(service)).with_max_level(Level::ERROR);
     match service.open_log() {
@@ -56,14 +56,15 @@ pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'stat
 
 fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-    let shown = Lines::new().with_writer(writer);
-    let shown = match format {
-        LogFormat::Text => shown.with_ansi(false).boxed(),
-        LogFormat::Json => shown.json().boxed(),
+    let output = Lines::new().with_writer(writer);
+    let output = match format {
+        LogFormat::Text => output.with_ansi(false).boxed(),
+        LogFormat::Json => output.json().boxed(),
     };
-    let kept = Lines::new().with_ansi(false).with_writer(MakeRingWriter(&RECENT_LOG));
-    // A second start in one process (tests) keeps the first.
-    drop(tracing_subscriber::registry().with(filter).with(shown).with(kept).try_init());
+
+    let ring = Lines::new().with_ansi(false).with_writer(MakeRingWriter(&RECENT_LOG));
+    // If logging is already set up in this process, as in tests, the first subscriber stays.
+    drop(tracing_subscriber::registry().with(filter).with(output).with(ring).try_init());
 }
 
 /// Writes each line to the system's log.
@@ -87,8 +88,8 @@ pub(crate) fn last_lines() -> Vec<String> {
 
 /// How many ERROR lines this process has logged, and the last of them.
 pub(crate) fn errors() -> (u64, Option<String>) {
-    let kept = RECENT_LOG.lock();
-    (kept.errors, kept.last_error.clone())
+    let buffer = RECENT_LOG.lock();
+    (buffer.errors, buffer.last_error.clone())
 }
 
 /// Ring buffer of the most recent lines.
@@ -108,12 +109,13 @@ impl LogRing {
 }
 
 impl LogBuffer {
-    fn add(&mut self, line: &str, error: bool) {
+    fn add(&mut self, line: &str, is_error: bool) {
         let line: String = line.trim_end().chars().take(MAX_LINE_CHARS).collect();
-        if error {
+        if is_error {
             self.errors += 1;
             self.last_error = Some(line.clone());
         }
+
         self.bytes += line.len();
         self.lines.push_back(line);
         while self.lines.len() > MAX_LOG_LINES || self.bytes > MAX_LOG_BYTES {
@@ -128,25 +130,25 @@ struct MakeRingWriter(&'static LogRing);
 /// Writes one line to the ring buffer.
 struct RingWriter {
     ring: &'static LogRing,
-    error: bool,
+    is_error: bool,
 }
 
 impl MakeWriter<'_> for MakeRingWriter {
     type Writer = RingWriter;
 
     fn make_writer(&self) -> RingWriter {
-        RingWriter { ring: self.0, error: false }
+        RingWriter { ring: self.0, is_error: false }
     }
 
     fn make_writer_for(&self, meta: &Metadata<'_>) -> RingWriter {
-        RingWriter { ring: self.0, error: *meta.level() == Level::ERROR }
+        RingWriter { ring: self.0, is_error: *meta.level() == Level::ERROR }
     }
 }
 
 impl io::Write for RingWriter {
-    /// A whole line: that is how the layer writes.
+    /// The formatting layer passes one whole line per call.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.ring.lock().add(&String::from_utf8_lossy(bytes), self.error);
+        self.ring.lock().add(&String::from_utf8_lossy(bytes), self.is_error);
         Ok(bytes.len())
     }
 
@@ -160,29 +162,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lines_are_kept_and_no_more() {
+    fn ring_keeps_only_the_latest_lines_and_counts_errors() {
         let ring: &'static LogRing = Box::leak(Box::new(LogRing(Mutex::new(EMPTY_LOG))));
         let subscriber = tracing_subscriber::registry()
             .with(Lines::new().with_ansi(false).with_writer(MakeRingWriter(ring)));
+
         tracing::subscriber::with_default(subscriber, || {
             for n in 0..MAX_LOG_LINES + 3 {
                 tracing::info!(n, "a line");
             }
             tracing::error!("trouble\nof two lines");
         });
-        let kept = ring.lock();
-        assert_eq!((kept.lines.len(), kept.errors), (MAX_LOG_LINES, 1));
-        assert!(kept.lines[0].contains("n=4"), "{}", kept.lines[0]);
-        assert!(kept.last_error.as_ref().is_some_and(|line| line.contains("trouble")));
-        assert_eq!(kept.bytes, kept.lines.iter().map(String::len).sum::<usize>());
+
+        let buffer = ring.lock();
+        assert_eq!((buffer.lines.len(), buffer.errors), (MAX_LOG_LINES, 1));
+        assert!(buffer.lines[0].contains("n=4"), "{}", buffer.lines[0]);
+        assert!(buffer.last_error.as_ref().is_some_and(|line| line.contains("trouble")));
+        assert_eq!(buffer.bytes, buffer.lines.iter().map(String::len).sum::<usize>());
     }
 
     #[test]
-    fn long_lines_are_cut_and_push_out_old_ones() {
-        let mut kept = EMPTY_LOG;
+    fn long_lines_are_truncated_and_the_byte_limit_evicts_old_ones() {
+        let mut buffer = EMPTY_LOG;
         for _ in 0..1_000 {
-            kept.add(&"x".repeat(3 * MAX_LINE_CHARS), false);
+            buffer.add(&"x".repeat(3 * MAX_LINE_CHARS), false);
         }
-        assert!(kept.bytes <= MAX_LOG_BYTES && kept.lines.len() == MAX_LOG_BYTES / MAX_LINE_CHARS);
+        assert!(buffer.bytes <= MAX_LOG_BYTES && buffer.lines.len() == MAX_LOG_BYTES / MAX_LINE_CHARS);
     }
 }

@@ -36,21 +36,20 @@ use zeroize::Zeroizing;
 use fixed_name::FixedName;
 pub use trust::TrustStore;
 
-/// The only protocol inside: gRPC (RFC 9113).
+/// The only application protocol is gRPC, on HTTP/2 (RFC 9113).
 const ALPN_H2: &[u8] = b"h2";
 
-/// What a caller can do nothing about but report.
+/// A failure with certificates, keys or a handshake. Callers can only report it.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// Octets that are no certificate, key or request, or that do not fit together.
+    /// A certificate, key or signing request is malformed, or a key does not match its certificate.
     #[error("{what}: {reason}")]
     Material {
-        /// Which piece.
+        /// The action that failed.
         what: &'static str,
-        /// What the parser or signer said.
+        /// The error of the parser or signer.
         reason: String,
     },
-    /// The other end could not be agreed with.
     #[error("TLS handshake: {0}")]
     Handshake(#[from] std::io::Error),
     /// No trusted CA signed the server's certificate. Only [`Connector::connect_to_host`] reports this.
@@ -73,7 +72,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// SHA-256 of a certificate's DER: what a token carries and a human compares.
+/// SHA-256 of a certificate's DER. Join tokens carry it, and operators compare it.
 pub fn pin(certificate_der: &[u8]) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, certificate_der);
     let mut out = [0; 32];
@@ -92,30 +91,20 @@ impl fmt::Debug for TlsKeyPair {
 
 impl TlsKeyPair {
     /// A new key from the system's randomness.
-    ///
-    /// # Errors
-    /// When the system has none.
     pub fn generate() -> Result<Self, TlsError> {
         KeyPair::generate().map(TlsKeyPair).map_err(material_error("generate a key"))
     }
 
-    /// Reads PKCS#8.
-    ///
-    /// # Errors
-    /// When the octets are no P-256 key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, TlsError> {
         KeyPair::try_from(der).map(TlsKeyPair).map_err(material_error("read a private key"))
     }
 
-    /// PKCS#8, for the key's own file.
+    /// The private key as PKCS#8, to be written only to the key's own file.
     pub fn to_pkcs8(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.0.serialize_der())
     }
 
     /// A PKCS#10 request for this key. The signer ignores its subject.
-    ///
-    /// # Errors
-    /// When signing fails.
     pub fn signing_request(&self, common_name: &str) -> Result<Vec<u8>, TlsError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = distinguished_name(common_name);
@@ -136,9 +125,9 @@ fn distinguished_name(common_name: &str) -> DistinguishedName {
 pub struct CertNames {
     /// Subject common name.
     pub common_name: String,
-    /// Subject alternative DNS name: what a client checks.
+    /// Subject alternative DNS name, which a client checks.
     pub dns: String,
-    /// Subject alternative URI: what a server reads the peer's identity from.
+    /// Subject alternative URI, from which a server reads the peer's identity.
     pub uri: String,
 }
 
@@ -156,9 +145,6 @@ impl fmt::Debug for ClusterCa {
 
 impl ClusterCa {
     /// A new self-signed P-256 authority that may sign leaves only.
-    ///
-    /// # Errors
-    /// When the system has no randomness.
     pub fn generate(common_name: &str) -> Result<Self, TlsError> {
         let key = TlsKeyPair::generate()?.0;
         let params = ca_params(distinguished_name(common_name));
@@ -167,9 +153,6 @@ impl ClusterCa {
     }
 
     /// Restores an authority from its certificate and PKCS#8 key.
-    ///
-    /// # Errors
-    /// When either does not parse.
     pub fn restore(certificate_der: &[u8], pkcs8: &[u8]) -> Result<Self, TlsError> {
         let certificate = CertificateDer::from(certificate_der.to_vec());
         let key = TlsKeyPair::from_pkcs8(pkcs8)?.0;
@@ -183,39 +166,37 @@ impl ClusterCa {
         &self.certificate
     }
 
-    /// The CA's key as PKCS#8: seal it before it goes anywhere.
+    /// The CA's key as PKCS#8. The caller must seal it before storing or sending it.
     pub fn private_key(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.issuer.key().serialize_der())
     }
 
     /// Certifies another CA's key under that CA's name, so that a peer that trusts only this CA can verify
     /// the other's certificates.
-    ///
-    /// # Errors
-    /// When signing fails.
     pub fn cross_sign(&self, other: &ClusterCa, common_name: &str) -> Result<Vec<u8>, TlsError> {
         let params = ca_params(distinguished_name(common_name));
         let certificate = params.signed_by(other.issuer.key(), &self.issuer);
         Ok(certificate.map_err(material_error("sign the new CA's key"))?.der().to_vec())
     }
 
-    /// Certifies the public key of a PKCS#10 request under `names`, for both ends of TLS, until a moment.
-    ///
-    /// # Errors
-    /// When the request is malformed or not signed by its own key.
+    /// Certifies the public key of a PKCS#10 request under `names`, for client and server use, valid until `until`.
+    /// Fails if the request is malformed or not signed by its own key.
     pub fn sign(&self, request_der: &[u8], names: &CertNames, until: Millis) -> Result<Vec<u8>, TlsError> {
         let request = CertificateSigningRequestDer::from(request_der);
         let request = CertificateSigningRequestParams::from_der(&request)
             .map_err(material_error("read a certificate request"))?;
+
         let mut params = long_lived_params();
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(until.0 / 1_000);
         params.distinguished_name = distinguished_name(&names.common_name);
-        let text = |name: &str| name.try_into().map_err(material_error("write a certificate name"));
-        params.subject_alt_names = vec![SanType::DnsName(text(&names.dns)?), SanType::URI(text(&names.uri)?)];
+        let to_name = |name: &str| name.try_into().map_err(material_error("write a certificate name"));
+        params.subject_alt_names =
+            vec![SanType::DnsName(to_name(&names.dns)?), SanType::URI(to_name(&names.uri)?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
+
         let certificate = params
             .signed_by(&request.public_key, &self.issuer)
             .map_err(material_error("sign a certificate"))?;
@@ -246,20 +227,15 @@ pub struct TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Leaf first, then the CA, so that a peer that only has a pin can find it.
-    ///
-    /// # Errors
-    /// When the key does not parse or does not belong to the leaf.
+    /// `chain` has the leaf first and then the CA, so that a peer with only a pin can find the CA. Fails if the key
+    /// does not parse or does not belong to the leaf.
     pub fn new(chain: &[&[u8]], key: &TlsKeyPair) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(TlsIdentity { current: RwLock::new(certified(chain, key)?) }))
+        Ok(Arc::new(TlsIdentity { current: RwLock::new(certified_key(chain, key)?) }))
     }
 
-    /// Presents another certificate from the next connection on.
-    ///
-    /// # Errors
-    /// As [`TlsIdentity::new`]; the old identity then stays.
+    /// Presents another certificate from the next connection on. After an error, the old one stays.
     pub fn replace(&self, chain: &[&[u8]], key: &TlsKeyPair) -> Result<(), TlsError> {
-        let next = certified(chain, key)?;
+        let next = certified_key(chain, key)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
@@ -269,11 +245,12 @@ impl TlsIdentity {
     }
 }
 
-fn certified(chain: &[&[u8]], key: &TlsKeyPair) -> Result<Arc<CertifiedKey>, TlsError> {
+fn certified_key(chain: &[&[u8]], key: &TlsKeyPair) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.to_pkcs8().to_vec()));
     let key = rustls::crypto::ring::sign::any_supported_type(&key)
         .map_err(|reason| invalid_material("use a private key", reason))?;
+
     let certified = CertifiedKey::new(chain, key);
     match certified.keys_match() {
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {
@@ -283,8 +260,8 @@ fn certified(chain: &[&[u8]], key: &TlsKeyPair) -> Result<Arc<CertifiedKey>, Tls
     }
 }
 
-/// The accepting end: a peer's certificate must come from the CA; whether one is needed, the
-/// application decides, because joining has none yet.
+/// The server side of TLS. A client's certificate must come from a trusted CA. The application decides whether a
+/// client needs one, because a joining node has none yet.
 #[derive(Clone)]
 pub struct Acceptor {
     identity: Arc<TlsIdentity>,
@@ -292,15 +269,11 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Accepts with `identity` clients that `trust` vouches for, both as they are when a client comes.
+    /// Each connection uses the then current contents of `identity` and `trust`.
     pub fn new(identity: Arc<TlsIdentity>, trust: Arc<TrustStore>) -> Self {
         Acceptor { identity, trust }
     }
 
-    /// Shakes hands with one connection.
-    ///
-    /// # Errors
-    /// When the peer and we cannot agree.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -311,14 +284,15 @@ impl Acceptor {
             .with_client_cert_verifier(self.trust.current().clients.clone())
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.identity.current())));
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
-        // Every connection presents the identity of its moment.
+        // No session resumption, so that every connection presents the current identity.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
+
         Ok(tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await?)
     }
 }
 
-/// The connecting end.
+/// The client side of TLS.
 #[derive(Clone)]
 pub struct Connector {
     identity: Option<Arc<TlsIdentity>>,
@@ -344,7 +318,8 @@ enum ServerTrust {
 }
 
 impl Connector {
-    /// Presents `identity` (if any) to servers that `trust` vouches for, both as they are when it connects.
+    /// Presents `identity`, if any, and verifies servers against `trust`. Each connection uses their then current
+    /// contents.
     pub fn new(identity: Option<Arc<TlsIdentity>>, trust: Arc<TrustStore>) -> Self {
         Connector { identity, servers: ServerTrust::Trusted(trust), ignore_expiry: false }
     }
@@ -355,16 +330,13 @@ impl Connector {
         Connector { identity: None, servers: self.servers.clone(), ignore_expiry: true }
     }
 
-    /// Trusts a server whose chain ends in the CA with this [`pin`]; the name is not looked at,
-    /// because who holds nothing but a pin cannot know it. Presents no certificate.
+    /// Trusts a server whose chain ends in the CA with this [`pin`], and presents no certificate. The server's name is
+    /// not checked, because a client with only a pin cannot know it.
     pub fn pinned(ca_pin: [u8; 32]) -> Self {
         Connector { identity: None, servers: ServerTrust::Pinned(ca_pin), ignore_expiry: false }
     }
 
-    /// Shakes hands, expecting the certificate to carry `server_name`.
-    ///
-    /// # Errors
-    /// When the name is no DNS name or the server is not who it should be.
+    /// Performs the handshake. The server's certificate must be valid for the DNS name `server_name`.
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         server_name: &str,
@@ -375,9 +347,6 @@ impl Connector {
 
     /// As [`Connector::connect`], but sends `host` as SNI, for proxies and load balancers that route by it.
     /// An IP address sends no SNI.
-    ///
-    /// # Errors
-    /// As [`Connector::connect`].
     pub async fn connect_to_host<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,
@@ -387,11 +356,12 @@ impl Connector {
         let name = parse_name(server_name)?;
         let sni = parse_name(host).unwrap_or_else(|_| name.clone());
         let verifier = Arc::new(FixedName { inner: self.verifier(), name, unknown_issuer: OnceLock::new() });
+
         self.handshake(sni, verifier.clone(), stream).await.map_err(|error| {
-            verifier
-                .unknown_issuer
-                .get()
-                .map_or(error, |issuer| TlsError::UnknownCa { issuer: issuer.clone() })
+            match verifier.unknown_issuer.get() {
+                Some(issuer) => TlsError::UnknownCa { issuer: issuer.clone() },
+                None => error,
+            }
         })
     }
 
@@ -419,11 +389,13 @@ impl Connector {
             }
             None => builder.with_no_client_auth(),
         };
+
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         if self.ignore_expiry {
             config.time_provider = Arc::new(UnixEpochClock);
         }
+
         Ok(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
     }
 }
@@ -433,7 +405,7 @@ fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {
         .map_err(|reason| invalid_material("check the server's name", reason))
 }
 
-/// Verifies a chain against the CA that it brings itself, if that CA is the pinned one.
+/// Verifies a server's chain against the CA certificate in that chain that matches the pin.
 #[derive(Debug)]
 struct PinnedCa {
     pin: [u8; 32],
@@ -450,10 +422,11 @@ impl ServerCertVerifier for PinnedCa {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        // While a CA is replaced there may be another one between it and the server.
+        // During a CA rotation, a cross-signed CA may stand between the pinned one and the server.
         let ca = intermediates.iter().find(|der| pin(der) == self.pin).ok_or(unknown)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
+
         rustls::client::verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(end_entity)?,
             &roots,
@@ -490,11 +463,11 @@ impl ServerCertVerifier for PinnedCa {
 /// The fields of a certificate that matter for verifying it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertInfo {
-    /// Its first moment.
+    /// Start of its validity.
     pub from: Millis,
-    /// Its last moment.
+    /// End of its validity.
     pub until: Millis,
-    /// DER of the name of who signed it; a root's own.
+    /// DER of the signer's name. In a root certificate it equals `subject`.
     pub issuer: Vec<u8>,
     /// DER of its own name.
     pub subject: Vec<u8>,
@@ -505,16 +478,17 @@ pub struct CertInfo {
 /// Parses the first certificate in `der` and returns it with the remaining bytes; `None` if there is none.
 pub fn parse_cert(der: &[u8]) -> Option<(CertInfo, &[u8])> {
     use x509_parser::prelude::{FromDer, X509Certificate};
+
     let (rest, certificate) = X509Certificate::from_der(der).ok()?;
     let millis = |seconds: i64| Millis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000));
-    let said = CertInfo {
+    let info = CertInfo {
         from: millis(certificate.validity().not_before.timestamp()),
         until: millis(certificate.validity().not_after.timestamp()),
         issuer: certificate.issuer().as_raw().to_vec(),
         subject: certificate.subject().as_raw().to_vec(),
         public_key: certificate.public_key().raw.to_vec(),
     };
-    Some((said, rest))
+    Some((info, rest))
 }
 
 /// The first URI among a certificate's subject alternative names.

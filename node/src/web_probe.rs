@@ -32,11 +32,11 @@ pub(crate) const PACKETS_PER_ATTEMPT: u32 = 3;
 /// Addresses probed at a time, with one socket each. Further ones wait.
 pub(crate) const MAX_CONCURRENT_PROBES: usize = 256;
 
-/// Devices read at a time where packets are at most a millisecond apart. At a lower rate there are fewer in
-/// proportion, so that each read gets its requests through within its time limit.
+/// Devices read at a time if the packet interval is at most a millisecond. At a lower rate there are proportionally
+/// fewer, so that each read can send its requests within its time limit.
 const MAX_CONCURRENT_READS: u32 = 64;
 
-/// How far the pacer may catch up after a late timer, whose grain is a millisecond.
+/// How far the pacer may catch up after a late timer. Timers have a resolution of one millisecond.
 const MAX_CATCH_UP: Duration = Duration::from_millis(4);
 
 /// The ports to which [`WebProbe::read`] connects, in order.
@@ -59,8 +59,9 @@ pub(crate) fn is_without_snmp(via: &[Via]) -> bool {
 #[derive(Debug)]
 struct TcpPacer {
     snmp: Snmp,
-    /// TCP takes at most one in so many packets of the rate.
+    /// TCP uses at most this fraction (1/n) of the packet rate.
     rate_divisor: u32,
+    /// The earliest time of the next attempt or request.
     next: Mutex<Instant>,
     /// The time between two TCP packets at the last charge.
     interval_ms: AtomicU32,
@@ -73,10 +74,12 @@ impl RequestPacer for TcpPacer {
             if *next > Instant::now() {
                 tokio::time::sleep_until(*next).await;
             }
+
             let charged = (0..PACKETS_PER_ATTEMPT).map(|_| self.snmp.count_external_packet());
             let pause = charged.sum::<Duration>() * self.rate_divisor;
             let interval_ms = (pause / PACKETS_PER_ATTEMPT).as_millis();
             self.interval_ms.store(u32::try_from(interval_ms).unwrap_or(u32::MAX), Ordering::Relaxed);
+
             let now = Instant::now();
             *next = (*next).max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now)) + pause;
         })
@@ -105,38 +108,41 @@ impl WebProbe {
     }
 
     fn new(snmp: Snmp, rate_divisor: u32) -> WebProbe {
-        let (next, interval_ms) = (Mutex::new(Instant::now()), AtomicU32::new(0));
+        let pacer =
+            TcpPacer { snmp, rate_divisor, next: Mutex::new(Instant::now()), interval_ms: AtomicU32::new(0) };
         WebProbe {
-            pacer: Arc::new(TcpPacer { snmp, rate_divisor, next, interval_ms }),
+            pacer: Arc::new(pacer),
             attempt_queue: Mutex::new(()),
             probes: Semaphore::new(MAX_CONCURRENT_PROBES),
             reads: Semaphore::new(MAX_CONCURRENT_READS as usize),
         }
     }
 
-    /// For other requests that share this probe's part of the packet rate.
+    /// The pacer, for other requests that share this probe's part of the packet rate.
     pub(crate) fn pacer(&self) -> Arc<dyn RequestPacer> {
         self.pacer.clone()
     }
 
-    /// Reads the printer at `ip`. The reading is `None` if no port is open, or if what answers is no printer.
+    /// Reads the printer at `ip`. The reading is `None` if no port is open, or if the device is not a printer.
     pub(crate) async fn read(&self, ip: IpAddr, options: &WebReadOptions) -> (Option<Reading>, WebFindings) {
-        // The semaphores are never closed. The slot is held until the read starts, which bounds those that wait.
-        let probing = self.probes.acquire().await;
-        let mut open = Vec::new();
+        // The semaphores are never closed. The permit is held until the read starts, which bounds the waiting reads.
+        let probe_permit = self.probes.acquire().await;
+        let mut open_ports = Vec::new();
         for port in probed_ports(options) {
             if self.is_open(SocketAddr::new(ip, port)).await {
-                open.push(port);
+                open_ports.push(port);
             }
         }
-        if open.is_empty() {
+        if open_ports.is_empty() {
             return (None, WebFindings::default());
         }
+
         let weight = self.pacer.interval_ms.load(Ordering::Relaxed).clamp(1, MAX_CONCURRENT_READS);
-        let _reading = self.reads.acquire_many(weight).await;
-        drop(probing);
+        let _read_permits = self.reads.acquire_many(weight).await;
+        drop(probe_permit);
+
         let mut options = WebReadOptions { pacer: Some(self.pacer.clone()), ..options.clone() };
-        options.ports.retain(|port| open.contains(port));
+        options.ports.retain(|port| open_ports.contains(port));
         web::read_without_snmp(ip, &options).await
     }
 
@@ -144,10 +150,9 @@ impl WebProbe {
         let turn = self.attempt_queue.lock().await;
         self.pacer.wait().await;
         drop(turn);
-        matches!(
-            tokio::time::timeout(CONNECT_TIMEOUT, quire_platform::tcp::connect(peer, None)).await,
-            Ok(Ok(_))
-        )
+
+        let connect = quire_platform::tcp::connect(peer, None);
+        matches!(tokio::time::timeout(CONNECT_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 }
 
@@ -159,7 +164,7 @@ mod tests {
     use crate::snmp::SnmpOptions;
 
     #[test]
-    fn each_port_is_probed_once_and_none_that_prints() {
+    fn probed_ports_have_no_duplicates_and_no_printing_ports() {
         let ports = |ipp| {
             probed_ports(&WebReadOptions { ports: vec![80, 443, 9100, 515], ipp, ..Default::default() })
         };
@@ -167,13 +172,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn attempts_are_spaced_by_the_engines_interval() {
+    async fn half_rate_probe_waits_twice_the_snmp_interval_per_packet() {
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let hour = Duration::from_secs(3_600);
         snmp.set_interval(hour);
+
         let before = Instant::now();
         let probe = WebProbe::at_half_rate(snmp);
         probe.pacer.wait().await;
+
         assert!(*probe.pacer.next.lock().await >= before + 2 * PACKETS_PER_ATTEMPT * hour);
         assert!(probe.pacer.wait().now_or_never().is_none(), "the second attempt waits");
     }

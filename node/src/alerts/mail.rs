@@ -26,22 +26,20 @@ pub(super) struct RelayRoute {
     pub(super) public_only: bool,
 }
 
-/// Hands a mail to the relay, and answers once that has taken it.
-///
-/// # Errors
-/// Says why in words without user and password.
+/// Sends a mail, and returns once the relay has accepted it. The error text contains neither user nor password.
 pub(super) async fn send(
     route: &RelayRoute,
-    mail: &MailSettings,
-    letter: OutgoingMail,
+    settings: &MailSettings,
+    mail: OutgoingMail,
 ) -> Result<(), String> {
-    send_within(SEND_TIMEOUT, route, mail, letter).await
+    send_within(SEND_TIMEOUT, route, settings, mail).await
 }
 
-/// The password, or an access token.
-async fn login_secret(route: &RelayRoute, mail: &MailSettings) -> Result<Zeroizing<String>, String> {
-    let secret = mail.login.as_ref().map_or("", |(_, secret)| secret.expose());
-    let Some(oauth) = &mail.oauth else { return Ok(Zeroizing::new(secret.to_owned())) };
+/// Returns the password, or fetches an OAuth access token.
+async fn login_secret(route: &RelayRoute, settings: &MailSettings) -> Result<Zeroizing<String>, String> {
+    let secret = settings.login.as_ref().map_or("", |(_, secret)| secret.expose());
+    let Some(oauth) = &settings.oauth else { return Ok(Zeroizing::new(secret.to_owned())) };
+
     let client = route.http.as_ref()?.client_for(&oauth.token_url).await?;
     let credentials = ClientCredentials {
         token_url: &oauth.token_url,
@@ -55,30 +53,32 @@ async fn login_secret(route: &RelayRoute, mail: &MailSettings) -> Result<Zeroizi
 async fn send_within(
     timeout: Duration,
     route: &RelayRoute,
-    mail: &MailSettings,
-    letter: OutgoingMail,
+    settings: &MailSettings,
+    mail: OutgoingMail,
 ) -> Result<(), String> {
-    let host = mail.host.trim_matches(['[', ']']);
-    let addresses = resolve(host, mail.port, route.public_only).await?;
-    let secret = login_secret(route, mail).await?;
-    let security = match mail.tls {
+    let host = settings.host.trim_matches(['[', ']']);
+    let addresses = resolve(host, settings.port, route.public_only).await?;
+    let secret = login_secret(route, settings).await?;
+
+    let security = match settings.tls {
         MailTls::Implicit => RelaySecurity::Tls,
         MailTls::StartTls => RelaySecurity::Starttls,
         MailTls::Plain => RelaySecurity::None,
     };
-    let login = mail.login.as_ref().map(|(user, _)| (user.as_str(), secret.as_str()));
+    let login = settings.login.as_ref().map(|(user, _)| (user.as_str(), secret.as_str()));
     let relay = SmtpRelay {
         host,
         addresses: &addresses,
         security,
-        from: &mail.from,
+        from: &settings.from,
         from_name: None,
         reply_to: None,
         login,
-        is_oauth: mail.oauth.is_some(),
+        is_oauth: settings.oauth.is_some(),
         timeout,
     };
-    relay.send(letter, None).await.map_err(|failure| {
+
+    relay.send(mail, None).await.map_err(|failure| {
         dns::report_failure(host);
         failure.reason().to_owned()
     })
@@ -127,7 +127,7 @@ mod tests {
         RelayRoute { http: Err("no OAuth".to_owned()), public_only: false }
     }
 
-    fn letter() -> OutgoingMail {
+    fn test_mail() -> OutgoingMail {
         OutgoingMail {
             to: "it@example.org".into(),
             id: "07070707-9-1-20".into(),
@@ -136,39 +136,44 @@ mod tests {
         }
     }
 
-    /// A relay that takes one mail and answers what it heard.
-    async fn one_mail(listener: TcpListener, offer: &'static str) -> Vec<String> {
+    /// A mock relay that accepts one mail and returns the lines that it received.
+    async fn accept_one_mail(listener: TcpListener, ehlo_reply: &'static str) -> Vec<String> {
         let (stream, _) = listener.accept().await.unwrap();
         let (read, mut write) = stream.into_split();
-        let (mut lines, mut heard, mut data) = (BufReader::new(read).lines(), Vec::new(), false);
+        let mut lines = BufReader::new(read).lines();
+        let mut received = Vec::new();
+        let mut in_data = false;
+
         write.write_all(b"220 relay\r\n").await.unwrap();
         while let Ok(Some(line)) = lines.next_line().await {
             let answer = match line.split(' ').next().unwrap_or_default() {
-                "." if data => "250 taken",
-                _ if data => "",
-                "EHLO" => offer,
+                "." if in_data => "250 taken",
+                _ if in_data => "",
+                "EHLO" => ehlo_reply,
                 "AUTH" => "235 welcome",
                 "DATA" => "354 go on",
                 "QUIT" => "221 bye",
                 _ => "250 ok",
             };
-            data = (data || line == "DATA") && line != ".";
-            heard.push(line);
+            in_data = (in_data || line == "DATA") && line != ".";
+            received.push(line);
             if !answer.is_empty() && write.write_all(format!("{answer}\r\n").as_bytes()).await.is_err() {
                 break;
             }
         }
-        heard
+        received
     }
 
     #[tokio::test]
-    async fn a_relay_takes_a_mail_and_a_subject_is_one_line() {
+    async fn mail_reaches_the_relay_and_its_subject_cannot_inject_headers() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let heard = tokio::spawn(one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
-        send(&route(), &relay(port, MailTls::Plain), letter()).await.unwrap();
-        let heard = heard.await.unwrap();
-        let has = |start: &str| heard.iter().any(|line| line.starts_with(start));
+        let received = tokio::spawn(accept_one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
+
+        send(&route(), &relay(port, MailTls::Plain), test_mail()).await.unwrap();
+
+        let received = received.await.unwrap();
+        let has = |start: &str| received.iter().any(|line| line.starts_with(start));
         for start in [
             "MAIL FROM:<quire@example.org>",
             "RCPT TO:<it@example.org>",
@@ -177,54 +182,64 @@ mod tests {
             "MIME-Version: 1.0",
             "Content-Type: text/plain; charset=utf-8",
         ] {
-            assert!(has(start), "{start} in {heard:?}");
+            assert!(has(start), "{start} in {received:?}");
         }
-        assert!(has("Message-ID: <07070707-9-1-20@quire>") && has(".."), "{heard:?}");
-        assert!(!has("Bcc"), "{heard:?}");
+        assert!(has("Message-ID: <07070707-9-1-20@quire>") && has(".."), "{received:?}");
+        assert!(!has("Bcc"), "{received:?}");
     }
 
     #[tokio::test]
-    async fn a_fourth_mail_waits_for_a_connection() {
+    async fn fourth_concurrent_mail_waits_for_a_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (route, relay) = (route(), relay(listener.local_addr().unwrap().port(), MailTls::Plain));
-        let three = futures::future::join_all([(); 3].map(|()| send(&route, &relay, letter())));
+        let route = route();
+        let relay = relay(listener.local_addr().unwrap().port(), MailTls::Plain);
+
+        let three = futures::future::join_all([(); 3].map(|()| send(&route, &relay, test_mail())));
         let fourth = async {
             let mut open = Vec::new();
             for _ in 0..3 {
                 open.push(listener.accept().await.unwrap());
             }
-            send_within(Duration::from_millis(100), &route, &relay, letter()).await.unwrap_err();
+            send_within(Duration::from_millis(100), &route, &relay, test_mail()).await.unwrap_err();
             assert!(tokio::time::timeout(Duration::from_millis(10), listener.accept()).await.is_err());
         };
+
         tokio::join!(three, fourth);
     }
 
     #[tokio::test]
-    async fn a_relay_that_says_nothing_is_not_waited_for() {
+    async fn silent_relay_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
+
         let sent =
-            send_within(Duration::from_millis(10), &route(), &relay(port, MailTls::Plain), letter()).await;
+            send_within(Duration::from_millis(10), &route(), &relay(port, MailTls::Plain), test_mail()).await;
+
         assert!(sent.unwrap_err().contains("did not take it"));
     }
 
     #[tokio::test]
-    async fn without_starttls_nothing_is_sent() {
+    async fn relay_without_starttls_gets_no_login_or_mail() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let heard = tokio::spawn(one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
-        let why = send(&route(), &relay(port, MailTls::StartTls), letter()).await.unwrap_err();
+        let received = tokio::spawn(accept_one_mail(listener, "250-relay\r\n250 AUTH PLAIN"));
+
+        let why = send(&route(), &relay(port, MailTls::StartTls), test_mail()).await.unwrap_err();
+
         assert!(!why.contains("hush"), "{why}");
-        let heard = heard.await.unwrap();
-        assert!(!heard.iter().any(|line| line.starts_with("AUTH") || line.starts_with("MAIL")), "{heard:?}");
+        let received = received.await.unwrap();
+        assert!(
+            !received.iter().any(|line| line.starts_with("AUTH") || line.starts_with("MAIL")),
+            "{received:?}"
+        );
     }
 
     #[tokio::test]
-    async fn a_relay_that_cannot_prove_who_it_is_gets_nothing() {
-        let (at, heard) = crate::alerts::tests::untrusted_tls_server().await;
-        let why = send(&route(), &relay(at.port(), MailTls::Implicit), letter()).await.unwrap_err();
+    async fn relay_with_an_untrusted_certificate_gets_no_mail() {
+        let (at, received) = crate::alerts::tests::untrusted_tls_server().await;
+        let why = send(&route(), &relay(at.port(), MailTls::Implicit), test_mail()).await.unwrap_err();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("hush"), "{why}");
-        assert!(!heard.await.unwrap());
+        assert!(!received.await.unwrap());
     }
 }

@@ -43,12 +43,12 @@ use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError, wh
 pub(crate) use no_leader::run_no_leader_alert;
 use notifier::Notifier;
 
-/// Interval of evaluation while nothing is applied, for conditions that must last a while or depend on age.
+/// Evaluation interval while the log is idle, for conditions that must last a while or depend on age.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two steps of the scan for silent devices, if only the built-in rule needs it. A pass over 100,000
-/// devices then takes about an hour, of a limit of three days.
+/// Interval between two steps of the scan for silent devices, if only the built-in rule needs it. A pass over 100,000
+/// devices then takes about an hour, while the rule's limit is three days.
 const BUILTIN_AGE_SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// Between two evaluations of the networks while units change. Each reads all units.
+/// Interval between two evaluations of the networks while units change. Each evaluation reads all units.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two evaluations, so that a busy log is evaluated in batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
@@ -57,32 +57,37 @@ const BATCH_PAUSE: Duration = Duration::from_millis(100);
 const SCAN_PAGE_SIZE: usize = 256;
 /// Alert changes in one command: 100 KB at 500 bytes each.
 const MAX_CHANGES_PER_COMMAND: usize = 200;
-/// Timeout for one commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Evaluates the rules while `held` names a claim, until `stop` is cancelled.
+/// Evaluates the rules while `held_claim` has an epoch, until `stop` is cancelled.
 pub(crate) async fn run_evaluator(
     cluster: Cluster,
-    held: watch::Receiver<Option<Epoch>>,
+    held_claim: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_claim_held(held, &stop, |epoch| EvaluationTask::new(cluster.clone(), epoch).run()).await
+    while_claim_held(held_claim, &stop, |epoch| EvaluationTask::new(cluster.clone(), epoch).run()).await
 }
 
-/// Sends pending notifications while `held` names a claim, until `stop` is cancelled.
+/// Sends pending notifications while `held_claim` has an epoch, until `stop` is cancelled.
 pub(crate) async fn run_notifier(
     cluster: Cluster,
-    held: watch::Receiver<Option<Epoch>>,
+    held_claim: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_claim_held(held, &stop, |epoch| Notifier::new(cluster.clone(), epoch).run()).await
+    while_claim_held(held_claim, &stop, |epoch| Notifier::new(cluster.clone(), epoch).run()).await
 }
 
 /// Position of a scan of all subjects.
 enum FullScan {
     Devices(Vec<u8>),
-    /// For those whose subject or rule is gone.
+    /// The open alerts, to find those whose subject or rule is gone.
     Open(Vec<u8>),
+}
+
+/// Position of the continuous scan of devices for rules that depend on age.
+struct AgeScan {
+    next_key: Vec<u8>,
+    advanced_at: std::time::Instant,
 }
 
 /// Evaluates the rules under one claim. Its state is only in memory: a new leader starts with a full scan.
@@ -92,13 +97,12 @@ struct EvaluationTask {
     settings_index: u64,
     /// The cluster version under which the rules were loaded; 0 before the first load.
     cluster_version: u32,
-    /// `None`: this version cannot read them, so nothing is judged.
+    /// `None` if this release cannot read the settings. Nothing is evaluated then.
     rules: Option<Vec<AlertRule>>,
     targets: AlertTargets,
-    watch: AlertDebouncer,
+    debouncer: AlertDebouncer,
     scan: Option<FullScan>,
-    /// Position of the continuous scan for age-based rules, and when it last advanced.
-    age_scan: (Vec<u8>, std::time::Instant),
+    age_scan: AgeScan,
     /// When the networks are evaluated next; `None` while no unit has changed.
     networks_due: Option<std::time::Instant>,
     warned_of_limit: bool,
@@ -113,9 +117,9 @@ impl EvaluationTask {
             cluster_version: 0,
             rules: Some(Vec::new()),
             targets: AlertTargets::default(),
-            watch: AlertDebouncer::new(clock::now()),
+            debouncer: AlertDebouncer::new(clock::now()),
             scan: None,
-            age_scan: (Vec::new(), clock::monotonic()),
+            age_scan: AgeScan { next_key: Vec::new(), advanced_at: clock::monotonic() },
             networks_due: None,
             warned_of_limit: false,
         }
@@ -125,13 +129,15 @@ impl EvaluationTask {
         let mut changes = self.cluster.changes();
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
-            let seen = changes.take();
-            let found = self.evaluate(&seen)?;
-            if !self.propose(&found).await {
-                self.watch.handle_commit_failed(&found, clock::now());
+            let changed = changes.take();
+            let proposed = self.evaluate(&changed)?;
+            if !self.propose(&proposed).await {
+                self.debouncer.handle_commit_failed(&proposed, clock::now());
                 self.restart_scan();
             }
+
             tokio::time::sleep(BATCH_PAUSE).await;
             if self.scan.is_none() {
                 tokio::select! {
@@ -149,12 +155,13 @@ impl EvaluationTask {
 
     /// Evaluates the changed subjects, those that are due, and the next page of a full scan if one is
     /// running.
-    fn evaluate(&mut self, seen: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
+    fn evaluate(&mut self, changed: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
-        if (meta.settings_index, meta.cluster_version) != (self.settings_index, self.cluster_version) {
+        if meta.settings_index != self.settings_index || meta.cluster_version != self.cluster_version {
             self.reload_rules(&meta);
         }
+
         let rules = match self.rules.clone() {
             Some(rules) if !rules.is_empty() || meta.alerts_open > 0 => rules,
             Some(_) | None => {
@@ -162,60 +169,27 @@ impl EvaluationTask {
                 return Ok(Vec::new());
             }
         };
-        if seen.everything {
+        if changed.everything {
             self.restart_scan();
         }
+
         let now = clock::now();
         let settings = self.cluster.settings_of(&meta).ok().flatten().unwrap_or_default();
-        let judge = RuleEvaluator::new(&rules, &tables)?.with_settings(settings);
-        let mut subjects: BTreeSet<String> = BTreeSet::from(["cluster".to_owned()]);
-        for (table, key) in &seen.rows {
-            let name = String::from_utf8_lossy(key);
-            match table {
-                Table::Devices => subjects.insert(format!("device/{name}")),
-                Table::Units => subjects.insert(format!("unit/{name}")),
-                _ => false,
-            };
-        }
-        if seen.rows.iter().any(|(table, _)| *table == Table::Units) {
-            self.networks_due.get_or_insert_with(|| clock::monotonic() + NETWORK_INTERVAL);
-        }
-        if self.networks_due.take_if(|due| *due <= clock::monotonic()).is_some() {
-            subjects.insert(NETWORKS.to_owned());
-        }
-        subjects.extend(self.watch.due_subjects(now));
-        self.scan = match self.scan.take() {
-            None => None,
-            Some(FullScan::Devices(from)) => {
-                if from.is_empty() && self.has_rules_for(RuleScope::Unit) {
-                    subjects
-                        .extend(rows::units(&tables)?.into_iter().map(|unit| format!("unit/{}", unit.unit)));
-                }
-                match self.next_device_page(&tables, &from, &mut subjects)? {
-                    Some(next) => Some(FullScan::Devices(next)),
-                    None => Some(FullScan::Open(Vec::new())),
-                }
-            }
-            Some(FullScan::Open(from)) => {
-                let (open, next) = judge.open_subjects(&from, SCAN_PAGE_SIZE)?;
-                subjects.extend(open);
-                next.map(FullScan::Open)
-            }
-        };
-        let interval =
-            |rule: &AlertRule| if rule.builtin.is_some() { BUILTIN_AGE_SCAN_INTERVAL } else { POLL_INTERVAL };
-        let interval = rules.iter().filter(|rule| rule.condition.depends_on_time()).map(interval).min();
-        if interval.is_some_and(|interval| clock::monotonic().duration_since(self.age_scan.1) >= interval) {
-            let next = self.next_device_page(&tables, &self.age_scan.0, &mut subjects)?;
-            self.age_scan = (next.unwrap_or_default(), clock::monotonic());
-        }
+        let evaluator = RuleEvaluator::new(&rules, &tables)?.with_settings(settings);
+
+        let mut subjects = self.changed_subjects(changed);
+        subjects.extend(self.debouncer.due_subjects(now));
+        self.advance_full_scan(&tables, &evaluator, &mut subjects)?;
+        self.advance_age_scan(&tables, &rules, &mut subjects)?;
+
         let mut changes = Vec::new();
         for subject in parent_subjects(subjects) {
-            for verdict in judge.evaluate(&subject)? {
-                changes.extend(self.watch.handle_result(verdict, now));
+            for verdict in evaluator.evaluate(&subject)? {
+                changes.extend(self.debouncer.handle_result(verdict, now));
             }
         }
-        self.watch.drop_due(now);
+        self.debouncer.drop_due(now);
+
         if changes.iter().any(|change| change.subject.starts_with(NETWORKS)) {
             self.networks_due = Some(clock::monotonic());
         }
@@ -225,24 +199,94 @@ impl EvaluationTask {
         Ok(changes)
     }
 
+    /// Returns the cluster, the devices and units whose rows have changed, and the networks if they are due.
+    fn changed_subjects(&mut self, changed: &ChangeSet) -> BTreeSet<String> {
+        let mut subjects = BTreeSet::from(["cluster".to_owned()]);
+        for (table, key) in &changed.rows {
+            let name = String::from_utf8_lossy(key);
+            match table {
+                Table::Devices => subjects.insert(format!("device/{name}")),
+                Table::Units => subjects.insert(format!("unit/{name}")),
+                _ => false,
+            };
+        }
+
+        if changed.rows.iter().any(|(table, _)| *table == Table::Units) {
+            self.networks_due.get_or_insert_with(|| clock::monotonic() + NETWORK_INTERVAL);
+        }
+        if self.networks_due.take_if(|due| *due <= clock::monotonic()).is_some() {
+            subjects.insert(NETWORKS.to_owned());
+        }
+        subjects
+    }
+
+    /// Adds the next page of the full scan to `subjects`, if a scan is running.
+    fn advance_full_scan(
+        &mut self,
+        tables: &DbView,
+        evaluator: &RuleEvaluator<'_, DbView>,
+        subjects: &mut BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        self.scan = match self.scan.take() {
+            None => None,
+            Some(FullScan::Devices(from)) => {
+                if from.is_empty() && self.has_rules_for(RuleScope::Unit) {
+                    let units = rows::units(tables)?;
+                    subjects.extend(units.into_iter().map(|unit| format!("unit/{}", unit.unit)));
+                }
+                match self.next_device_page(tables, &from, subjects)? {
+                    Some(next) => Some(FullScan::Devices(next)),
+                    None => Some(FullScan::Open(Vec::new())),
+                }
+            }
+            Some(FullScan::Open(from)) => {
+                let (open, next) = evaluator.open_subjects(&from, SCAN_PAGE_SIZE)?;
+                subjects.extend(open);
+                next.map(FullScan::Open)
+            }
+        };
+        Ok(())
+    }
+
+    /// Adds the next page of devices to `subjects`, if a rule depends on age and its scan interval has passed.
+    fn advance_age_scan(
+        &mut self,
+        tables: &DbView,
+        rules: &[AlertRule],
+        subjects: &mut BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        let interval_of =
+            |rule: &AlertRule| if rule.builtin.is_some() { BUILTIN_AGE_SCAN_INTERVAL } else { POLL_INTERVAL };
+        let age_rules = rules.iter().filter(|rule| rule.condition.depends_on_time());
+        let Some(interval) = age_rules.map(interval_of).min() else { return Ok(()) };
+        if clock::monotonic().duration_since(self.age_scan.advanced_at) < interval {
+            return Ok(());
+        }
+
+        let next = self.next_device_page(tables, &self.age_scan.next_key, subjects)?;
+        self.age_scan = AgeScan { next_key: next.unwrap_or_default(), advanced_at: clock::monotonic() };
+        Ok(())
+    }
+
     fn has_rules_for(&self, scope: RuleScope) -> bool {
         self.rules.iter().flat_map(|rules| rules.iter()).any(|rule| rule.condition.scope() == scope)
     }
 
-    /// Adds the next page of devices to `into`, if any rule concerns devices. Returns the key to continue
-    /// from.
+    /// Adds the next page of devices to `subjects`, if any rule concerns devices. Returns the key to continue from.
     fn next_device_page(
         &self,
         tables: &DbView,
         from: &[u8],
-        into: &mut BTreeSet<String>,
+        subjects: &mut BTreeSet<String>,
     ) -> anyhow::Result<Option<Vec<u8>>> {
         if !self.has_rules_for(RuleScope::Device) && !self.has_rules_for(RuleScope::Supply) {
             return Ok(None);
         }
+
         let page = tables.range(Table::Devices, from, SCAN_PAGE_SIZE)?;
-        let next = page.last().filter(|_| page.len() == SCAN_PAGE_SIZE).map(|(key, _)| key_after(key));
-        into.extend(page.iter().map(|(key, _)| format!("device/{}", String::from_utf8_lossy(key))));
+        let is_full = page.len() == SCAN_PAGE_SIZE;
+        let next = if is_full { page.last().map(|(key, _)| key_after(key)) } else { None };
+        subjects.extend(page.iter().map(|(key, _)| format!("device/{}", String::from_utf8_lossy(key))));
         Ok(next)
     }
 
@@ -252,38 +296,44 @@ impl EvaluationTask {
         if settings.as_ref().is_err_and(SettingsError::is_transient) {
             return;
         }
-        (self.settings_index, self.cluster_version) = (meta.settings_index, meta.cluster_version);
-        let before = self.rules.take().unwrap_or_default();
-        (self.rules, self.targets) = match settings.map(Option::unwrap_or_default) {
-            Ok(settings) => (
-                Some(rules_in_force(&settings, meta.cluster_version)),
-                AlertTargets::from_settings(&settings),
-            ),
+
+        self.settings_index = meta.settings_index;
+        self.cluster_version = meta.cluster_version;
+        let old_rules = self.rules.take().unwrap_or_default();
+        match settings.map(Option::unwrap_or_default) {
+            Ok(settings) => {
+                self.rules = Some(rules_in_force(&settings, meta.cluster_version));
+                self.targets = AlertTargets::from_settings(&settings);
+            }
             Err(error) => {
                 tracing::error!(%error, "the settings cannot be read: no alert is raised or cleared");
-                (None, AlertTargets::default())
+                self.rules = None;
+                self.targets = AlertTargets::default();
             }
-        };
-        self.watch.handle_rules_changed(&before, self.rules.as_deref().unwrap_or_default());
+        }
+
+        self.debouncer.handle_rules_changed(&old_rules, self.rules.as_deref().unwrap_or_default());
         self.restart_scan();
     }
 
-    /// True when all of it was committed; what was not is judged again.
+    /// Proposes the changes. Returns false if a commit fails; the caller then evaluates their subjects again.
     async fn propose(&mut self, changes: &[AlertChange]) -> bool {
-        for some in changes.chunks(MAX_CHANGES_PER_COMMAND) {
+        for chunk in changes.chunks(MAX_CHANGES_PER_COMMAND) {
             let alert =
-                Alert { claim: self.claim.0, settings_index: self.settings_index, changes: some.to_vec() };
-            match self.cluster.propose_as_leader(Kind::Alert(alert), COMMIT_TIMEOUT).await {
-                Ok(outcome) => match outcome.result {
-                    Some(Answer::Changes(why)) if !std::mem::replace(&mut self.warned_of_limit, true) => {
-                        tracing::warn!(%why, "alerts are left out: narrow the conditions of [[alert]]");
-                    }
-                    _ => {}
-                },
+                Alert { claim: self.claim.0, settings_index: self.settings_index, changes: chunk.to_vec() };
+            let outcome = match self.cluster.propose_as_leader(Kind::Alert(alert), COMMIT_TIMEOUT).await {
+                Ok(outcome) => outcome,
                 Err(error) => {
                     tracing::debug!(%error, "alerts not committed yet");
                     return false;
                 }
+            };
+
+            if let Some(Answer::Changes(why)) = outcome.result
+                && !self.warned_of_limit
+            {
+                self.warned_of_limit = true;
+                tracing::warn!(%why, "alerts are left out: narrow the conditions of [[alert]]");
             }
         }
         true
@@ -298,6 +348,7 @@ fn parent_subjects(subjects: BTreeSet<String>) -> BTreeSet<String> {
     };
     let nodes = |name: String| if name.starts_with("node/") { "cluster".to_owned() } else { name };
     let networks = |name: String| if name.starts_with(NETWORKS) { NETWORKS.to_owned() } else { name };
+
     subjects.into_iter().map(device).map(nodes).map(networks).collect()
 }
 

@@ -1,7 +1,7 @@
 //! The alert that a node sends by itself while the cluster has no working leader.
 //!
-//! It goes to every webhook and mailbox that a rule names, once when it is raised and once when it ends. Nothing can be committed
-//! meanwhile, so a file in the data directory remembers across restarts who has been notified.
+//! It goes to every webhook and mailbox that a rule names, once when it is raised and once when it ends. Nothing
+//! can be committed meanwhile, so a file in the data directory records across restarts which targets were notified.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,9 @@ use quire_proto::store::AlertRow;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::notifier::{GIVE_UP_MS, OutgoingAlert, RETRY_BACKOFF_MS, send_to_target};
+use super::notifier::{
+    GIVE_UP_MS, MAX_RETRY_BACKOFF_MS, MIN_RETRY_BACKOFF_MS, OutgoingAlert, send_to_target,
+};
 use super::webhook::WebhookClient;
 use crate::clock;
 use crate::cluster::{AlertTargets, Cluster, write_file_atomically};
@@ -23,13 +25,13 @@ const RULE: &str = "no leader";
 const FILE: &str = "no-leader.json";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One time without a leader.
+/// One period without a working leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Outage {
     raised_at_ms: u64,
-    /// 0 while it lasts.
+    /// 0 while the outage lasts.
     cleared_at_ms: u64,
-    /// The targets that have the alert, and not yet its end.
+    /// The targets that were notified of the outage, but not yet of its end.
     notified: BTreeSet<String>,
 }
 
@@ -48,7 +50,7 @@ pub(super) struct NoLeaderAlert {
     retry_at: Millis,
 }
 
-/// Watches the leader until told to stop.
+/// Watches the leader's health and steps the alert, until `stop` is cancelled.
 pub(crate) async fn run_no_leader_alert(
     cluster: Cluster,
     data_dir: PathBuf,
@@ -77,14 +79,14 @@ impl NoLeaderAlert {
     pub(super) fn open(cluster: Cluster, data_dir: &Path) -> Self {
         let outage =
             std::fs::read(data_dir.join(FILE)).ok().and_then(|stored| serde_json::from_slice(&stored).ok());
-        let backoff = Backoff::new(RETRY_BACKOFF_MS.0, RETRY_BACKOFF_MS.1);
+        let backoff = Backoff::new(MIN_RETRY_BACKOFF_MS, MAX_RETRY_BACKOFF_MS);
         NoLeaderAlert { cluster, data_dir: data_dir.to_owned(), outage, backoff, retry_at: Millis(0) }
     }
 
     /// Raises or clears the alert, and sends what is due.
     pub(super) async fn step(&mut self, state: LeaderState, now: Millis) {
         let before = self.outage.clone();
-        self.follow(state, now);
+        self.update_outage(state, now);
         if self.outage != before {
             self.backoff.reset();
             self.retry_at = now;
@@ -103,7 +105,7 @@ impl NoLeaderAlert {
         }
     }
 
-    fn follow(&mut self, state: LeaderState, now: Millis) {
+    fn update_outage(&mut self, state: LeaderState, now: Millis) {
         let open = self.outage.as_mut().filter(|outage| outage.cleared_at_ms == 0);
         match (state, open) {
             (LeaderState::Working, Some(outage)) => {
@@ -118,7 +120,7 @@ impl NoLeaderAlert {
         }
     }
 
-    /// Sends the alert's state to the targets that lack it. Returns false if one has failed.
+    /// Sends the alert's state to the targets that do not have it yet. Returns false if any send fails.
     async fn notify(&mut self) -> bool {
         let Some(outage) = &mut self.outage else { return true };
         let Ok(Some(settings)) = self.cluster.settings() else { return false };

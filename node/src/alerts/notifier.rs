@@ -8,11 +8,11 @@
 //! Up to [`MAX_CONCURRENT_TARGETS`] webhooks and [`MAX_RELAY_CONNECTIONS`] mailboxes are served concurrently,
 //! so a webhook or a relay that hangs does not delay the others.
 //!
-//! A failing target is retried with exponential backoff. Notifications that it refused move to the end of its
-//! queue. Those that it has not accepted within [`GIVE_UP_MS`] are dropped and listed as failed.
-//! `Retry-After` lengthens the pause. After a 410, this leader sends a webhook nothing until the settings change.
+//! A failing target is retried with exponential backoff. Notifications that it refused move to the end of its queue.
+//! Those that it has not accepted within [`GIVE_UP_MS`] are dropped and listed as failed. `Retry-After` lengthens the
+//! pause. After a 410 Gone, this leader sends that webhook nothing until the settings change.
 //!
-//! Invariant: a target that the Web Admin added gets masked text, and nothing about what is hidden.
+//! Invariant: a target that the Web Admin added gets masked text, and no alerts about hidden subjects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,11 +48,12 @@ const MAX_CONCURRENT_TARGETS: usize = 8;
 /// Interval between polls. Thousands of alerts may wait for an unreachable target, and each poll reads them
 /// all.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// First and longest delay after a failure.
-pub(super) const RETRY_BACKOFF_MS: (u64, u64) = (1_000, 600_000);
+/// The first delay after a failure.
+pub(super) const MIN_RETRY_BACKOFF_MS: u64 = 1_000;
+pub(super) const MAX_RETRY_BACKOFF_MS: u64 = 600_000;
 /// A mailbox gets at most one message a minute. So does Teams, which accepts and drops cards beyond 25 in 300 seconds.
 const BATCH_PAUSE_MS: u64 = 60_000;
-/// What a target did not take for so long is given up.
+/// A notification is dropped if its target has not accepted it for this long.
 pub(super) const GIVE_UP_MS: u64 = 24 * 3_600_000;
 
 /// Delay after a failed commit, without which the batch would be resent at once. By then another node usually
@@ -66,10 +67,10 @@ const MAX_REMEMBERED_REFUSALS: usize = 1_000;
 /// Backoff state of one target.
 struct TargetRetryState {
     backoff: Backoff,
-    /// Not before.
-    next: Millis,
-    /// Why no request is sent any more.
-    gone: Option<String>,
+    /// Nothing is sent to the target before this time.
+    next_send_at: Millis,
+    /// The error of a webhook that answered 410 Gone. No more requests are sent to it.
+    gone_reason: Option<String>,
 }
 
 /// Delivers notifications under one claim.
@@ -78,10 +79,10 @@ pub(super) struct Notifier {
     claim: Epoch,
     settings: Option<Arc<Settings>>,
     targets: AlertTargets,
-    hooks: Result<WebhookClient, String>,
-    /// The permits for webhooks, and those for mailboxes.
-    permits: [Arc<Semaphore>; 2],
-    /// Targets that are being told.
+    client: Result<WebhookClient, String>,
+    webhook_permits: Arc<Semaphore>,
+    mail_permits: Arc<Semaphore>,
+    /// Targets with a delivery in progress.
     busy: BTreeSet<String>,
     retry_state: BTreeMap<String, TargetRetryState>,
     /// Target and id of notifications that were refused.
@@ -100,9 +101,9 @@ impl Notifier {
             claim,
             settings: None,
             targets: AlertTargets::default(),
-            hooks: WebhookClient::new(),
-            permits: [MAX_CONCURRENT_TARGETS, MAX_RELAY_CONNECTIONS]
-                .map(|most| Arc::new(Semaphore::new(most))),
+            client: WebhookClient::new(),
+            webhook_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_TARGETS)),
+            mail_permits: Arc::new(Semaphore::new(MAX_RELAY_CONNECTIONS)),
             busy: BTreeSet::new(),
             retry_state: BTreeMap::new(),
             refused: BTreeSet::new(),
@@ -114,23 +115,25 @@ impl Notifier {
         let mut changes = self.cluster.changes();
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut telling = FuturesUnordered::new();
+        let mut deliveries = FuturesUnordered::new();
+
         loop {
             for (name, rows) in self.collect_due(&changes.take())? {
-                telling.extend(self.deliver(name, rows));
+                deliveries.extend(self.deliver(name, rows));
             }
+
             tokio::select! {
-                Some((name, told)) = telling.next() => self.finish_delivery(name, &told).await,
+                Some((name, result)) = deliveries.next() => self.finish_delivery(name, &result).await,
                 _ = tick.tick() => {}
             }
         }
     }
 
     /// Returns the notifications to send now.
-    fn collect_due(&mut self, seen: &ChangeSet) -> anyhow::Result<PendingNotifications> {
-        let all = self.reload_settings() || seen.everything;
+    fn collect_due(&mut self, changed: &ChangeSet) -> anyhow::Result<PendingNotifications> {
+        let needs_full_scan = self.reload_settings() || changed.everything;
         let tables = self.cluster.view();
-        if all {
+        if needs_full_scan {
             self.pending_alerts.clear();
             tables.each::<AlertRow>(Table::Alerts, &[], |key, row| {
                 if self.pending_targets(&row).next().is_some() {
@@ -139,29 +142,33 @@ impl Notifier {
                 true
             })?;
         }
-        let touched = seen.rows.iter().filter(|(table, _)| *table == Table::Alerts);
-        self.pending_alerts.extend(touched.map(|(_, key)| key.to_vec()));
-        let (now, mut due) = (clock::now(), PendingNotifications::new());
-        let mut settled = BTreeSet::new();
+        let changed_alerts = changed.rows.iter().filter(|(table, _)| *table == Table::Alerts);
+        self.pending_alerts.extend(changed_alerts.map(|(_, key)| key.to_vec()));
+
+        let now = clock::now();
+        let mut due = PendingNotifications::new();
+        let mut delivered = BTreeSet::new();
         for key in &self.pending_alerts {
             let row: Option<AlertRow> = tables.row(Table::Alerts, key)?;
-            let debts: Vec<(&str, Millis)> = row.iter().flat_map(|row| self.pending_targets(row)).collect();
-            if debts.is_empty() {
-                settled.insert(key.clone());
+            let pending: Vec<(&str, Millis)> = row.iter().flat_map(|row| self.pending_targets(row)).collect();
+            if pending.is_empty() {
+                delivered.insert(key.clone());
             }
-            for (target, from) in debts {
-                let waits = self.retry_state.get(target).is_some_and(|standing| standing.next > now);
-                if from > now || waits || self.busy.contains(target) {
+
+            for (target, due_at) in pending {
+                let is_paused = self.retry_state.get(target).is_some_and(|state| state.next_send_at > now);
+                if due_at > now || is_paused || self.busy.contains(target) {
                     continue;
                 }
                 due.entry(target.to_owned()).or_default().extend(row.clone());
             }
         }
-        self.pending_alerts.retain(|key| !settled.contains(key));
+        self.pending_alerts.retain(|key| !delivered.contains(key));
+
         for (target, rows) in &mut due {
-            let refused = |row: &AlertRow| self.refused.contains(&(target.clone(), notification_id(row)));
-            rows.sort_by_key(|row| (refused(row), row.serial));
-            // As many as one round can tell; the others have theirs.
+            let was_refused = |row: &AlertRow| self.refused.contains(&(target.clone(), notification_id(row)));
+            rows.sort_by_key(|row| (was_refused(row), row.serial));
+            // One delivery sends no more than this. The rest stay pending for the next.
             rows.truncate(MAX_ALERTS_PER_MAIL);
         }
         Ok(due)
@@ -174,21 +181,22 @@ impl Notifier {
 
     /// Loads the settings in force. Returns true if they changed.
     fn reload_settings(&mut self) -> bool {
-        // What cannot be read was said by those who judge.
-        let Ok(now) = self.cluster.settings() else { return false };
-        let same = match (&self.settings, &now) {
-            (Some(before), Some(now)) => Arc::ptr_eq(before, now),
+        // The evaluator already logs settings that cannot be read.
+        let Ok(settings) = self.cluster.settings() else { return false };
+        let is_unchanged = match (&self.settings, &settings) {
+            (Some(old), Some(new)) => Arc::ptr_eq(old, new),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         };
-        if same {
+        if is_unchanged {
             return false;
         }
-        self.targets = now.as_deref().map(AlertTargets::from_settings).unwrap_or_default();
-        // Who failed is tried at once: that may be what was corrected.
+
+        self.targets = settings.as_deref().map(AlertTargets::from_settings).unwrap_or_default();
+        // Failing targets are retried at once, because the new settings may have fixed them.
         self.retry_state
-            .retain(|name, standing| self.targets.get(name).is_some() && standing.backoff.failures() == 0);
-        self.settings = now;
+            .retain(|name, state| self.targets.get(name).is_some() && state.backoff.failures() == 0);
+        self.settings = settings;
         true
     }
 
@@ -199,68 +207,73 @@ impl Notifier {
         name: String,
         rows: Vec<AlertRow>,
     ) -> Option<impl Future<Output = (String, DeliveryResult)> + use<>> {
-        let notify = self.targets.get(&name)?.clone();
+        let target = self.targets.get(&name)?.clone();
         let settings = self.settings.clone()?;
-        let is_mail = matches!(notify, NotifyTarget::Mail(_));
-        let places = Arc::clone(&self.permits[usize::from(is_mail)]);
-        let hooks = self.hooks.clone();
-        let gone = self.retry_state.get(&name).and_then(|state| state.gone.clone());
+        let is_mail = matches!(target, NotifyTarget::Mail(_));
+        let permits = Arc::clone(if is_mail { &self.mail_permits } else { &self.webhook_permits });
+        let client = self.client.clone();
+        let gone_reason = self.retry_state.get(&name).and_then(|state| state.gone_reason.clone());
         let cluster = self.cluster.clone();
+
         self.busy.insert(name.clone());
         Some(async move {
             // The semaphore is never closed.
-            let _place = places.acquire().await;
-            let (alerts, hidden) = match outgoing_alerts(&cluster, &rows, settings.masks_for(&notify)) {
+            let _permit = permits.acquire().await;
+
+            let (alerts, hidden) = match outgoing_alerts(&cluster, &rows, settings.masks_for(&target)) {
                 Ok(prepared) => prepared,
                 Err(error) => return (name, DeliveryResult::failure(rows, &error.to_string())),
             };
-            if let Some(why) = gone {
+            if let Some(why) = gone_reason {
                 return (name, DeliveryResult { is_gone: true, ..DeliveryResult::failure(rows, &why) });
             }
 
-            let told = send_to_target(&cluster, &settings, hooks, &notify, alerts).await;
-            (name, DeliveryResult { hidden, ..told })
+            let result = send_to_target(&cluster, &settings, client, &target, alerts).await;
+            (name, DeliveryResult { hidden, ..result })
         })
     }
 
     /// Commits what a target accepted, as soon as it has done so.
-    async fn finish_delivery(&mut self, name: String, told: &DeliveryResult) {
-        let committed = commit(&self.cluster, self.claim, &name, told).await;
+    async fn finish_delivery(&mut self, name: String, result: &DeliveryResult) {
+        let committed = commit(&self.cluster, self.claim, &name, result).await;
         self.busy.remove(&name);
-        self.update_retry_state(name, told, committed);
+        self.update_retry_state(name, result, committed);
     }
 
-    fn update_retry_state(&mut self, name: String, told: &DeliveryResult, committed: bool) {
+    fn update_retry_state(&mut self, name: String, result: &DeliveryResult, committed: bool) {
         let now = clock::now().0;
         let is_batched = match self.targets.get(&name) {
             Some(NotifyTarget::Webhook { url, .. }) => is_teams(url),
             _ => name.starts_with("mailto:"),
         };
-        let fresh = || TargetRetryState {
-            backoff: Backoff::new(RETRY_BACKOFF_MS.0, RETRY_BACKOFF_MS.1),
-            next: Millis::default(),
-            gone: None,
-        };
-        let standing = self.retry_state.entry(name.clone()).or_insert_with(fresh);
-        if !told.accepted.is_empty() {
-            standing.backoff.reset();
+
+        let state = self.retry_state.entry(name.clone()).or_insert_with(|| TargetRetryState {
+            backoff: Backoff::new(MIN_RETRY_BACKOFF_MS, MAX_RETRY_BACKOFF_MS),
+            next_send_at: Millis::default(),
+            gone_reason: None,
+        });
+        if !result.accepted.is_empty() {
+            state.backoff.reset();
         }
-        if self.refused.len() + told.failed.len() > MAX_REMEMBERED_REFUSALS {
+
+        if self.refused.len() + result.failed.len() > MAX_REMEMBERED_REFUSALS {
             self.refused.clear();
         }
-        self.refused.extend(told.failed.iter().map(|(row, _)| (name.clone(), notification_id(row))));
-        match told.failed.last() {
+        self.refused.extend(result.failed.iter().map(|(row, _)| (name.clone(), notification_id(row))));
+
+        match result.failed.last() {
             Some((_, why)) => {
-                standing.next = Millis(now + standing.backoff.next_ms(rand::random()).max(told.pause_ms));
-                standing.gone = told.is_gone.then(|| why.clone());
-                if standing.backoff.failures() == 1 {
+                let delay_ms = state.backoff.next_ms(rand::random()).max(result.retry_after_ms);
+                state.next_send_at = Millis(now + delay_ms);
+                state.gone_reason = result.is_gone.then(|| why.clone());
+                if state.backoff.failures() == 1 {
                     tracing::warn!(to = %name, %why, "an alert is not told yet");
                 }
             }
-            None => standing.next = Millis(if is_batched { now + BATCH_PAUSE_MS } else { 0 }),
+            None => state.next_send_at = Millis(if is_batched { now + BATCH_PAUSE_MS } else { 0 }),
         }
         if !committed {
-            standing.next = standing.next.max(Millis(now + UNCOMMITTED_RETRY_MS));
+            state.next_send_at = state.next_send_at.max(Millis(now + UNCOMMITTED_RETRY_MS));
         }
     }
 }
@@ -269,13 +282,13 @@ impl Notifier {
 #[derive(Default)]
 pub(super) struct DeliveryResult {
     accepted: Vec<AlertRow>,
-    /// Those that were not, and why.
+    /// The alerts that were not accepted, each with the error.
     pub(super) failed: Vec<(AlertRow, String)>,
-    /// Those that were withheld, because the site has hidden their subject since they were raised.
+    /// The alerts that were withheld, because the site has hidden their subject since they were raised.
     hidden: Vec<AlertRow>,
-    /// The pause that the target asked for.
-    pause_ms: u64,
-    /// The target no longer exists, so what failed is given up.
+    /// The pause that the target asked for with `Retry-After`.
+    retry_after_ms: u64,
+    /// The target no longer exists, so the failed alerts are not retried.
     is_gone: bool,
 }
 
@@ -294,7 +307,7 @@ pub(super) struct OutgoingAlert {
     pub(super) shown: AlertRow,
 }
 
-/// The alerts that a target may get under the present mask, and those that are hidden from it.
+/// Splits `due` into the alerts that a target may get under the current privacy mask, and those hidden from it.
 fn outgoing_alerts(
     cluster: &Cluster,
     due: &[AlertRow],
@@ -302,7 +315,9 @@ fn outgoing_alerts(
 ) -> Result<(Vec<OutgoingAlert>, Vec<AlertRow>), TableError> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
-    let (mut alerts, mut hidden) = (Vec::new(), Vec::new());
+
+    let mut alerts = Vec::new();
+    let mut hidden = Vec::new();
     for stored in due.iter().cloned() {
         let shown = if is_masked { mask_alert_row(&tables, &meta, &stored)? } else { Some(stored.clone()) };
         match shown {
@@ -317,19 +332,20 @@ fn outgoing_alerts(
 pub(super) async fn send_to_target(
     cluster: &Cluster,
     settings: &Settings,
-    hooks: Result<WebhookClient, String>,
+    client: Result<WebhookClient, String>,
     target: &NotifyTarget,
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
     let public_only = settings.needs_public_address(target);
     let proxy = cluster.upstream_proxy().ok().flatten();
-    let http = hooks.map(|hooks| hooks.restricted(public_only).with_proxy(proxy));
+    let http = client.map(|client| client.restricted(public_only).with_proxy(proxy));
 
-    let name = &cluster.me().cluster_name;
+    let cluster_name = &cluster.me().cluster_name;
     match target {
-        NotifyTarget::Webhook { url, .. } => post_to_webhook(&http, name, url, alerts).await,
+        NotifyTarget::Webhook { url, .. } => post_to_webhook(&http, cluster_name, url, alerts).await,
         NotifyTarget::Mail(to) => {
-            send_mail(&RelayRoute { http, public_only }, settings.mail.as_ref(), name, to, alerts).await
+            let route = RelayRoute { http, public_only };
+            send_mail(&route, settings.mail.as_ref(), cluster_name, to, alerts).await
         }
         NotifyTarget::Upstream => DeliveryResult::default(),
     }
@@ -339,17 +355,20 @@ fn is_teams(url: &Secret) -> bool {
     WebhookPayload::of_url(url.expose()) == WebhookPayload::Teams
 }
 
+/// Posts one card with several alerts to Teams. Other webhooks get one request per alert, up to [`WEBHOOK_BATCH`].
 async fn post_to_webhook(
-    hooks: &Result<WebhookClient, String>,
+    client: &Result<WebhookClient, String>,
     cluster: &str,
     url: &Secret,
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
-    let (mut told, payload) = (DeliveryResult::default(), WebhookPayload::of_url(url.expose()));
+    let payload = WebhookPayload::of_url(url.expose());
     let (stored, shown): (Vec<_>, Vec<_>) =
         alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
-    let requests = if is_teams(url) { 1 } else { WEBHOOK_BATCH };
-    for first in 0..requests.min(shown.len()) {
+    let max_requests = if is_teams(url) { 1 } else { WEBHOOK_BATCH };
+
+    let mut result = DeliveryResult::default();
+    for first in 0..max_requests.min(shown.len()) {
         let (body, count) = if is_teams(url) {
             teams_card(cluster, &shown)
         } else {
@@ -359,45 +378,51 @@ async fn post_to_webhook(
             [row] => notification_id(row),
             rows => mail_message_id("", rows),
         };
-        let posted = match hooks {
-            Ok(hooks) => hooks.post(url, &id, &body).await,
+
+        let posted = match client {
+            Ok(client) => client.post(url, &id, &body).await,
             Err(why) => Err(WebhookError::Unreachable(why.clone())),
         };
+
         let sent = &stored[first..first + count];
         let Err(failure) = posted else {
-            told.accepted.extend_from_slice(sent);
+            result.accepted.extend_from_slice(sent);
             continue;
         };
-        told.failed.extend(sent.iter().map(|row| (row.clone(), failure.reason().to_owned())));
+
+        result.failed.extend(sent.iter().map(|row| (row.clone(), failure.reason().to_owned())));
         match failure {
             WebhookError::Refused(_) => continue,
-            WebhookError::Throttled(_, pause) => told.pause_ms = pause.as_secs() * 1000,
-            WebhookError::Gone(_) => told.is_gone = true,
+            WebhookError::Throttled(_, pause) => result.retry_after_ms = pause.as_secs() * 1000,
+            WebhookError::Gone(_) => result.is_gone = true,
             WebhookError::Unreachable(_) => {}
         }
         break;
     }
-    told
+    result
 }
 
 async fn send_mail(
     route: &RelayRoute,
-    mail: Option<&MailSettings>,
+    settings: Option<&MailSettings>,
     cluster: &str,
     to: &str,
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
     let (stored, rows): (Vec<_>, Vec<_>) =
         alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
-    let (Some(mail), Some(first)) = (mail, rows.first()) else { return DeliveryResult::default() };
+    let Some(settings) = settings else { return DeliveryResult::default() };
+    let Some(first) = rows.first() else { return DeliveryResult::default() };
+
     let subject = match rows.len() {
         1 => format!("[Quire {cluster}] {}: {}", state(first), first.rule),
-        more => format!("[Quire {cluster}] {more} alerts"),
+        count => format!("[Quire {cluster}] {count} alerts"),
     };
-    let text: Vec<String> = rows.iter().map(mail_paragraph).collect();
-    let letter =
-        OutgoingMail { to: to.to_owned(), id: mail_message_id(to, &rows), subject, text: text.join("\n") };
-    match mail::send(route, mail, letter).await {
+    let paragraphs: Vec<String> = rows.iter().map(mail_paragraph).collect();
+    let id = mail_message_id(to, &rows);
+    let message = OutgoingMail { to: to.to_owned(), id, subject, text: paragraphs.join("\n") };
+
+    match mail::send(route, settings, message).await {
         Ok(()) => DeliveryResult { accepted: stored, ..DeliveryResult::default() },
         Err(why) => DeliveryResult::failure(stored, &why),
     }
@@ -406,39 +431,44 @@ async fn send_mail(
 /// A message id that depends only on the mailbox and the notifications, so that receivers can drop
 /// duplicates.
 fn mail_message_id(to: &str, rows: &[AlertRow]) -> String {
-    let said: Vec<String> = rows.iter().map(notification_id).collect();
-    let digest = crate::tls::pin(format!("{to}\n{}", said.join("\n")).as_bytes());
+    let ids: Vec<String> = rows.iter().map(notification_id).collect();
+    let digest = crate::tls::pin(format!("{to}\n{}", ids.join("\n")).as_bytes());
     data_encoding::HEXLOWER.encode(&digest[..16])
 }
 
-/// Records why a target has received nothing yet, so that every node can show it. `None` if that is recorded
-/// already. The notification stays pending.
+/// Returns the update that records why a target has received nothing yet, so that every node can show it. `None` if
+/// that error is recorded already, or the target has had a delivery. The notification stays pending.
 fn failure_update(row: &AlertRow, target: &str, why: &str) -> Option<AlertTold> {
-    let known = row.deliveries.iter().find(|delivery| delivery.target == target).cloned();
-    // The rule may not have named it when the alert was raised.
-    let known =
-        known.unwrap_or_else(|| AlertDelivery { target: target.to_owned(), ..AlertDelivery::default() });
-    (known.serial == 0 && known.failed != why).then(|| AlertTold {
+    let recorded = row.deliveries.iter().find(|delivery| delivery.target == target).cloned();
+    // The rule may not have named the target when the alert was raised.
+    let recorded =
+        recorded.unwrap_or_else(|| AlertDelivery { target: target.to_owned(), ..AlertDelivery::default() });
+    if recorded.serial != 0 || recorded.failed == why {
+        return None;
+    }
+
+    Some(AlertTold {
         rule: row.rule.clone(),
         subject: row.subject.clone(),
-        delivery: Some(AlertDelivery { failed: why.to_owned(), ..known }),
+        delivery: Some(AlertDelivery { failed: why.to_owned(), ..recorded }),
     })
 }
 
-/// Since when a target does not take what it is owed: an alert may be older than its target, and than its first try.
+/// The time since which a target has failed to accept the alert's current state. That is not always the alert's last
+/// change: the target may have been added later, or first tried later.
 fn failing_since(row: &AlertRow, target: &str, now: u64) -> u64 {
     match row.deliveries.iter().find(|delivery| delivery.target == target) {
-        Some(told) if told.serial > 0 => row.changed_at_ms,
+        Some(delivered) if delivered.serial > 0 => row.changed_at_ms,
         Some(tried) if tried.at_ms > 0 => tried.at_ms.max(row.changed_at_ms),
         Some(_) | None => now,
     }
 }
 
-/// True when nothing of it is left to commit.
-async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &DeliveryResult) -> bool {
+/// Commits the result of a delivery to the alerts' rows. Returns false if the commit fails.
+async fn commit(cluster: &Cluster, claim: Epoch, target: &str, result: &DeliveryResult) -> bool {
     let now = clock::now().0;
     let kind = if target.starts_with("mailto:") { "mail" } else { "webhook" };
-    let one = |row: &AlertRow, failed: &str| {
+    let final_update = |row: &AlertRow, failed: &str| {
         let delivery = AlertDelivery {
             target: target.to_owned(),
             serial: row.serial,
@@ -452,26 +482,31 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, told: &DeliveryRe
         metrics::counter!("quire_alert_notifications_total", "target" => kind, "outcome" => outcome)
             .increment(n as u64);
     };
-    count("told", told.accepted.len());
-    let mut all: Vec<AlertTold> = told.accepted.iter().map(|row| one(row, "")).collect();
-    all.extend(told.hidden.iter().map(|row| one(row, "hidden from targets that the Web Admin added")));
-    for (row, why) in &told.failed {
+
+    count("told", result.accepted.len());
+    let mut updates: Vec<AlertTold> = result.accepted.iter().map(|row| final_update(row, "")).collect();
+    updates.extend(
+        result.hidden.iter().map(|row| final_update(row, "hidden from targets that the Web Admin added")),
+    );
+    for (row, why) in &result.failed {
         count("failed", 1);
-        if told.is_gone || now.saturating_sub(failing_since(row, target, now)) > GIVE_UP_MS {
+        if result.is_gone || now.saturating_sub(failing_since(row, target, now)) > GIVE_UP_MS {
             tracing::warn!(to = %target, alert = %row.id, %why, "an alert could not be told and is given up");
             count("given_up", 1);
-            all.push(one(row, why));
+            updates.push(final_update(row, why));
         } else {
-            all.extend(failure_update(row, target, why));
+            updates.extend(failure_update(row, target, why));
         }
     }
-    if all.is_empty() {
+
+    if updates.is_empty() {
         return true;
     }
-    let command = Kind::AlertsTold(AlertsTold { claim: claim.0, told: all });
+
+    let command = Kind::AlertsTold(AlertsTold { claim: claim.0, told: updates });
     let committed = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await;
     if let Err(error) = &committed {
-        // Told again, under the same id.
+        // The notifications are sent again, under the same ids.
         tracing::debug!(%error, "what was told is not committed");
     }
     committed.is_ok()
@@ -484,66 +519,77 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_nobody_was_told_is_said_once_and_settles_no_debt() {
+    fn first_failure_is_recorded_once_and_the_notification_stays_pending() {
         let new = AlertDelivery { target: "mailto:it@x".into(), ..AlertDelivery::default() };
         let deliveries = vec![new];
         let mut row = AlertRow { serial: 7, changed_at_ms: 5, open: true, deliveries, ..AlertRow::default() };
-        let said = failure_update(&row, "mailto:it@x", "refused").and_then(|told| told.delivery).unwrap();
-        assert_eq!((said.serial, said.failed.as_str()), (0, "refused"));
-        row.deliveries = vec![said];
+
+        let recorded = failure_update(&row, "mailto:it@x", "refused").and_then(|told| told.delivery).unwrap();
+        assert_eq!((recorded.serial, recorded.failed.as_str()), (0, "refused"));
+
+        row.deliveries = vec![recorded];
         assert_eq!(notification_due_at(&row, "mailto:it@x"), Some(Millis(5)));
         assert_eq!(failure_update(&row, "mailto:it@x", "refused"), None);
         assert!(failure_update(&row, "mailto:it@x", "no answer").is_some());
+
         row.deliveries[0].serial = 3;
-        assert_eq!(failure_update(&row, "mailto:it@x", "no answer"), None, "when it was told last counts");
+        assert_eq!(failure_update(&row, "mailto:it@x", "no answer"), None, "the last delivery is kept");
+
         let later = failure_update(&row, "mailto:new@x", "refused").and_then(|told| told.delivery).unwrap();
         assert_eq!((later.target.as_str(), later.serial), ("mailto:new@x", 0));
     }
 
     #[test]
-    fn whoever_is_named_after_an_alert_was_raised_has_a_day_to_take_it() {
+    fn give_up_time_counts_from_the_first_try_or_the_last_change() {
         const NOW: u64 = 9 * GIVE_UP_MS;
         let mut row = AlertRow { serial: 7, changed_at_ms: 5, open: true, ..AlertRow::default() };
         assert_eq!(failing_since(&row, "mailto:it@x", NOW), NOW, "it was not tried before");
+
         let tried = AlertDelivery { target: "mailto:it@x".into(), at_ms: 50, ..AlertDelivery::default() };
         row.deliveries = vec![tried];
         assert_eq!(failing_since(&row, "mailto:it@x", NOW), 50);
+
         row.changed_at_ms = 60;
-        assert_eq!(failing_since(&row, "mailto:it@x", NOW), 60, "it failed to take what was before");
+        assert_eq!(failing_since(&row, "mailto:it@x", NOW), 60, "the failed try was for an earlier state");
+
         row.deliveries[0].serial = 3;
         row.deliveries[0].at_ms = 70;
-        assert_eq!(failing_since(&row, "mailto:it@x", NOW), 60, "it took that, and not what is now");
+        assert_eq!(failing_since(&row, "mailto:it@x", NOW), 60, "it accepted only an earlier state");
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_relay_that_was_corrected_is_tried_at_once() {
+    async fn settings_change_clears_the_backoff_of_a_failing_target() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let mut teller = Notifier::new(cluster.clone(), Epoch(1));
+        let mut notifier = Notifier::new(cluster.clone(), Epoch(1));
+
         for port in [25, 2525] {
             let text = format!(
                 "[[alert]]\nname = \"a\"\nwhen = '!node.alive'\nnotify = [\"mailto:it@example.org\"]\n\
                  [mail]\nrelay = \"smtp://127.0.0.1:{port}\"\nfrom = \"quire@example.org\"\n"
             );
             cluster.put_settings(&text, "test", "", Duration::from_secs(20)).await.unwrap();
-            assert!(teller.reload_settings() && teller.retry_state.is_empty(), "{port}");
+            assert!(notifier.reload_settings() && notifier.retry_state.is_empty(), "{port}");
+
             let failed = vec![(AlertRow::default(), "refused".to_owned())];
-            teller.update_retry_state(
+            notifier.update_retry_state(
                 "mailto:it@example.org".to_owned(),
                 &DeliveryResult { failed, ..DeliveryResult::default() },
                 true,
             );
-            assert_eq!(teller.retry_state.len(), 1);
+            assert_eq!(notifier.retry_state.len(), 1);
         }
+
         cluster.shutdown().await;
     }
 
     #[test]
-    fn a_mail_has_the_id_of_what_it_says_and_to_whom() {
+    fn mail_message_id_depends_on_recipient_and_alerts() {
         let row = |id: &str| AlertRow { id: id.to_owned(), serial: 5, ..AlertRow::default() };
         let id =
             |to: &str, ids: &[&str]| mail_message_id(to, &ids.iter().map(|id| row(id)).collect::<Vec<_>>());
+
         assert_eq!(id("it@x", &["a"]), id("it@x", &["a"]));
         assert_ne!(id("it@x", &["a"]), id("it@x", &["a", "b"]));
         assert_ne!(id("it@x", &["a"]), id("oncall@x", &["a"]));

@@ -18,33 +18,36 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::cluster::tests::init;
 
-/// Idempotency keys, as they came.
+/// The idempotency keys that a webhook received, in order.
 type IdempotencyKeys = Arc<Mutex<Vec<String>>>;
 
-/// A webhook that refuses the first `refusals` requests.
-async fn hook(refusals: usize) -> (SocketAddr, IdempotencyKeys) {
+/// Starts a webhook that refuses the first `refusals` requests.
+async fn start_webhook(refusals: usize) -> (SocketAddr, IdempotencyKeys) {
     let keys = IdempotencyKeys::default();
-    let keep = Arc::clone(&keys);
-    let take = move |headers: HeaderMap| async move {
-        let mut keys = keep.lock().unwrap();
+    let received = Arc::clone(&keys);
+    let handler = move |headers: HeaderMap| async move {
+        let mut keys = received.lock().unwrap();
         keys.push(headers.get("idempotency-key").unwrap().to_str().unwrap().to_owned());
         if keys.len() > refusals { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
     };
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
-    tokio::spawn(async move { axum::serve(listener, Router::new().route("/secret", post(take))).await });
-    (at, keys)
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move { axum::serve(listener, Router::new().route("/secret", post(handler))).await });
+    (address, keys)
 }
 
-async fn apply(cluster: &Cluster, at: SocketAddr, name: &str, when: &str) {
-    let text =
-        format!("[[alert]]\nname = \"{name}\"\nwhen = '{when}'\nnotify = [\"webhook:http://{at}/secret\"]\n");
+/// Replaces the settings with one alert rule that notifies the webhook at `address`.
+async fn put_rule(cluster: &Cluster, address: SocketAddr, name: &str, when: &str) {
+    let text = format!(
+        "[[alert]]\nname = \"{name}\"\nwhen = '{when}'\nnotify = [\"webhook:http://{address}/secret\"]\n"
+    );
     let (settings, _) = cluster.seal_settings(&text, "test").unwrap();
     assert!(!settings.toml.contains("secret\""), "{}", settings.toml);
     cluster.propose(Kind::PutSettings(settings), Duration::from_secs(20)).await.unwrap();
 }
 
-async fn claim(cluster: &Cluster) -> Epoch {
+async fn commit_claim(cluster: &Cluster) -> Epoch {
     let claim = Claim { node: cluster.me().id.0, ..Claim::default() };
     let outcome = cluster.propose(Kind::Claim(claim), Duration::from_secs(20)).await.unwrap();
     match outcome.result {
@@ -55,24 +58,24 @@ async fn claim(cluster: &Cluster) -> Epoch {
 
 /// Waits until the only alert of a rule is in this state and its webhook has been notified.
 async fn wait_delivered(cluster: &Cluster, rule: &str, open: bool) -> AlertRow {
-    let look = async {
+    let poll = async {
         loop {
             let mut rows: Vec<AlertRow> = cluster.view().all(Table::Alerts, &[]).unwrap();
             rows.retain(|row| row.rule == rule);
-            let is =
+            let is_delivered =
                 |row: &&AlertRow| row.open == open && row.deliveries.iter().any(|d| d.serial == row.serial);
-            if let Some(row) = rows.iter().find(is) {
+            if let Some(row) = rows.iter().find(is_delivered) {
                 assert_eq!(rows.len(), 1);
                 return row.clone();
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), look).await.expect("told within a minute")
+    tokio::time::timeout(Duration::from_secs(60), poll).await.expect("delivered within a minute")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_minutes_without_a_leader_are_reported_once_and_so_is_their_end() {
+async fn no_leader_alert_is_sent_after_five_minutes_and_cleared_once_across_a_restart() {
     use no_leader::LeaderState::{MissingFor, Working};
     use no_leader::NoLeaderAlert;
     use quire_proto::id::Millis;
@@ -80,13 +83,14 @@ async fn five_minutes_without_a_leader_are_reported_once_and_so_is_their_end() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let dir = tempfile::tempdir().unwrap();
     let cluster = init(&dir, "n1").await;
-    let (address, keys) = hook(1).await;
-    apply(&cluster, address, "any rule", "cluster.pending > 5").await;
+    let (address, keys) = start_webhook(1).await;
+    put_rule(&cluster, address, "any rule", "cluster.pending > 5").await;
     let sent = || keys.lock().unwrap().iter().map(|key| key.replace("no-leader-1-", "")).collect::<Vec<_>>();
 
     let mut alert = NoLeaderAlert::open(cluster.clone(), dir.path());
     alert.step(MissingFor(299_000), Millis(1_000)).await;
     assert!(sent().is_empty());
+
     for now in [2_000, 10_000, 20_000] {
         alert.step(MissingFor(300_000), Millis(now)).await;
     }
@@ -101,15 +105,15 @@ async fn five_minutes_without_a_leader_are_reported_once_and_so_is_their_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_refused_is_said_again_under_one_id_and_what_is_taken_is_not() {
+async fn refused_notification_is_retried_under_the_same_id_and_an_accepted_one_is_not_repeated() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
-    let (at, keys) = hook(1).await;
-    apply(&cluster, at, "link", "cluster.upstream == \"disabled\"").await;
-    let (held, claims) = watch::channel(Some(claim(&cluster).await));
+    let (address, keys) = start_webhook(1).await;
+    put_rule(&cluster, address, "link", "cluster.upstream == \"disabled\"").await;
+    let (held, claims) = watch::channel(Some(commit_claim(&cluster).await));
     let stop = CancellationToken::new();
-    let alerter = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
+    let evaluator = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
     let notifier = tokio::spawn(run_notifier(cluster.clone(), claims, stop.clone()));
 
     let raised = wait_delivered(&cluster, "link", true).await;
@@ -118,53 +122,59 @@ async fn what_is_refused_is_said_again_under_one_id_and_what_is_taken_is_not() {
         [format!("{}-{}", raised.id, raised.serial), format!("{}-{}", raised.id, raised.serial)]
     );
     assert!(!raised.deliveries[0].target.contains("secret"), "{raised:?}");
-    // Another leader has nothing to add, until the rule stops holding.
-    held.send_replace(Some(claim(&cluster).await));
-    apply(&cluster, at, "link", "cluster.upstream == \"connected\"").await;
+
+    // A new claim sends nothing more, until the rule's condition stops holding.
+    held.send_replace(Some(commit_claim(&cluster).await));
+    put_rule(&cluster, address, "link", "cluster.upstream == \"connected\"").await;
     let cleared = wait_delivered(&cluster, "link", false).await;
     assert_eq!(cleared.id, raised.id);
     let keys = keys.lock().unwrap().clone();
     assert_eq!(keys[2..], [format!("{}-{}", cleared.id, cleared.serial)]);
-    // Under another name it is another rule: who heard of the alert hears of its end all the same.
-    apply(&cluster, at, "before", "cluster.upstream == \"disabled\"").await;
+
+    // A renamed rule is a new rule. The targets of the old rule's alert are still notified that it has cleared.
+    put_rule(&cluster, address, "before", "cluster.upstream == \"disabled\"").await;
     let raised = wait_delivered(&cluster, "before", true).await;
-    apply(&cluster, at, "after", "cluster.upstream == \"disabled\"").await;
+    put_rule(&cluster, address, "after", "cluster.upstream == \"disabled\"").await;
     assert_eq!(wait_delivered(&cluster, "before", false).await.id, raised.id);
+
     stop.cancel();
-    alerter.await.unwrap().unwrap();
+    evaluator.await.unwrap().unwrap();
     notifier.await.unwrap().unwrap();
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_that_says_nothing_holds_up_no_webhook() {
+async fn silent_mail_relay_does_not_delay_webhooks() {
     drop(rustls::crypto::ring::default_provider().install_default());
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
-    let (hook, _) = hook(0).await;
+    let (hook, _) = start_webhook(0).await;
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mail =
         format!("[mail]\nrelay = \"smtp://{}\"\nfrom = \"a@example.org\"\n", relay.local_addr().unwrap());
+
     let rule = |name: &str, target: &str| {
         format!(
             "[[alert]]\nname = \"{name}\"\nwhen = 'cluster.upstream == \"disabled\"'\nnotify = [\"{target}\"]\n"
         )
     };
-    // More than are told at the same time.
+    // More mailboxes than are served concurrently.
     let mailboxes: Vec<String> = (0..16).map(|n| format!("mailto:it{n}@example.org")).collect();
     let mailed = rule("mailed", &mailboxes.join("\", \""));
     let put = async |text: String| cluster.put_settings(&text, "test", "", Duration::from_secs(20)).await;
     put([mailed.as_str(), &mail].concat()).await.unwrap();
-    let (_held, claims) = watch::channel(Some(claim(&cluster).await));
+
+    let (_held, claims) = watch::channel(Some(commit_claim(&cluster).await));
     let stop = CancellationToken::new();
-    let alerter = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
+    let evaluator = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
     let notifier = tokio::spawn(run_notifier(cluster.clone(), claims, stop.clone()));
 
     let _connection = relay.accept().await.unwrap();
     put([mailed, rule("hooked", &format!("webhook:http://{hook}/secret")), mail].concat()).await.unwrap();
     wait_delivered(&cluster, "hooked", true).await;
+
     stop.cancel();
-    alerter.await.unwrap().unwrap();
+    evaluator.await.unwrap().unwrap();
     notifier.await.unwrap().unwrap();
     cluster.shutdown().await;
 }
@@ -179,19 +189,21 @@ pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHand
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key.into())
         .unwrap();
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
+    let address = listener.local_addr().unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+
     let accepting = async move {
         let (stream, _) = listener.accept().await.unwrap();
         match acceptor.accept(stream).await {
             Err(_) => false,
-            // TLS 1.3 lets a server finish before the client has judged it; no request may follow.
+            // In TLS 1.3 the server's handshake can finish before the client has verified it. No request may follow.
             Ok(mut stream) => {
                 let mut first = [0; 1];
                 matches!(tokio::io::AsyncReadExt::read(&mut stream, &mut first).await, Ok(1))
             }
         }
     };
-    (at, tokio::spawn(accepting))
+    (address, tokio::spawn(accepting))
 }

@@ -26,15 +26,15 @@ pub(super) struct WebhookClient {
     direct: Client,
     proxied: Client,
     stored_proxy: Option<proxy::HttpProxy>,
-    /// For servers that the Web Admin named.
+    /// Refuses private addresses. Set for servers that the Web Admin named.
     public_only: bool,
 }
 
 impl WebhookClient {
-    /// # Errors
-    /// When this machine has no certificates to check others by.
+    /// Fails if this machine has no root certificates.
     pub(super) fn new() -> Result<WebhookClient, String> {
-        let (direct, proxied) = (build(builder().no_proxy())?, build(builder())?);
+        let direct = build(builder().no_proxy())?;
+        let proxied = build(builder())?;
         Ok(WebhookClient { direct, proxied, stored_proxy: None, public_only: false })
     }
 
@@ -52,13 +52,15 @@ impl WebhookClient {
     pub(super) async fn client_for(&self, url: &str) -> Result<Client, String> {
         let url: Url = url.parse().map_err(|_| "the address is no URL".to_owned())?;
         let host = url.host_str().unwrap_or_default();
-        let checked = if self.public_only { Some(resolve(host, 0, true).await?) } else { None };
+        let public_addresses = if self.public_only { Some(resolve(host, 0, true).await?) } else { None };
+
         if let Some(stored) = &self.stored_proxy
             && let Some(proxy) = stored.for_request(&url).await
         {
             return build(builder().proxy(proxy));
         }
-        let client = if let Some(addresses) = checked {
+
+        let client = if let Some(addresses) = public_addresses {
             // The request goes to the checked addresses, whatever a second lookup would return.
             build(builder().resolve_to_addrs(host, &addresses))?
         } else if url.scheme() == "http" {
@@ -66,17 +68,16 @@ impl WebhookClient {
         } else {
             self.proxied.clone()
         };
-        // Before the request, whose timeouts would include a first lookup.
+
+        // Resolves the first hop before the request, so that a slow first lookup does not count against its timeouts.
         dns::resolve(&proxy::first_hop(url.as_str()).unwrap_or_default())
             .await
             .map_err(|error| error.to_string())?;
         Ok(client)
     }
 
-    /// Posts, and answers once the receiver has said yes. `id` is the same whenever the same is said again.
-    ///
-    /// # Errors
-    /// Says why in words without the address.
+    /// Posts `body`, and returns once the receiver has accepted it. A repeated notification has the same `id`. The
+    /// error text does not contain the URL.
     pub(super) async fn post(&self, url: &Secret, id: &str, body: &Value) -> Result<(), WebhookError> {
         let client = self.client_for(url.expose()).await.map_err(WebhookError::Unreachable)?;
         let posted = webhook::post(client.post(url.expose()).json(body), id).await;
@@ -87,8 +88,8 @@ impl WebhookClient {
     }
 }
 
-/// The addresses of a host. With `public_only`, an unknown name gets the same answer as a private one, so that the
-/// Web Admin does not learn which names exist.
+/// Resolves a host. With `public_only`, an unknown name gets the same error as a private one, so that the Web Admin
+/// does not learn which names exist.
 pub(super) async fn resolve(host: &str, port: u16, public_only: bool) -> Result<Vec<SocketAddr>, String> {
     let found = dns::resolve(host).await.map_err(|error| error.to_string());
     if public_only && !found.as_ref().is_ok_and(|all| all.iter().copied().all(is_public)) {
@@ -123,8 +124,10 @@ impl Resolve for CachedResolver {
 
 /// The body that a webhook expects.
 pub(super) fn request_body(payload: WebhookPayload, cluster: &str, row: &AlertRow) -> Value {
-    let (fields, text) = (webhook_body(cluster, row), mail_paragraph(row));
+    let fields = webhook_body(cluster, row);
+    let text = mail_paragraph(row);
     let (title, details) = text.split_once('\n').unwrap_or_default();
+
     match (payload.chat_body(&format!("[Quire {cluster}] {title}"), details, None), fields) {
         // The hosts of Teams also run other workflows, which read the alert's fields.
         (Some(Value::Object(card)), Value::Object(fields)) if payload == WebhookPayload::Teams => {
@@ -134,7 +137,7 @@ pub(super) fn request_body(payload: WebhookPayload, cluster: &str, row: &AlertRo
     }
 }
 
-/// One card for Teams with the first of `rows`, and the number of those that it holds.
+/// Builds one Teams card from as many leading `rows` as fit. Returns the card and the number of rows in it.
 pub(super) fn teams_card(cluster: &str, rows: &[AlertRow]) -> (Value, usize) {
     let line = |row: &AlertRow| format!("{}: {}: {}", state(row), row.rule, row.what).replace('\n', " ");
     let sizes = rows.iter().map(|row| line(row).len() + webhook_body(cluster, row).to_string().len());
@@ -142,6 +145,7 @@ pub(super) fn teams_card(cluster: &str, rows: &[AlertRow]) -> (Value, usize) {
     if let [row] = rows {
         return (request_body(WebhookPayload::Teams, cluster, row), 1);
     }
+
     let title = format!("[Quire {cluster}] {} alerts", rows.len());
     let text = rows.iter().map(line).collect::<Vec<_>>().join("\n");
     let mut card = WebhookPayload::Teams.chat_body(&title, &text, None).unwrap_or_default();
@@ -162,6 +166,7 @@ fn webhook_body(cluster: &str, row: &AlertRow) -> Value {
         "what": row.what,
         "raised_at": Millis(row.raised_at_ms).rfc3339(),
     });
+
     if !row.device.is_empty() {
         body["device"] = json!(row.device);
     }
@@ -181,53 +186,58 @@ mod tests {
     use std::sync::Mutex;
 
     #[tokio::test]
-    async fn a_webhook_hears_the_id_and_only_a_yes_counts() {
+    async fn post_sends_the_idempotency_key_and_succeeds_only_on_2xx() {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let heard: Arc<Mutex<Vec<(String, String)>>> = Arc::default();
-        let keep = Arc::clone(&heard);
-        let take = move |headers: HeaderMap, body: String| async move {
+        let received: Arc<Mutex<Vec<(String, String)>>> = Arc::default();
+        let log = Arc::clone(&received);
+        let handler = move |headers: HeaderMap, body: String| async move {
             let key = headers.get("idempotency-key").unwrap().to_str().unwrap().to_owned();
-            keep.lock().unwrap().push((key, body));
+            log.lock().unwrap().push((key, body));
             StatusCode::NO_CONTENT
         };
         let moved = || async { (StatusCode::FOUND, [("location", "http://127.0.0.1:1/")]) };
         let router = Router::new()
-            .route("/secret", post(take))
+            .route("/secret", post(handler))
             .route("/moved", post(moved))
             .route("/full", post(|| async { StatusCode::SERVICE_UNAVAILABLE }));
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let server = tokio::spawn(async move { axum::serve(listener, router).await });
-        let hooks = WebhookClient::new().unwrap();
-        let url = |path: &str| Secret::new(format!("http://{at}{path}"));
-        hooks.post(&url("/secret"), "a-7", &json!({"name": "low toner"})).await.unwrap();
-        let heard = heard.lock().unwrap().clone();
-        assert_eq!(heard, [("a-7".to_owned(), "{\"name\":\"low toner\"}".to_owned())]);
+        let client = WebhookClient::new().unwrap();
+        let url = |path: &str| Secret::new(format!("http://{address}{path}"));
+
+        client.post(&url("/secret"), "a-7", &json!({"name": "low toner"})).await.unwrap();
+        let received = received.lock().unwrap().clone();
+        assert_eq!(received, [("a-7".to_owned(), "{\"name\":\"low toner\"}".to_owned())]);
+
         for (path, wanted) in [("/moved", "302 Found: redirects"), ("/full", "503"), ("/gone", "404")] {
-            let why = hooks.post(&url(path), "a-7", &json!({})).await.unwrap_err();
+            let why = client.post(&url(path), "a-7", &json!({})).await.unwrap_err();
             assert!(matches!(&why, WebhookError::Refused(why) if why.starts_with(wanted)), "{why:?}");
         }
+
         server.abort();
         let _ = server.await;
-        let why = hooks.post(&url("/secret"), "a-7", &json!({})).await.unwrap_err();
+        let why = client.post(&url("/secret"), "a-7", &json!({})).await.unwrap_err();
         let WebhookError::Unreachable(why) = why else { panic!("{why:?}") };
         assert!(!why.contains("secret") && !why.contains("http"), "{why}");
     }
 
     #[tokio::test]
-    async fn nobody_is_told_who_cannot_prove_who_it_is() {
-        let (at, heard) = crate::alerts::tests::untrusted_tls_server().await;
-        let url = Secret::new(format!("https://{at}/secret"));
+    async fn webhook_with_an_untrusted_certificate_gets_no_request() {
+        let (address, received) = crate::alerts::tests::untrusted_tls_server().await;
+        let url = Secret::new(format!("https://{address}/secret"));
         let why = WebhookClient::new().unwrap().post(&url, "a-7", &json!({})).await.unwrap_err();
         let why = why.reason();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("secret"), "{why}");
-        assert!(!heard.await.unwrap());
+        assert!(!received.await.unwrap());
     }
 
     #[test]
-    fn a_card_names_each_alert_that_it_counts() {
+    fn teams_card_contains_every_alert_that_it_counts() {
         let row = |number: u32| AlertRow { what: format!("tray {number} is empty"), ..AlertRow::default() };
         let rows: Vec<AlertRow> = (0..100).map(row).collect();
+
         let (card, count) = teams_card("demo", &rows);
         assert!((20..100).contains(&count) && card.to_string().len() < 28_000, "{count}");
         assert_eq!(card["alerts"].as_array().unwrap().len(), count);

@@ -19,8 +19,9 @@ use crate::clock;
 use crate::cluster::{Cluster, count_hint};
 
 const BATCH_SIZE: usize = 512;
-/// The pause after a batch, in which a flood is merged; and the one after a batch that was not all taken.
+/// Pause after a batch, during which a flood of hints is merged.
 const BATCH_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after a batch that was not completely delivered.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const MAX_PROPOSALS_PER_BATCH: usize = 8;
@@ -32,7 +33,7 @@ pub(super) async fn run(cluster: &Cluster) -> anyhow::Result<()> {
     futures::future::try_join_all(lanes).await.map(drop)
 }
 
-/// The destinations of addresses that this node has heard of.
+/// Returns the destination of a hint for each address, in the same order.
 pub(super) fn destinations(
     cluster: &Cluster,
     addresses: impl Iterator<Item = IpAddr>,
@@ -65,13 +66,13 @@ impl Forwarder<'_> {
                 continue;
             }
 
-            let left = self.deliver(batch).await?;
-            for outgoing in &left {
+            let undelivered = self.deliver(batch).await?;
+            for outgoing in &undelivered {
                 if !board.outbox().put_back(*outgoing, clock::monotonic_millis()) {
                     count_hint(&outgoing.hint, "dropped");
                 }
             }
-            tokio::time::sleep(if left.is_empty() { BATCH_PAUSE } else { RETRY_PAUSE }).await;
+            tokio::time::sleep(if undelivered.is_empty() { BATCH_PAUSE } else { RETRY_PAUSE }).await;
         }
     }
 
@@ -82,15 +83,15 @@ impl Forwarder<'_> {
         Ok(())
     }
 
-    /// Returns the hints that must wait.
+    /// Sends each hint to the owners of its address, or proposes its network. Returns the hints to retry.
     async fn deliver(&self, batch: Vec<OutgoingHint>) -> Result<Vec<OutgoingHint>, TableError> {
         let destinations = destinations(self.cluster, batch.iter().map(|outgoing| outgoing.hint.ip))?;
         let mut by_owner: BTreeMap<NodeId, Vec<OutgoingHint>> = BTreeMap::new();
-        let mut left = Vec::new();
+        let mut undelivered = Vec::new();
         let mut outside = Vec::new();
         for (outgoing, destination) in batch.into_iter().zip(destinations) {
             match destination {
-                HintDestination::Owners(owners) if owners.is_empty() => left.push(outgoing),
+                HintDestination::Owners(owners) if owners.is_empty() => undelivered.push(outgoing),
                 HintDestination::Owners(owners) => {
                     owners.into_iter().for_each(|owner| by_owner.entry(owner).or_default().push(outgoing));
                 }
@@ -101,7 +102,7 @@ impl Forwarder<'_> {
             }
         }
 
-        // Each check reads all found networks.
+        // Proposals are limited, because each reads all found networks.
         for (position, outgoing) in outside.iter().enumerate() {
             count_hint(&outgoing.hint, "outside");
             if position < MAX_PROPOSALS_PER_BATCH {
@@ -110,14 +111,14 @@ impl Forwarder<'_> {
         }
 
         let sends = by_owner.into_iter().map(|(owner, hints)| self.send(owner, hints));
-        left.extend(futures::future::join_all(sends).await.into_iter().flatten());
-        Ok(left)
+        undelivered.extend(futures::future::join_all(sends).await.into_iter().flatten());
+        Ok(undelivered)
     }
 
-    /// Returns the hints that the owner did not take.
+    /// Sends hints to their owner. Returns those that it did not accept.
     async fn send(&self, owner: NodeId, hints: Vec<OutgoingHint>) -> Vec<OutgoingHint> {
         let request = HintRequest {
-            hints: hints.iter().map(|it| it.hint.encode()).collect(),
+            hints: hints.iter().map(|outgoing| outgoing.hint.encode()).collect(),
             ..HintRequest::default()
         };
         let refused: BTreeSet<u32> = match self.cluster.send_hints(owner, request).await {
@@ -129,15 +130,15 @@ impl Forwarder<'_> {
             }
         };
 
-        let mut left = Vec::new();
+        let mut undelivered = Vec::new();
         for (position, outgoing) in (0..).zip(hints) {
             if refused.contains(&position) {
-                left.push(outgoing);
+                undelivered.push(outgoing);
             } else if owner != self.cluster.me().id {
                 self.cluster.hints().outbox().handle_delivered(outgoing, owner, clock::monotonic_millis());
             }
         }
-        left
+        undelivered
     }
 
     /// Proposes the network of a printer outside the searched ones, unless it is listed or there is no room.

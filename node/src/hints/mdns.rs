@@ -11,7 +11,8 @@ use super::nearby::{Announcement, NearbyProtocol};
 pub(super) static PROTOCOL: NearbyProtocol = NearbyProtocol {
     name: "mdns",
     source: FoundBy::Mdns,
-    groups: (Ipv4Addr::new(224, 0, 0, 251), Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb)),
+    group_v4: Ipv4Addr::new(224, 0, 0, 251),
+    group_v6: Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb),
     port: 5353,
     query,
     parse,
@@ -33,7 +34,7 @@ fn is_printer_service(name: &Name<'_>) -> bool {
     PRINTER_SERVICES.iter().any(|service| name.ends_with(service))
 }
 
-/// The addresses of the hosts that offer a printer's service in a response, or else its sender's.
+/// Parses a response that offers a printer service. Returns the addresses of the service's hosts, or else the sender's.
 pub(crate) fn parse(datagram: &[u8], sender: IpAddr) -> Option<Announcement> {
     let packet = Packet::parse(datagram).ok().filter(|packet| packet.has_flags(PacketFlag::RESPONSE))?;
     // A time to live of 0 withdraws a record.
@@ -45,14 +46,16 @@ pub(crate) fn parse(datagram: &[u8], sender: IpAddr) -> Option<Announcement> {
     }
 
     let is_host = |name: &Name<'_>| {
-        services.iter().any(|it| matches!(&it.rdata, RData::SRV(srv) if srv.target == *name))
+        services.iter().any(|service| matches!(&service.rdata, RData::SRV(srv) if srv.target == *name))
     };
-    let named = records().filter(|record| is_host(&record.name)).filter_map(|record| match &record.rdata {
-        RData::A(a) => Some(IpAddr::from(Ipv4Addr::from(a.address))),
-        RData::AAAA(aaaa) => Some(Ipv6Addr::from(aaaa.address).into()),
-        _ => None,
-    });
-    Announcement::of(named, true).or_else(|| Announcement::of([sender], true))
+    let host_addresses =
+        records().filter(|record| is_host(&record.name)).filter_map(|record| match &record.rdata {
+            RData::A(a) => Some(IpAddr::from(Ipv4Addr::from(a.address))),
+            RData::AAAA(aaaa) => Some(Ipv6Addr::from(aaaa.address).into()),
+            _ => None,
+        });
+    Announcement::from_addresses(host_addresses, true)
+        .or_else(|| Announcement::from_addresses([sender], true))
 }
 
 /// The announcement of a service on a host at 10.1.2.3, for tests and as a seed of the fuzzer.
@@ -78,9 +81,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_live_printer_service_is_an_announcement() {
+    fn only_a_printer_service_with_a_nonzero_ttl_is_an_announcement() {
         let reflector = IpAddr::from([10, 9, 9, 9]);
-        let addresses = |datagram: Vec<u8>| parse(&datagram, reflector).map(|it| it.addresses);
+        let addresses = |datagram: Vec<u8>| parse(&datagram, reflector).map(|parsed| parsed.addresses);
 
         assert_eq!(addresses(sample("_ipps._tcp.local", 120)), Some(vec![IpAddr::from([10, 1, 2, 3])]));
         assert_eq!(addresses(sample("_ipps._tcp.local", 0)), None);

@@ -27,14 +27,15 @@ use crate::snmp::Snmp;
 use crate::{clock, routes};
 use nearby::{Announcement, NearbyProtocol};
 
-/// How often the settings and the interfaces are compared with those of a listener, and a failed one starts again.
+/// How often a listener's configuration (settings and interfaces) is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a failed listener starts again.
 const RESTART_PAUSE: Duration = Duration::from_secs(10);
 
-/// Announcements can be missed, so each link is asked at this interval too.
+/// Announcements can be missed, so each link is also queried at this interval.
 const QUERY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs the listeners that the settings turn on, and delivers hints, until told to stop.
+/// Runs the listeners that the settings turn on, and delivers hints, until `stop` is cancelled.
 pub(crate) async fn run(cluster: Cluster, snmp: Snmp, stop: CancellationToken) -> anyhow::Result<()> {
     let trap_port = |settings: &Settings| {
         settings.discovery.hints.has(FoundBy::Trap).then_some(settings.discovery.hints.trap_port)
@@ -56,19 +57,20 @@ fn settings_of(cluster: &Cluster) -> Arc<Settings> {
     cluster.settings().ok().flatten().unwrap_or_default()
 }
 
-/// Runs a listener while `wanted` gives its configuration, and anew when that changes. Its failure goes to `doctor`.
+/// Runs a listener while `config_from` returns a configuration for it, and restarts it when that changes. A failure is
+/// reported to `doctor`.
 async fn supervise<C: Clone + PartialEq, F: Future<Output = io::Result<Infallible>>>(
     cluster: &Cluster,
     name: &'static str,
-    wanted: impl Fn(&Settings) -> Option<C>,
+    config_from: impl Fn(&Settings) -> Option<C>,
     listen: impl Fn(C) -> F,
 ) -> Infallible {
     loop {
-        let config = wanted(&settings_of(cluster));
+        let config = config_from(&settings_of(cluster));
         let changed = async {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                if wanted(&settings_of(cluster)) != config {
+                if config_from(&settings_of(cluster)) != config {
                     break;
                 }
                 cluster.health().set_hint_problem(name, None);
@@ -92,29 +94,30 @@ async fn supervise<C: Clone + PartialEq, F: Future<Output = io::Result<Infallibl
     }
 }
 
-/// Listens for one protocol on this node's own links, and asks them now and then.
+/// Listens for one protocol on this node's own links, and queries them periodically.
 async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyProtocol) -> Infallible {
     let answered = Mutex::new(SeenPairs::default());
     let learn = |announcement: Announcement| {
-        // Every device answers every query, which says nothing new.
-        let is_news = |ip: &IpAddr| {
+        // Every device answers every query, so a repeated answer is no hint.
+        let is_new = |ip: &IpAddr| {
             let mut answered = answered.lock().unwrap_or_else(PoisonError::into_inner);
             !announcement.is_answer || answered.insert(*ip, None, clock::monotonic_millis())
         };
-        for ip in announcement.addresses.iter().copied().filter(is_news) {
+        for ip in announcement.addresses.iter().copied().filter(is_new) {
             cluster.hints().learn(Hint::new(ip, protocol.source), announcement.may_be_printer);
         }
     };
 
-    let wanted = |settings: &Settings| {
+    let config_from = |settings: &Settings| {
         let discovery = &settings.discovery;
         discovery.hints.has(protocol.source).then(|| (routes::lan_interfaces(), discovery.segments.clone()))
     };
     let listen = async |(interfaces, _networks): (Vec<_>, _)| {
-        // What answered before may be in a network that is searched now.
+        // A device that answered before may be in a network that is searched only now.
         *answered.lock().unwrap_or_else(PoisonError::into_inner) = SeenPairs::default();
         let links = nearby::Links::open(protocol, &interfaces)?;
-        let ask = async {
+
+        let query = async {
             loop {
                 if settings_of(cluster).metering.hours.contains(clock::now()) {
                     links.query(|| snmp.count_external_packet()).await;
@@ -124,8 +127,8 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
         };
         tokio::select! {
             ended = links.listen(&learn) => ended,
-            never = ask => never,
+            never = query => never,
         }
     };
-    supervise(cluster, protocol.name, wanted, listen).await
+    supervise(cluster, protocol.name, config_from, listen).await
 }

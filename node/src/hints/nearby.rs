@@ -1,6 +1,6 @@
 //! Multicast discovery on this host's own links, for any protocol: the sockets, the queries and the reception.
 //!
-//! Nothing is ever sent in reply to a message, and nothing of it is kept but addresses.
+//! The node never replies to a message, and keeps only the addresses in it.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -16,43 +16,45 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 
 use super::{mdns, wsd};
-use crate::routes;
+use crate::routes::{self, LanInterface};
 
-/// mDNS allows 9,000 bytes, and a larger trap or SOAP message is no printer's.
+/// mDNS allows 9,000 bytes, and no printer sends a larger trap or SOAP message.
 const MAX_DATAGRAM_BYTES: usize = 16_384;
 /// A socket reads this many datagrams and then pauses, which bounds the CPU time of a flood.
 const DATAGRAMS_PER_PAUSE: u32 = 100;
 const READ_PAUSE: Duration = Duration::from_millis(20);
 
-/// Addresses that count in one message.
+/// Further addresses in one message are ignored.
 const MAX_ADDRESSES_PER_MESSAGE: usize = 8;
-/// How long `discover --nearby` waits after each of its two queries, and how many addresses it takes.
+/// How long `discover --nearby` waits after each of its two queries.
 const ANSWER_WAIT: Duration = Duration::from_millis(1_500);
+/// `discover --nearby` stops collecting at this many addresses.
 const MAX_NEARBY: usize = 4_096;
 
 /// A multicast discovery protocol.
 pub(crate) struct NearbyProtocol {
     pub(super) name: &'static str,
     pub(super) source: FoundBy,
-    pub(super) groups: (Ipv4Addr, Ipv6Addr),
+    pub(super) group_v4: Ipv4Addr,
+    pub(super) group_v6: Ipv6Addr,
     pub(super) port: u16,
     pub(super) query: fn() -> Vec<u8>,
     pub(super) parse: fn(&[u8], IpAddr) -> Option<Announcement>,
 }
 
-/// What one message says.
+/// The addresses that one multicast message announces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
     pub(crate) addresses: Vec<IpAddr>,
     /// False if it names only other kinds of device.
     pub(crate) may_be_printer: bool,
-    /// It answers a query of this host.
+    /// The message answers a query from this host.
     pub(super) is_answer: bool,
 }
 
 impl Announcement {
-    /// The announcement of the usable addresses among these; `None` if there are none.
-    pub(super) fn of(
+    /// Builds an announcement from the usable ones of `addresses`. `None` if there are none.
+    pub(super) fn from_addresses(
         addresses: impl IntoIterator<Item = IpAddr>,
         may_be_printer: bool,
     ) -> Option<Announcement> {
@@ -62,8 +64,13 @@ impl Announcement {
             .map(|ip| ip.to_canonical())
             .filter(|ip| is_unicast(*ip) && !ip.is_loopback())
             .collect();
+
         let addresses: Vec<IpAddr> = usable.into_iter().take(MAX_ADDRESSES_PER_MESSAGE).collect();
-        (!addresses.is_empty()).then_some(Announcement { addresses, may_be_printer, is_answer: false })
+        if addresses.is_empty() {
+            return None;
+        }
+
+        Some(Announcement { addresses, may_be_printer, is_answer: false })
     }
 }
 
@@ -97,10 +104,10 @@ impl<'s> DatagramReader<'s> {
 }
 
 struct Link {
-    /// Receives what is sent to the group.
+    /// Receives the datagrams that are sent to the multicast group.
     member: UdpSocket,
-    /// Sends queries from a port of its own, to which the answers come.
-    asker: UdpSocket,
+    /// Sends queries from its own port, and receives the answers there.
+    querier: UdpSocket,
     group: SocketAddr,
 }
 
@@ -111,14 +118,11 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Opens the sockets for these interfaces, given by index and address.
-    ///
-    /// # Errors
-    /// When no link can be used.
-    pub(super) fn open(protocol: &'static NearbyProtocol, interfaces: &[(u32, IpAddr)]) -> io::Result<Links> {
+    /// Opens the sockets for these interfaces. Fails only if no link can be used.
+    pub(super) fn open(protocol: &'static NearbyProtocol, interfaces: &[LanInterface]) -> io::Result<Links> {
         let mut failure = io::Error::other("this host is on no local network");
         let mut links = Vec::new();
-        for &(index, address) in interfaces {
+        for &LanInterface { index, address } in interfaces {
             match open_link(protocol, index, address) {
                 Ok(link) => links.push(link),
                 Err(error) => {
@@ -135,17 +139,21 @@ impl Links {
     pub(super) async fn query(&self, pace: impl Fn() -> Duration) {
         for link in &self.links {
             tokio::time::sleep(pace()).await;
-            if let Err(error) = link.asker.send_to(&(self.protocol.query)(), link.group).await {
+            if let Err(error) = link.querier.send_to(&(self.protocol.query)(), link.group).await {
                 tracing::debug!(group = %link.group, %error, "a query is not sent");
             }
         }
     }
 
-    /// Passes on all announcements and answers, until a socket fails.
-    pub(super) async fn listen(&self, heard: &(impl Fn(Announcement) + Sync)) -> io::Result<Infallible> {
-        let sockets = self.links.iter().flat_map(|link| [(&link.member, false), (&link.asker, true)]);
-        let readers: Vec<_> =
-            sockets.map(|(socket, is_answer)| self.read(socket, is_answer, heard).boxed()).collect();
+    /// Calls `on_announcement` for every announcement and answer, until a socket fails.
+    pub(super) async fn listen(
+        &self,
+        on_announcement: &(impl Fn(Announcement) + Sync),
+    ) -> io::Result<Infallible> {
+        let sockets = self.links.iter().flat_map(|link| [(&link.member, false), (&link.querier, true)]);
+        let readers: Vec<_> = sockets
+            .map(|(socket, is_answer)| self.read(socket, is_answer, on_announcement).boxed())
+            .collect();
         futures::future::select_all(readers).await.0
     }
 
@@ -153,56 +161,55 @@ impl Links {
         &self,
         socket: &UdpSocket,
         is_answer: bool,
-        heard: &impl Fn(Announcement),
+        on_announcement: &impl Fn(Announcement),
     ) -> io::Result<Infallible> {
         let mut reader = DatagramReader::new(socket);
         loop {
             let (datagram, sender) = reader.next().await?;
             if let Some(announcement) = (self.protocol.parse)(datagram, sender.ip()) {
-                heard(Announcement { is_answer, ..announcement });
+                on_announcement(Announcement { is_answer, ..announcement });
             }
         }
     }
 }
 
 fn open_link(protocol: &NearbyProtocol, index: u32, address: IpAddr) -> io::Result<Link> {
-    let (group, any): (SocketAddr, IpAddr) = match address {
-        IpAddr::V4(_) => ((protocol.groups.0, protocol.port).into(), Ipv4Addr::UNSPECIFIED.into()),
-        IpAddr::V6(_) => (
-            SocketAddrV6::new(protocol.groups.1, protocol.port, 0, index).into(),
-            Ipv6Addr::UNSPECIFIED.into(),
-        ),
+    let group: SocketAddr = match address {
+        IpAddr::V4(_) => (protocol.group_v4, protocol.port).into(),
+        IpAddr::V6(_) => SocketAddrV6::new(protocol.group_v6, protocol.port, 0, index).into(),
     };
+    let any: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let member = Socket::new(Domain::for_address(group), Type::DGRAM, None)?;
-    let asker = Socket::new(Domain::for_address(group), Type::DGRAM, None)?;
+    let querier = Socket::new(Domain::for_address(group), Type::DGRAM, None)?;
 
-    // Bound to the group, it takes no unicast from a daemon such as Avahi. Windows allows only the wildcard.
+    // A socket bound to the group steals no unicast from a daemon such as Avahi. Windows allows only the wildcard
+    // address.
     member.set_reuse_address(true)?;
     member.bind(&group.into()).or_else(|_| member.bind(&SocketAddr::new(any, protocol.port).into()))?;
-    asker.bind(&SocketAddr::new(any, 0).into())?;
+    querier.bind(&SocketAddr::new(any, 0).into())?;
 
     if let IpAddr::V4(address) = address {
-        member.join_multicast_v4(&protocol.groups.0, &address)?;
-        asker.set_multicast_if_v4(&address)?;
+        member.join_multicast_v4(&protocol.group_v4, &address)?;
+        querier.set_multicast_if_v4(&address)?;
     } else {
-        member.join_multicast_v6(&protocol.groups.1, index)?;
-        asker.set_multicast_if_v6(index)?;
+        member.join_multicast_v6(&protocol.group_v6, index)?;
+        querier.set_multicast_if_v6(index)?;
     }
 
-    let [member, asker] = [member, asker].map(|socket| {
-        socket.set_nonblocking(true)?;
-        UdpSocket::from_std(socket.into())
-    });
-    Ok(Link { member: member?, asker: asker?, group })
+    Ok(Link { member: into_tokio_socket(member)?, querier: into_tokio_socket(querier)?, group })
 }
 
-/// Asks all links by all protocols, and returns the addresses that answer within three seconds.
-///
-/// # Errors
-/// When no link can be used.
+fn into_tokio_socket(socket: Socket) -> io::Result<UdpSocket> {
+    socket.set_nonblocking(true)?;
+    UdpSocket::from_std(socket.into())
+}
+
+/// Queries all links with all protocols, and returns the addresses that answer within three seconds. Fails only if no
+/// link can be used.
 pub(crate) async fn find_nearby() -> io::Result<BTreeSet<IpAddr>> {
     let found = Mutex::new(BTreeSet::new());
-    let heard = |announcement: Announcement| {
+    let on_announcement = |announcement: Announcement| {
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
         if found.len() < MAX_NEARBY {
             found.extend(announcement.addresses);
@@ -214,7 +221,7 @@ pub(crate) async fn find_nearby() -> io::Result<BTreeSet<IpAddr>> {
         let links = Links::open(protocol, &interfaces)?;
         for _ in 0..2 {
             links.query(|| Duration::ZERO).await;
-            let _ = tokio::time::timeout(ANSWER_WAIT, links.listen(&heard)).await;
+            let _ = tokio::time::timeout(ANSWER_WAIT, links.listen(&on_announcement)).await;
         }
         Ok(())
     };

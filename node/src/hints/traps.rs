@@ -14,7 +14,7 @@ use super::nearby::DatagramReader;
 use crate::cluster::Cluster;
 use crate::snmp::{Snmp, parse_notification};
 
-/// Informs that are answered in one second. The senders of others repeat them.
+/// Limit on informs answered per second. The senders of the others retransmit them.
 const MAX_RESPONSES_PER_SECOND: u32 = 20;
 
 /// Listens on the address on which this node listens for its peers.
@@ -25,7 +25,8 @@ pub(super) async fn listen(cluster: &Cluster, snmp: &Snmp, port: u16) -> io::Res
     tracing::info!(port, "receiving traps");
 
     let mut reader = DatagramReader::new(&socket);
-    let mut responses = (0, 0);
+    let mut current_second = 0;
+    let mut responses_this_second = 0;
     loop {
         let (datagram, sender) = reader.next().await?;
         let Some(notification) = parse_notification(datagram) else { continue };
@@ -40,9 +41,12 @@ pub(super) async fn listen(cluster: &Cluster, snmp: &Snmp, port: u16) -> io::Res
 
         let second = crate::clock::monotonic_millis().0 / 1_000;
         let Some(response) = notification.response else { continue };
-        let count = if responses.0 == second { responses.1 } else { 0 };
-        if count < MAX_RESPONSES_PER_SECOND {
-            responses = (second, count + 1);
+        if second != current_second {
+            current_second = second;
+            responses_this_second = 0;
+        }
+        if responses_this_second < MAX_RESPONSES_PER_SECOND {
+            responses_this_second += 1;
             if is_searched(cluster, sender_ip) {
                 snmp.count_external_packet();
                 let _ = socket.try_send_to(&response, sender);
@@ -56,7 +60,7 @@ fn is_searched(cluster: &Cluster, ip: IpAddr) -> bool {
         .is_ok_and(|found| matches!(found[..], [HintDestination::Owners(_)]))
 }
 
-/// Binds one address, or all of both kinds.
+/// Binds `ip`. The unspecified address binds all IPv4 and IPv6 addresses, or only IPv4 if IPv6 fails.
 fn bind(ip: IpAddr, port: u16) -> io::Result<UdpSocket> {
     let open = |ip: IpAddr| {
         let address = SocketAddr::new(ip, port);

@@ -10,7 +10,8 @@ use super::nearby::{Announcement, NearbyProtocol};
 pub(super) static PROTOCOL: NearbyProtocol = NearbyProtocol {
     name: "wsd",
     source: FoundBy::Wsd,
-    groups: (Ipv4Addr::new(239, 255, 255, 250), Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xc)),
+    group_v4: Ipv4Addr::new(239, 255, 255, 250),
+    group_v6: Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xc),
     port: 3702,
     query,
     parse,
@@ -20,7 +21,7 @@ const DISCOVERY: &str = "http://schemas.xmlsoap.org/ws/2005/04/discovery";
 /// The parser recurses into elements, and a real message has a few dozen.
 const MAX_XML_NODES: u32 = 256;
 
-/// A SOAP message of the protocol.
+/// Builds a WS-Discovery SOAP message.
 pub(crate) fn envelope(action: &str, body: &str) -> Vec<u8> {
     let id = format!("{:032x}", rand::random::<u128>());
     let id = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-");
@@ -30,12 +31,12 @@ pub(crate) fn envelope(action: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Asks for all devices, because not every printer answers to the type of a printer.
+/// Probes for all devices, because not every printer answers a probe for the printer type.
 fn query() -> Vec<u8> {
     envelope("Probe", "<wsd:Types>wsdp:Device</wsd:Types>")
 }
 
-/// The sender of a Hello or a ProbeMatch, and the addresses that it names.
+/// Parses a Hello or a ProbeMatch. Returns its sender and the addresses in its `XAddrs`.
 pub(crate) fn parse(datagram: &[u8], sender: IpAddr) -> Option<Announcement> {
     let options = ParsingOptions { nodes_limit: MAX_XML_NODES, ..ParsingOptions::default() };
     let document = Document::parse_with_options(std::str::from_utf8(datagram).ok()?, options).ok()?;
@@ -45,11 +46,11 @@ pub(crate) fn parse(datagram: &[u8], sender: IpAddr) -> Option<Announcement> {
     let types = child_text(message, "Types");
     let may_be_printer =
         types.is_empty() || types.contains("PrintDeviceType") || types.contains("ScanDeviceType");
-    let named = child_text(message, "XAddrs").split_whitespace().filter_map(|url| {
+    let listed = child_text(message, "XAddrs").split_whitespace().filter_map(|url| {
         let url = reqwest::Url::parse(url).ok()?;
         url.host_str()?.trim_matches(['[', ']']).parse().ok()
     });
-    Announcement::of(named.chain([sender]), may_be_printer)
+    Announcement::from_addresses(listed.chain([sender]), may_be_printer)
 }
 
 fn child_text<'a>(parent: Node<'a, '_>, name: &str) -> &'a str {
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hello_names_its_addresses_and_whether_it_may_be_a_printer() {
+    fn hello_yields_its_usable_addresses_and_whether_it_may_be_a_printer() {
         let sender: IpAddr = "fe80::1".parse().unwrap();
         let hello = |types: &str| {
             let addresses =
@@ -74,9 +75,9 @@ mod tests {
         };
 
         assert_eq!(hello("").addresses, ["2001:db8::5".parse::<IpAddr>().unwrap()]);
-        let verdicts = ["", "wsdp:Device p:PrintDeviceType", "wsdp:Device pub:Computer"]
-            .map(|it| hello(it).may_be_printer);
-        assert_eq!(verdicts, [true, true, false]);
+        let may_be_printer = ["", "wsdp:Device p:PrintDeviceType", "wsdp:Device pub:Computer"]
+            .map(|types| hello(types).may_be_printer);
+        assert_eq!(may_be_printer, [true, true, false]);
         assert_eq!(parse(&query(), IpAddr::from([10, 0, 0, 1])), None);
     }
 }

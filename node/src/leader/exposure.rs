@@ -21,10 +21,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 /// Changes in one log entry: about 30 KB, and as many device rows to write.
 const MAX_CHANGES: usize = 256;
 
-/// Evaluates the report again and again, under one claim.
+/// Evaluates the report periodically, under one claim.
 pub(super) async fn watch_findings(cluster: &Cluster, claim: Epoch) -> anyhow::Result<()> {
     loop {
-        let pause = note_changes(cluster, claim).await.unwrap_or_else(|error| {
+        let pause = commit_changes(cluster, claim).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "the events of the exposure report wait for the next evaluation");
             MIN_PAUSE
         });
@@ -32,13 +32,15 @@ pub(super) async fn watch_findings(cluster: &Cluster, claim: Epoch) -> anyhow::R
     }
 }
 
-/// Commits the changes, and returns the pause until the next evaluation.
-async fn note_changes(cluster: &Cluster, claim: Epoch) -> anyhow::Result<Duration> {
-    let (started, reader) = (clock::monotonic(), cluster.clone());
+/// Evaluates the report and commits its changes. Returns the pause until the next evaluation.
+async fn commit_changes(cluster: &Cluster, claim: Epoch) -> anyhow::Result<Duration> {
+    let started = clock::monotonic();
+    let reader = cluster.clone();
     let changes = tokio::task::spawn_blocking(move || evaluate(&reader)).await??;
     let pause = clock::monotonic().duration_since(started) * PAUSE_PER_EVALUATION;
-    for some in changes.chunks(MAX_CHANGES) {
-        let note = NoteExposure { claim: claim.0, changes: some.to_vec() };
+
+    for chunk in changes.chunks(MAX_CHANGES) {
+        let note = NoteExposure { claim: claim.0, changes: chunk.to_vec() };
         cluster.propose_as_leader(Kind::NoteExposure(note), COMMIT_TIMEOUT).await?;
     }
     Ok(pause.clamp(MIN_PAUSE, MAX_PAUSE))
@@ -50,6 +52,7 @@ fn evaluate(cluster: &Cluster) -> anyhow::Result<Vec<ExposureChange>> {
     if meta.cluster_version < VERSION_11 {
         return Ok(Vec::new());
     }
+
     let settings = cluster.settings_of(&meta)?.unwrap_or_default();
     Ok(exposure::changes(&tables, &settings, clock::now())?)
 }

@@ -13,13 +13,13 @@ use quire_proto::store::{ForgetReaches, Member};
 use super::stale_reach;
 use super::task::{Leader, LeaderHost};
 
-/// Rows in one plan entry: about 100 KB, so that one entry holds up no heartbeat.
+/// Rows in one plan entry: about 100 KB, so that one entry does not delay a heartbeat.
 const MAX_PLAN_ROWS: usize = 500;
 
 /// Interval at which lazy balancing replans although nothing has changed.
 const REPLAN_INTERVAL_MS: u64 = 5_000;
 
-/// What a plan depends on; while it stays the same there is nothing to plan.
+/// The inputs of the planner. While they stay the same, the leader does not plan again.
 #[derive(Clone, PartialEq)]
 pub(super) struct PlanInputs {
     settings_index: u64,
@@ -27,11 +27,11 @@ pub(super) struct PlanInputs {
     /// Without `behind`, which changes often and matters only for lazy moves.
     members: Vec<NodeView>,
     reach_version: u64,
-    /// Of routers and found segments.
+    /// Changes with the explored routers and the found segments.
     explored_index: u64,
-    /// Lazy balancing depends on time too.
-    turn: u64,
-    /// The node that tries a release, and the unit that it needs for that.
+    /// Counts periods of [`REPLAN_INTERVAL_MS`], because lazy balancing also depends on time.
+    replan_period: u64,
+    /// The node that tries a new release, and the unit that it needs for the trial.
     trial: Option<(NodeId, UnitId)>,
 }
 
@@ -55,7 +55,7 @@ impl<H: LeaderHost> Leader<'_, H> {
             Ok(None) => return Ok(()),
             Err(error) if error.is_transient() => return Ok(()),
             Err(error) => {
-                // A later version applied them: the plan stays as it is, and this node goes on.
+                // A later release wrote the settings. The plan stays as it is, and this node keeps running.
                 if self.planned.as_ref().is_none_or(|before| before.settings_index != inputs.settings_index) {
                     tracing::error!(%error, "the settings cannot be read: the plan stays");
                 }
@@ -67,7 +67,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         let plan = self.host.read(|tables| compute_plan(tables, &settings, nodes, &inputs, now))?;
         self.forget_reaches(claim, plan.unused_segments).await;
 
-        // What was not committed is planned again at the next tick, not at the next change.
+        // After a failed commit, the leader plans again at the next tick, without waiting for an input to change.
         let is_committed = self.commit_changes(claim, &plan.changes).await?;
         let plan_epoch = self.host.read(rows::meta)?.plan_epoch;
         self.planned = is_committed.then_some(PlanInputs { plan_epoch, ..inputs });
@@ -75,10 +75,10 @@ impl<H: LeaderHost> Leader<'_, H> {
     }
 
     fn plan_inputs(&self, nodes: &[NodeView], now: Millis) -> Result<PlanInputs, TableError> {
-        // Before the tables, so that a change in between causes another plan.
+        // Read before the tables, so that a change in between causes another plan.
         let reach_version = self.host.reach_version();
         let meta = self.host.read(rows::meta)?;
-        let turn = self.host.read(update_row)?.turn;
+        let update_turn = self.host.read(update_row)?.turn;
 
         Ok(PlanInputs {
             settings_index: meta.settings_index,
@@ -86,8 +86,8 @@ impl<H: LeaderHost> Leader<'_, H> {
             members: nodes.iter().map(|node| NodeView { behind: false, ..node.clone() }).collect(),
             reach_version,
             explored_index: meta.explored_index,
-            turn: now.0 / REPLAN_INTERVAL_MS,
-            trial: turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
+            replan_period: now.0 / REPLAN_INTERVAL_MS,
+            trial: update_turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         })
     }
 
@@ -117,11 +117,11 @@ impl<H: LeaderHost> Leader<'_, H> {
 
     /// Returns whether all changes were committed.
     async fn commit_changes(&mut self, claim: Epoch, changes: &[PlanChange]) -> anyhow::Result<bool> {
-        for some in changes.chunks(MAX_PLAN_ROWS) {
+        for chunk in changes.chunks(MAX_PLAN_ROWS) {
             // A large plan takes many entries, and the claim must outlive them.
             self.renew_claim().await?;
 
-            let plan = planner::to_command(claim, some);
+            let plan = planner::to_command(claim, chunk);
             tracing::info!(grants = plan.grants.len(), drops = plan.drop_units.len(), "plan");
             if let Err(error) = self.commit(Kind::Plan(plan)).await {
                 tracing::info!(%error, "plan not committed; the next look makes a new one");

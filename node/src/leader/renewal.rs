@@ -1,8 +1,8 @@
 //! The renewal of the leader's claim.
 //!
-//! Each renewal lists the nodes that the leader hears and the state of the upstream link. So `status` on any
-//! node shows both a second later without a request, and the nodes know which of them share a zone's rate
-//! limit. A steady cluster skips the renewals that would say nothing new.
+//! Each renewal lists the nodes that answer the leader, and the state of the upstream link. So `status` on any node
+//! shows both a second later without a request, and the nodes know which of them share a zone's rate limit. A steady
+//! cluster skips the renewals that would repeat the last one.
 
 use quire_coordinator::raft::claim::repeats_last_claim;
 use quire_coordinator::store::rows;
@@ -55,7 +55,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         Ok(())
     }
 
-    /// Adds what the timeline says about the former leader.
+    /// Adds, for the timeline, why the former leader handed over and how long the cluster had no leader.
     fn explain_new_claim(&self, claim: &mut Claim, meta: &Meta) {
         let silence = self.host.leader_silence().filter(|(leader, _)| leader.0 == meta.claim_node);
         let health = self.host.health();
@@ -64,6 +64,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         claim.leaderless_ms = silence.map_or(0, |(_, silent_ms)| silent_ms + health.announced_pause_ms());
     }
 
+    /// Builds a claim with the live members, the link's state and the health data. The caller sets `renews`.
     fn draft_claim(&self, meta: &Meta) -> anyhow::Result<Claim> {
         let members = self.host.read(rows::members)?;
         let contacts = self.host.contacts(&members);

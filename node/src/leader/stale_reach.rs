@@ -7,7 +7,7 @@ use quire_coordinator::settings::Settings;
 use quire_proto::id::UnitId;
 use quire_proto::store::{ReachRow, SegmentRow};
 
-/// Reported segments that are not in the settings, were not found by hop discovery, and belong to no unit.
+/// Returns the reported segments that are not in the settings, were not found by hop discovery, and belong to no unit.
 pub(super) fn stale_segments(
     rows: &[ReachRow],
     settings: &Settings,
@@ -16,13 +16,15 @@ pub(super) fn stale_segments(
 ) -> Vec<String> {
     let mut known: BTreeSet<String> = found.iter().map(|row| row.prefix.clone()).collect();
     known.extend(settings.discovery.segments.iter().map(|segment| segment.prefix.to_string()));
+
     let reported: BTreeSet<&str> =
         rows.iter().filter_map(|row| row.reach.as_ref()).map(|reach| reach.segment.as_str()).collect();
     let mut unknown: Vec<String> =
         reported.into_iter().filter(|segment| !known.contains(*segment)).map(ToOwned::to_owned).collect();
+
     if !unknown.is_empty() {
-        let cut: BTreeSet<String> = wanted.values().map(|spec| spec.segment.to_string()).collect();
-        unknown.retain(|segment| !cut.contains(segment));
+        let planned: BTreeSet<String> = wanted.values().map(|spec| spec.segment.to_string()).collect();
+        unknown.retain(|segment| !planned.contains(segment));
     }
     unknown
 }
@@ -44,11 +46,12 @@ mod tests {
     }
 
     #[test]
-    fn ways_to_removed_segments_are_unwanted() {
+    fn segment_that_is_neither_configured_nor_found_is_stale() {
         let settings = Settings::parse("[discovery]\nsegments = [\"10.1.0.0/24\"]").unwrap();
         let rows = [row(1, "10.1.0.0/24", None), row(1, "10.2.0.0/24", None), row(2, "10.9.0.0/24", None)];
         let found = [SegmentRow { prefix: "10.2.0.0/24".to_owned(), ..SegmentRow::default() }];
         let wanted = quire_coordinator::planner::units(&settings);
+
         assert_eq!(stale_segments(&rows, &settings, &found, &wanted), ["10.9.0.0/24"]);
     }
 }

@@ -26,55 +26,51 @@ use tokio::sync::watch;
 use super::plan::PlanInputs;
 use crate::cluster::{HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
 
-/// How often the leader looks at its duties; a dead node is noticed at most this much later.
+/// How often the leader runs its duties. A dead node is noticed at most this much later.
 const TICK_MS: u64 = 200;
 
-/// How long one of the leader's own commits may take while disks are quick.
+/// Timeout for one of the leader's own commits. Slow disks add the commit delay to it.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long to wait for a change of membership: with a renewal every second, short enough for the lease
-/// of three.
+/// Timeout for a membership change. It is short enough for the claim, which is renewed every second and expires after
+/// three.
 const MEMBERSHIP_TIMEOUT_MS: u64 = 1_000;
 
 /// What Raft and the liveness streams know of one member.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemberContact {
-    /// The time since it last answered; `None` if it has not under this leader.
+    /// The time since the member last answered. `None` if it has never answered this leader.
     pub silent_for: Option<Duration>,
-    /// For how long its process is known to be down.
+    /// How long its process has been known to be down.
     pub down_for: Option<Duration>,
     /// The silence after which it counts as dead.
     pub dead_after: Duration,
-    /// The entries that it lacks; `None` for the leader, and before Raft sends it any.
+    /// The number of log entries that it lacks. `None` for the leader, and before Raft sends it any.
     pub lag: Option<u64>,
     /// The last committed entry that it acknowledged.
     pub acked: u64,
-    /// The times of its disk and its link.
+    /// The latencies of its disk and its network link.
     pub latency: NodeLatency,
-    /// How far its clock is ahead of the others; 0 if too little to tell.
+    /// How far its clock is ahead of the others. 0 if the difference is too small to matter.
     pub clock_off_ms: i64,
 }
 
 /// The tables and the Raft instance of one node.
 pub trait LeaderHost: HealthHost {
-    /// The replicated tables.
     type Tables: TableRead;
 
-    /// Reads the tables of this moment. `look` must not call the host.
-    fn read<T>(&self, look: impl FnOnce(&Self::Tables) -> T) -> T;
-    /// This node.
+    /// Calls `reader` with the current tables. `reader` must not call the host.
+    fn read<T>(&self, reader: impl FnOnce(&Self::Tables) -> T) -> T;
     fn me(&self) -> NodeId;
-    /// The wall-clock time.
     fn wall_time(&self) -> Millis;
-    /// Raft's status.
     fn status(&self) -> RaftStatus;
     /// Waits until the status differs from `seen` in more than the log indexes.
     fn status_changed(&self, seen: &RaftStatus) -> impl Future<Output = ()> + Send;
-    /// The settings; `None` before the first.
+    /// `None` until the first settings are committed.
     fn settings_in_force(&self) -> Result<Option<Arc<Settings>>, SettingsError>;
     /// A number that changes whenever the `Reach` table may have changed.
     fn reach_version(&self) -> u64;
-    /// What is known of each of these members.
+    /// The contact state of each of these members.
     fn contacts(&self, members: &[Member]) -> BTreeMap<NodeId, MemberContact>;
     /// How far the Web Admin's clock is ahead of this node's.
     fn web_admin_clock_off_ms(&self) -> i64;
@@ -98,15 +94,15 @@ pub trait LeaderHost: HealthHost {
     ) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-/// The leader's duties on one node; idle while another leads.
+/// The state of the leader's duties on one node. It is idle while another node leads.
 pub(super) struct Leader<'h, H> {
     pub(super) host: &'h H,
     pub(super) claim: ClaimLease,
-    held: &'h watch::Sender<Option<Epoch>>,
+    held_claim: &'h watch::Sender<Option<Epoch>>,
     pub(super) link: watch::Receiver<Link>,
-    /// What the plan in force was made of; `None` makes the next tick plan.
+    /// The inputs of the plan in force. With `None`, the next tick plans again.
     pub(super) planned: Option<PlanInputs>,
-    /// The term in which this node leads, and since when.
+    /// The term in which this node leads.
     term: Option<u64>,
     leading_since: Millis,
     pub(super) liveness: Liveness,
@@ -115,19 +111,17 @@ pub(super) struct Leader<'h, H> {
     pub(super) renewal_index: u64,
 }
 
-/// Runs until it is dropped. `held` publishes the epoch of the claim in force.
-///
-/// # Errors
-/// When the tables cannot be read.
+/// Runs the leader's duties until it is dropped or the tables cannot be read. `held_claim` publishes the epoch of the
+/// claim in force.
 pub async fn run_leader(
     host: &impl LeaderHost,
-    held: &watch::Sender<Option<Epoch>>,
+    held_claim: &watch::Sender<Option<Epoch>>,
     link: watch::Receiver<Link>,
 ) -> anyhow::Result<()> {
     let mut leader = Leader {
         host,
         claim: ClaimLease::new(),
-        held,
+        held_claim,
         link,
         planned: None,
         term: None,
@@ -136,12 +130,13 @@ pub async fn run_leader(
         work: WorkWatch::default(),
         renewal_index: 0,
     };
+
     loop {
-        let began = host.now();
+        let started = host.now();
         let status = host.status();
         leader.tick(status.leading_term()).await?;
 
-        let pause_ms = (began.0 + TICK_MS).saturating_sub(host.now().0).max(1);
+        let pause_ms = (started.0 + TICK_MS).saturating_sub(host.now().0).max(1);
         host_timeout(host, pause_ms, host.status_changed(&status)).await;
     }
 }
@@ -155,7 +150,7 @@ impl<H: LeaderHost> Leader<'_, H> {
             self.work = WorkWatch::default();
         }
 
-        // A claim that has run out is given up before anything here waits for a commit.
+        // Withdraws an expired claim before anything here waits for a commit.
         self.publish_claim();
         self.renew_claim().await?;
 
@@ -171,16 +166,16 @@ impl<H: LeaderHost> Leader<'_, H> {
     /// Publishes the epoch of the claim in force, if any; the upstream link runs only under one.
     fn publish_claim(&mut self) -> Option<Epoch> {
         self.claim.set_commit_delay(self.host.commit_delay_ms());
-        let held = self.claim.held(self.host.now());
-        self.held.send_if_modified(|before| std::mem::replace(before, held) != held);
-        held
+        let epoch = self.claim.held(self.host.now());
+        self.held_claim.send_if_modified(|published| std::mem::replace(published, epoch) != epoch);
+        epoch
     }
 
     async fn run_duties(&mut self, epoch: Epoch) -> anyhow::Result<()> {
         let members = self.host.read(rows::members)?;
         self.update_liveness(&members)?;
 
-        // The plan first: a lost node's units are looked after before its vote is.
+        // The plan comes first, so that a lost node's units are reassigned before its vote is.
         self.plan(epoch, &members).await?;
         self.reconcile_membership(&members).await;
         self.advance_update(&members).await?;
@@ -191,9 +186,9 @@ impl<H: LeaderHost> Leader<'_, H> {
         self.watch_work()
     }
 
-    /// Commits a command. With slow disks that takes long, so the wait also ends with the leadership.
+    /// Commits a command. With slow disks that takes long, so the wait also ends when this node stops leading.
     pub(super) async fn commit(&self, command: Kind) -> Result<Outcome, ProposeError> {
-        let deposed = async {
+        let leadership_lost = async {
             loop {
                 let status = self.host.status();
                 if status.leading_term() != self.term {
@@ -203,7 +198,7 @@ impl<H: LeaderHost> Leader<'_, H> {
             }
         };
 
-        match select(pin!(self.host.commit(command)), pin!(deposed)).await {
+        match select(pin!(self.host.commit(command)), pin!(leadership_lost)).await {
             Either::Left((outcome, _)) => outcome,
             Either::Right(_) => Err(ProposeError::Timeout),
         }
@@ -227,6 +222,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         Ok(())
     }
 
+    /// Scans for overdue work, and renews the claim early if the demand that it carries has changed.
     fn watch_work(&mut self) -> anyhow::Result<()> {
         let settings = self.host.settings_in_force().ok().flatten().unwrap_or_default();
         let now = self.host.now();
@@ -246,27 +242,29 @@ impl<H: LeaderHost> Leader<'_, H> {
         Ok(())
     }
 
-    /// This node, and the members that answered lately and are not known to be down. A new leader allows those that its
-    /// predecessor heard the usual time for their first answer.
+    /// This node, and the members that answered recently and are not known to be down. Members that were alive under
+    /// the previous leader get the usual timeout for their first answer to a new one.
     pub(super) fn alive(&self, contacts: &BTreeMap<NodeId, MemberContact>, meta: &Meta) -> BTreeSet<NodeId> {
-        let led = Duration::from_millis(self.host.now().0.saturating_sub(self.leading_since.0));
+        let leading_for = Duration::from_millis(self.host.now().0.saturating_sub(self.leading_since.0));
         let is_alive = |id: NodeId, contact: &MemberContact| {
-            let silent = contact.silent_for.unwrap_or(membership::initial_silence(meta, id, led));
-            let is_back = |down| contact.silent_for.is_some_and(|silent| silent < down);
-            silent < contact.dead_after && contact.down_for.is_none_or(is_back)
+            let silent = contact.silent_for.unwrap_or(membership::initial_silence(meta, id, leading_for));
+            let has_answered_since = |down_for| contact.silent_for.is_some_and(|silent| silent < down_for);
+            silent < contact.dead_after && contact.down_for.is_none_or(has_answered_since)
         };
 
         let alive = contacts.iter().filter(|(id, contact)| **id == self.host.me() || is_alive(**id, contact));
         alive.map(|(id, _)| *id).collect()
     }
 
-    /// This node, and the members that lack little of the log.
+    /// This node, and the members that lag by at most [`MAX_CAUGHT_UP_LAG`] entries.
     pub(super) fn caught_up(&self, members: &[Member]) -> BTreeSet<NodeId> {
         let contacts = self.host.contacts(members).into_iter();
-        let near = contacts.filter(|(_, contact)| contact.lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG));
-        near.map(|(id, _)| id).chain([self.host.me()]).collect()
+        let caught_up =
+            contacts.filter(|(_, contact)| contact.lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG));
+        caught_up.map(|(id, _)| id).chain([self.host.me()]).collect()
     }
 
+    /// Makes the next change that brings Raft's voters and learners in line with the members table, if one is needed.
     async fn reconcile_membership(&self, members: &[Member]) {
         let status = self.host.status();
         let caught_up = self.caught_up(members);
@@ -291,11 +289,10 @@ impl<H: LeaderHost> Leader<'_, H> {
             return;
         }
 
-        // Raft completes the change after this timeout. A longer wait would let the claim expire.
         tracing::info!(?change, "membership");
-        match host_timeout(self.host, MEMBERSHIP_TIMEOUT_MS, self.host.change_membership(change, members))
-            .await
-        {
+        let changing = self.host.change_membership(change, members);
+        // Raft completes the change even after this timeout. A longer wait would let the claim expire.
+        match host_timeout(self.host, MEMBERSHIP_TIMEOUT_MS, changing).await {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::info!(%error, "membership not changed; the next look tries again"),
             None => tracing::info!("membership is still changing"),

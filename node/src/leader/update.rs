@@ -1,4 +1,4 @@
-//! The leader's duty in an update: it commits what `UpdateView::decide` says.
+//! The leader's duty during an update: it commits the step that `UpdateView::decide` returns.
 
 use quire_coordinator::planner::PlanView;
 use quire_coordinator::settings::Settings;
@@ -17,7 +17,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         if self.host.read(update::row)?.phase() != Phase::Running {
             return Ok(());
         }
-        // Without the settings, the window and the denials are unknown.
+        // Without the settings, the leader does not know the update window or whether updates are denied.
         let Ok(settings) = self.host.settings_in_force() else { return Ok(()) };
         let settings = settings.unwrap_or_default();
 
@@ -46,7 +46,7 @@ impl<H: LeaderHost> Leader<'_, H> {
         Ok(())
     }
 
-    /// The best unit for this node in which devices answer.
+    /// The best unit in which `node` can try the release. It must have devices that answer.
     fn trial_unit(
         &self,
         members: &[Member],

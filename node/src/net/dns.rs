@@ -4,8 +4,8 @@
 //! down. Lookups repeat in the background: periodically, and when a connection to the name fails. Only a
 //! successful lookup replaces addresses.
 //!
-//! Each lookup has its own thread, at most one a name. `getaddrinfo` cannot be cancelled, and on Tokio's
-//! blocking pool it would delay the node's exit.
+//! Each lookup has its own thread, at most one per name. `getaddrinfo` cannot be cancelled, and on Tokio's blocking
+//! pool it would delay the node's exit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -40,10 +40,10 @@ struct Cache {
 
 struct Entry {
     state: watch::Sender<NameState>,
-    used: Instant,
+    used_at: Instant,
 }
 
-/// What is known of one name.
+/// The cached addresses and the lookup state of one name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NameState {
     /// The last good addresses; empty if there never were any.
@@ -86,14 +86,14 @@ fn cache() -> MutexGuard<'static, Cache> {
 
 impl Cache {
     fn entry(&mut self, name: &str) -> &watch::Sender<NameState> {
-        let new = || Entry { state: watch::Sender::default(), used: Instant::now() };
+        let new = || Entry { state: watch::Sender::default(), used_at: Instant::now() };
         let entry = self.names.entry(name.to_ascii_lowercase()).or_insert_with(new);
-        entry.used = Instant::now();
+        entry.used_at = Instant::now();
         &entry.state
     }
 }
 
-/// The address, if `host` is one. IPv6 may have brackets and a scope.
+/// Parses `host` as an IP address. IPv6 may have brackets and a scope.
 pub(crate) fn literal(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).split('%').next()?.parse().ok()
 }
@@ -106,6 +106,7 @@ pub(crate) fn persist_in(data_dir: &Path) {
     for (name, addresses) in stored {
         cache().entry(&name).send_modify(|state| state.addresses = addresses);
     }
+
     *FILE.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
 }
 
@@ -114,22 +115,25 @@ pub(crate) async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Some(address) = literal(host) {
         return Ok(vec![address]);
     }
+
     let cached = refresh(host, REFRESH_INTERVAL).borrow().best_first();
     if !cached.is_empty() {
         return Ok(cached);
     }
+
     let state = await_lookup(refresh(host, RETRY_INTERVAL), LOOKUP_TIMEOUT).await;
     if !state.addresses.is_empty() {
         return Ok(state.addresses);
     }
+
     let error = state.last.and_then(|last| last.error);
     let why = error.unwrap_or_else(|| format!("no answer within {} s", LOOKUP_TIMEOUT.as_secs()));
     Err(io::Error::new(io::ErrorKind::NotFound, format!("DNS lookup of {host} failed: {why}")))
 }
 
-/// Looks `host` up now, and returns its state when the lookup ends or `within` is over.
-pub(crate) async fn look_up(host: &str, within: Duration) -> NameState {
-    await_lookup(refresh(host, Duration::ZERO), within).await
+/// Looks `host` up now, and returns its state when the lookup ends or `timeout` has passed.
+pub(crate) async fn look_up(host: &str, timeout: Duration) -> NameState {
+    await_lookup(refresh(host, Duration::ZERO), timeout).await
 }
 
 /// Brings a name up to date before a command that connects only once.
@@ -158,43 +162,47 @@ pub(crate) fn keep_fresh(names: &BTreeSet<String>) {
     for name in names {
         refresh(name, REFRESH_INTERVAL);
     }
+
     let mut cache = cache();
     let before = cache.names.len();
-    cache.names.retain(|_, entry| entry.used.elapsed() < UNUSED_LIFETIME);
+    cache.names.retain(|_, entry| entry.used_at.elapsed() < UNUSED_LIFETIME);
     cache.changed |= cache.names.len() < before;
 }
 
-async fn await_lookup(mut state: watch::Receiver<NameState>, within: Duration) -> NameState {
-    drop(tokio::time::timeout(within, state.wait_for(|state| state.running_since.is_none())).await);
+async fn await_lookup(mut state: watch::Receiver<NameState>, timeout: Duration) -> NameState {
+    drop(tokio::time::timeout(timeout, state.wait_for(|state| state.running_since.is_none())).await);
     state.borrow().clone()
 }
 
 /// Starts a lookup, unless one is running or ended less than `max_age` ago.
 fn refresh(name: &str, max_age: Duration) -> watch::Receiver<NameState> {
     let state = cache().entry(name).clone();
-    let due = state.send_if_modified(|state| {
-        let due = state.running_since.is_none()
+    let is_due = state.send_if_modified(|state| {
+        let is_due = state.running_since.is_none()
             && state.last.as_ref().is_none_or(|last| last.ended.elapsed() >= max_age);
-        if due {
+        if is_due {
             state.running_since = Some(Instant::now());
         }
-        due
+        is_due
     });
-    if due {
-        let (host, shared) = (name.to_owned(), state.clone());
+
+    if is_due {
+        let host = name.to_owned();
+        let thread_state = state.clone();
         let lookup = move || {
             let found = (host.as_str(), 0).to_socket_addrs();
-            finish(&host, &shared, found.map(|all| all.map(|address| address.ip()).collect()));
+            let addresses = found.map(|all| all.map(|address| address.ip()).collect());
+            finish_lookup(&host, &thread_state, addresses);
             save();
         };
         if let Err(error) = std::thread::Builder::new().name("dns".to_owned()).spawn(lookup) {
-            finish(name, &state, Err(error));
+            finish_lookup(name, &state, Err(error));
         }
     }
     state.subscribe()
 }
 
-fn finish(name: &str, state: &watch::Sender<NameState>, found: io::Result<Vec<IpAddr>>) {
+fn finish_lookup(name: &str, state: &watch::Sender<NameState>, found: io::Result<Vec<IpAddr>>) {
     let mut changed = false;
     state.send_modify(|state| {
         let took = state.running_since.take().map_or(Duration::ZERO, |since| since.elapsed());
@@ -202,6 +210,7 @@ fn finish(name: &str, state: &watch::Sender<NameState>, found: io::Result<Vec<Ip
             error.to_string().trim_start_matches("failed to lookup address information: ").to_owned()
         });
         state.last = Some(FinishedLookup { ended: Instant::now(), took, error });
+
         let Ok(addresses) = found else { return };
         // Round-robin DNS changes only the order.
         changed = BTreeSet::from_iter(&addresses) != BTreeSet::from_iter(&state.addresses);
@@ -210,6 +219,7 @@ fn finish(name: &str, state: &watch::Sender<NameState>, found: io::Result<Vec<Ip
         }
         state.addresses = addresses;
     });
+
     cache().changed |= changed;
 }
 
@@ -217,6 +227,7 @@ fn finish(name: &str, state: &watch::Sender<NameState>, found: io::Result<Vec<Ip
 fn save() {
     let file = FILE.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(path) = file.as_ref() else { return };
+
     let known: BTreeMap<String, Vec<IpAddr>> = {
         let mut cache = cache();
         if !std::mem::take(&mut cache.changed) {
@@ -226,12 +237,13 @@ fn save() {
             cache.names.iter().map(|(name, entry)| (name.clone(), entry.state.borrow().addresses.clone()));
         all.filter(|(_, addresses)| !addresses.is_empty()).collect()
     };
-    let draft = path.with_extension("tmp");
+
+    let temp_path = path.with_extension("tmp");
     let write = || -> io::Result<()> {
-        let mut out = quire_platform::files::create_private(&draft)?;
+        let mut out = quire_platform::files::create_private(&temp_path)?;
         out.write_all(&serde_json::to_vec(&known)?)?;
         out.sync_all()?;
-        fs::rename(&draft, path)
+        fs::rename(&temp_path, path)
     };
     if let Err(error) = write() {
         tracing::debug!(%error, "the DNS cache cannot be saved");
@@ -244,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_addresses_take_turns_and_a_working_one_stays_first() {
+    fn demoted_addresses_are_tried_last_in_the_order_of_their_failure() {
         let [one, two, three] = [1, 2, 3].map(|host| IpAddr::from([127, 0, 0, host]));
         let mut state = NameState { addresses: vec![one, two, three], ..NameState::default() };
 

@@ -83,10 +83,10 @@ pub(crate) async fn socket_addresses(address: &str) -> io::Result<Vec<SocketAddr
     if let Ok(literal) = address.parse() {
         return Ok(vec![literal]);
     }
-    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    let (host, port) = parts.ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidInput, format!("`{address}` is not HOST:PORT"))
-    })?;
+
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("`{address}` is not HOST:PORT"));
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse::<u16>().map_err(|_| invalid())?;
     Ok(dns::resolve(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
@@ -94,20 +94,22 @@ pub(crate) async fn socket_addresses(address: &str) -> io::Result<Vec<SocketAddr
 /// kernel would wait two minutes for a silent one.
 async fn connect_first(
     addresses: &[SocketAddr],
-    within: Duration,
+    timeout: Duration,
     max_segment: Option<u32>,
 ) -> io::Result<TcpStream> {
-    let until = Instant::now() + within;
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for (address, left) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
-        let share = until.saturating_duration_since(Instant::now()) / left;
+    let deadline = Instant::now() + timeout;
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for (address, remaining) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
+        let share = deadline.saturating_duration_since(Instant::now()) / remaining;
         match tokio::time::timeout(share, quire_platform::tcp::connect(*address, max_segment)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => failed = error,
-            Err(_) => failed = io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}")),
+            Ok(Err(error)) => last_error = error,
+            Err(_) => {
+                last_error = io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {address}"))
+            }
         }
     }
-    Err(failed)
+    Err(last_error)
 }
 
 #[cfg(test)]
@@ -117,13 +119,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_address_does_not_hide_the_one_that_answers() {
+    async fn connect_first_skips_a_silent_address() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        // Its queue has room for one connection; the kernel answers no other.
-        let (silent, good) = (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        // Its backlog has room for one connection. The kernel ignores further ones.
+        let silent = socket.listen(0).unwrap();
+        let good = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = [silent.local_addr().unwrap(), good.local_addr().unwrap()];
         let _first = TcpStream::connect(addresses[0]).await.unwrap();
+
         let stream = connect_first(&addresses, Duration::from_secs(1), None).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
         assert!(connect_first(&[], Duration::from_secs(1), None).await.is_err());

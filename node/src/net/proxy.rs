@@ -52,6 +52,7 @@ impl HttpProxy {
             }
             _ => text,
         };
+
         let (credentials, authority) = match rest.rsplit_once('@') {
             Some((credentials, authority)) => (Some(credentials), authority),
             None => (None, rest),
@@ -60,33 +61,36 @@ impl HttpProxy {
             "the proxy's address is not valid: expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, and not a \
              PAC file",
         )?;
+
         let credentials = credentials.filter(|text| !text.is_empty()).map(|text| {
             let mut decoded = Zeroizing::new(percent_decode_str(text).collect::<Vec<u8>>());
-            decoded.extend((!text.contains(':')).then_some(b':'));
+            if !text.contains(':') {
+                decoded.push(b':');
+            }
             decoded
         });
         Ok(HttpProxy { address, credentials })
     }
 
-    /// Its host name or address.
     pub(crate) fn host(&self) -> &str {
         super::host_of(&self.address)
     }
 
-    /// This proxy for an HTTPS request to `url`, unless `NO_PROXY` exempts it or the proxy opens no tunnel to it.
+    /// Returns this proxy for an HTTPS request to `url`. `None` if `NO_PROXY` exempts the URL, or a test tunnel to it
+    /// fails.
     pub(crate) async fn for_request(&self, url: &reqwest::Url) -> Option<reqwest::Proxy> {
         const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-        if url.scheme() != "https" || is_exempt(url.as_str(), &variable("NO_PROXY").unwrap_or_default()) {
+        if url.scheme() != "https" || is_exempt(url.as_str(), &env_var("NO_PROXY").unwrap_or_default()) {
             return None;
         }
+
         let target = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
-        if !matches!(
-            tokio::time::timeout(PROBE_TIMEOUT, self.tunnel(&target, PROBE_TIMEOUT)).await,
-            Ok(Ok(_))
-        ) {
+        let probe = tokio::time::timeout(PROBE_TIMEOUT, self.tunnel(&target, PROBE_TIMEOUT));
+        if !matches!(probe.await, Ok(Ok(_))) {
             tracing::info!("the cluster's proxy opens no tunnel for a notification; trying without it");
             return None;
         }
+
         let proxy = reqwest::Proxy::https(self.to_string()).ok()?;
         let Some(credentials) = &self.credentials else { return Some(proxy) };
         let mut login: reqwest::header::HeaderValue =
@@ -99,6 +103,7 @@ impl HttpProxy {
     pub(crate) async fn tunnel(&self, target: &str, connect_timeout: Duration) -> Result<TcpStream, String> {
         let connected = super::connect(&self.address, connect_timeout).await;
         let mut stream = connected.map_err(|error| format!("the proxy {self} cannot be reached: {error}"))?;
+
         let reply = match tokio::time::timeout(REPLY_TIMEOUT, self.send_connect(&mut stream, target)).await {
             Ok(Ok(reply)) => self.check_reply(&reply, target),
             Ok(Err(error)) => Err(format!("ended the connection without a reply to CONNECT ({error})")),
@@ -122,6 +127,7 @@ impl HttpProxy {
         }
         request.push_str("\r\n");
         stream.write_all(request.as_bytes()).await?;
+
         // One byte at a time, because what follows the head belongs to TLS.
         let mut head = Vec::new();
         while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") && head.len() < MAX_REPLY_BYTES {
@@ -130,12 +136,14 @@ impl HttpProxy {
         Ok(String::from_utf8_lossy(&head).to_ascii_lowercase())
     }
 
-    /// Explains a refusal. The proxy's own text is left out, because it may repeat the credentials.
+    /// Accepts a 2xx reply, and explains any other. The proxy's own text is left out, because it may repeat the
+    /// credentials.
     fn check_reply(&self, head: &str, target: &str) -> Result<(), String> {
         let status = head.strip_prefix("http/").and_then(|rest| rest.split_whitespace().nth(1)?.parse().ok());
         let Some::<u16>(status) = status else {
             return Err("does not speak HTTP: check its port".to_owned());
         };
+
         let mut offers = head.lines().filter_map(|line| line.strip_prefix("proxy-authenticate:")).peekable();
         let lacks_basic = offers.peek().is_some() && !offers.any(|offer| offer.contains("basic"));
         Err(match status {
@@ -163,25 +171,27 @@ impl HttpProxy {
     }
 }
 
-/// `HOST:PORT` of `HOST[:PORT]`.
+/// Validates `HOST[:PORT]`, and returns it as `HOST:PORT`. The default port is 80.
 fn parse_authority(text: &str) -> Option<String> {
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
         Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0)?),
         None => (text, 80),
     };
+
     let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
     let is_ipv6 = host.starts_with('[') && host.ends_with(']') && super::dns::literal(host).is_some();
     (!host.is_empty() && (is_name || is_ipv6)).then(|| format!("{host}:{port}"))
 }
 
-fn variable(name: &str) -> Option<String> {
+/// The first non-blank value of the environment variable, in upper or lower case.
+fn env_var(name: &str) -> Option<String> {
     let values = [name.to_owned(), name.to_lowercase()].map(std::env::var);
     values.into_iter().flatten().find(|value| !value.trim().is_empty())
 }
 
 /// The value of `HTTPS_PROXY`, unless `NO_PROXY` exempts `url`. Both may also be in lower case.
 pub(crate) fn from_environment(url: &str) -> Option<String> {
-    variable("HTTPS_PROXY").filter(|_| !is_exempt(url, &variable("NO_PROXY").unwrap_or_default()))
+    env_var("HTTPS_PROXY").filter(|_| !is_exempt(url, &env_var("NO_PROXY").unwrap_or_default()))
 }
 
 /// The host that `reqwest` connects to for `url`: the environment's proxy, or the URL's own host.
@@ -193,6 +203,7 @@ pub(crate) fn first_hop(url: &str) -> Option<String> {
 
 fn is_exempt(url: &str, no_proxy: &str) -> bool {
     let Ok(uri) = url.parse::<Uri>() else { return false };
+
     let port = format!(":{}", uri.port_u16().unwrap_or(443));
     // The matcher knows domains, addresses and prefixes, but not `*.DOMAIN` or `HOST:PORT`.
     let entries = no_proxy.split([',', ';', ' ']).filter(|entry| !entry.is_empty());
@@ -201,6 +212,7 @@ fn is_exempt(url: &str, no_proxy: &str) -> bool {
             entry.strip_suffix(&port).unwrap_or(entry).trim_start_matches("*.").trim_matches(['[', ']'])
         })
         .collect();
+
     let matcher = Matcher::builder().all("http://proxy").no(entries.join(",").to_lowercase()).build();
     entries.contains(&"*") || matcher.intercept(&uri).is_none()
 }
@@ -210,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_parsed_as_people_write_them() {
+    fn proxy_url_is_parsed_in_its_common_forms_and_invalid_ones_are_rejected() {
         for (text, address, credentials) in [
             (" HTTP://proxy.example:3128/\n", "proxy.example:3128", None),
             ("proxy.example", "proxy.example:80", None),
@@ -223,6 +235,7 @@ mod tests {
             assert_eq!(format!("{proxy:?}"), format!("http://{address}"));
             assert_eq!(proxy.credentials.as_deref().map(Vec::as_slice), credentials.map(str::as_bytes));
         }
+
         for bad in [
             "",
             "socks5://proxy:1080",
@@ -236,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_takes_the_common_forms() {
+    fn no_proxy_matches_wildcards_domains_ports_and_prefixes() {
         for list in ["*", "example.org", "a, .EXAMPLE.org", "*.example.org", "admin.example.org:8443"] {
             assert!(is_exempt("https://admin.example.org:8443", list), "{list}");
         }
@@ -247,12 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_without_basic_authentication_is_named() {
+    fn check_reply_distinguishes_ntlm_only_wrong_password_and_non_http() {
         let proxy = HttpProxy::parse("ann:secret@proxy:8080").unwrap();
         let ntlm = "http/1.1 407 no\r\nproxy-authenticate: ntlm\r\n";
         assert!(proxy.check_reply(ntlm, "a:443").unwrap_err().contains("NTLM"));
+
         let both = format!("{ntlm}proxy-authenticate: basic realm=\"x\"\r\n");
         assert!(proxy.check_reply(&both, "a:443").unwrap_err().contains("Check the user name"));
+
         assert!(proxy.check_reply("ssh-2.0", "a:443").unwrap_err().contains("does not speak HTTP"));
     }
 }

@@ -20,7 +20,7 @@ use super::proxy::{self, HttpProxy};
 use super::traffic::CountedStream;
 use crate::tls::{Connector, TlsError};
 
-/// The name in the Web Admin's certificate, wherever it is reached.
+/// The name in the Web Admin's certificate, whatever its host name is.
 pub(crate) const SERVER_NAME: &str = "quire-admin";
 /// The issuer of every Web Admin's certificate.
 const WEB_ADMIN_ISSUER: &str = "CN=Quire Web Admin";
@@ -45,10 +45,8 @@ pub(crate) fn authority_of(url: &str) -> Option<String> {
     Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(443)))
 }
 
-/// Connects to the Web Admin at `url`: through `proxy` if there is one, else as the environment says.
-///
-/// # Errors
-/// Why each route failed, and what to do.
+/// Connects to the Web Admin at `url`: through `proxy` if there is one, else as the environment says. The error says
+/// why each route failed, and what to do.
 pub(crate) async fn open(
     url: &str,
     connector: &Connector,
@@ -56,21 +54,24 @@ pub(crate) async fn open(
 ) -> Result<TlsStream<CountedStream<TcpStream>>, String> {
     let target =
         authority_of(url).ok_or_else(|| format!("{url} names no host: expected https://HOST:PORT"))?;
-    let Some(variable) = proxy::from_environment(url).filter(|_| proxy.is_none()) else {
+    let env_proxy = proxy::from_environment(url);
+    let Some(env_proxy) = env_proxy.filter(|_| proxy.is_none()) else {
         return open_tls(&target, connector, proxy).await;
     };
-    let proxied = match HttpProxy::parse(&variable) {
+
+    let proxied = match HttpProxy::parse(&env_proxy) {
         Ok(proxy) => open_tls(&target, connector, Some(&proxy)).await,
         Err(why) => Err(why.to_owned()),
     };
-    let unusable = match proxied {
+    let proxy_error = match proxied {
         Ok(stream) => return Ok(stream),
         Err(why) => why,
     };
+
     let direct = open_tls(&target, connector, None).await;
-    direct
-        .inspect(|_| warn_once(&unusable))
-        .map_err(|why| format!("HTTPS_PROXY: {unusable}; directly: {why}"))
+    let stream = direct.map_err(|why| format!("HTTPS_PROXY: {proxy_error}; directly: {why}"))?;
+    warn_once(&proxy_error);
+    Ok(stream)
 }
 
 /// Opens a channel to the Web Admin over one connection. It never reconnects.
@@ -89,7 +90,7 @@ pub(crate) fn peer_of(stream: &TlsStream<CountedStream<TcpStream>>) -> Option<Ip
     tcp.peer_addr().ok().map(|peer| peer.ip())
 }
 
-/// The second half of [`dial`].
+/// Opens a gRPC channel over a connection from [`open`].
 pub(crate) async fn open_channel(
     url: &str,
     stream: TlsStream<CountedStream<TcpStream>>,
@@ -100,7 +101,9 @@ pub(crate) async fn open_channel(
             stream.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was lost")),
         )
     });
-    // TLS is ours, so that certificates rotate without a restart; to tonic it looks like plain text.
+
+    // The node does TLS itself, so that certificates rotate without a restart. To tonic the stream looks like plain
+    // text.
     Endpoint::from_shared(format!("http://{SERVER_NAME}"))
         .context("prepare the channel")?
         .http2_keep_alive_interval(Duration::from_secs(5))
@@ -111,14 +114,15 @@ pub(crate) async fn open_channel(
         .map_err(|error| anyhow::anyhow!("reach {url}: {}", quire_web::outgoing::root_cause(&error)))
 }
 
-/// Tests the way to the Web Admin with a padded request for a method that does not exist. That opens no link, and every
-/// release answers it.
+/// Tests the route to the Web Admin with a padded request for a method that does not exist. That opens no link, and
+/// every release answers it.
 pub(crate) async fn test(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -> anyhow::Result<()> {
     let request =
         axum::http::Request::post("/quire.Test/Route").header("padding", "X".repeat(TEST_PADDING_BYTES));
     let reply = dial(url, connector, proxy).await?.oneshot(request.body(tonic::body::Body::empty())?);
-    let late = "the TLS handshake works, but a larger request gets no answer";
-    tokio::time::timeout(CONNECT_TIMEOUT, reply).await.ok().context(late)??;
+
+    let timeout_message = "the TLS handshake works, but a larger request gets no answer";
+    tokio::time::timeout(CONNECT_TIMEOUT, reply).await.ok().context(timeout_message)??;
     Ok(())
 }
 
@@ -129,10 +133,10 @@ pub(crate) async fn has_server(url: &str, proxy: Option<&HttpProxy>) -> bool {
         stream.write_all(&[22, 3, 1, 0, 0]).await.ok()?;
         tokio::time::timeout(CONNECT_TIMEOUT, stream.read_u8()).await.ok()?.ok()
     };
-    let of_environment =
-        proxy::from_environment(url).filter(|_| proxy.is_none()).and_then(|it| HttpProxy::parse(&it).ok());
-    answers(proxy).await.is_some()
-        || (of_environment.is_some() && answers(of_environment.as_ref()).await.is_some())
+
+    let env_proxy = if proxy.is_none() { proxy::from_environment(url) } else { None };
+    let env_proxy = env_proxy.and_then(|text| HttpProxy::parse(&text).ok());
+    answers(proxy).await.is_some() || (env_proxy.is_some() && answers(env_proxy.as_ref()).await.is_some())
 }
 
 async fn open_tcp(target: &str, proxy: Option<&HttpProxy>) -> Result<TcpStream, String> {
@@ -178,19 +182,20 @@ async fn open_tls(
 }
 
 fn explain_handshake(error: &TlsError, host: &str, proxy: Option<&HttpProxy>) -> String {
-    let who = proxy.map_or_else(|| "a proxy or firewall".to_owned(), |proxy| format!("the proxy {proxy}"));
+    let suspect =
+        proxy.map_or_else(|| "a proxy or firewall".to_owned(), |proxy| format!("the proxy {proxy}"));
     let fix = format!("Exempt {host} from TLS inspection");
     match error {
         TlsError::UnknownCa { issuer } if issuer == WEB_ADMIN_ISSUER => format!(
-            "invalid peer certificate: it is not of the pinned CA. Another Web Admin answers, or {who} replaces certificates"
+            "invalid peer certificate: it is not of the pinned CA. Another Web Admin answers, or {suspect} replaces certificates"
         ),
         TlsError::UnknownCa { issuer } => format!(
-            "{who} {INTERCEPTION}, or another server answers: the certificate is issued by `{issuer}`, not by the Web \
+            "{suspect} {INTERCEPTION}, or another server answers: the certificate is issued by `{issuer}`, not by the Web \
              Admin. {fix}"
         ),
         // A Web Admin always speaks TLS 1.3 and HTTP/2.
         TlsError::Handshake(why) if is_negotiation_failure(why) => {
-            format!("{who} {INTERCEPTION}, or another server answers: {why}. {fix}")
+            format!("{suspect} {INTERCEPTION}, or another server answers: {why}. {fix}")
         }
         other => other.to_string(),
     }

@@ -11,11 +11,11 @@ use quire_coordinator::version::VERSION_9;
 use quire_proto::store::Meta;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that this process sent, and how many of them the cluster's count includes.
+/// Bytes that this process has sent.
 static SENT: AtomicU64 = AtomicU64::new(0);
+/// The part of [`SENT`] that the cluster's count includes.
 static COMMITTED: AtomicU64 = AtomicU64::new(0);
 
-/// Bytes that this process sent.
 pub(crate) fn sent_by_process() -> u64 {
     SENT.load(Ordering::Relaxed)
 }

@@ -19,7 +19,7 @@ use super::{SiteMasker, keyed_hash};
 
 /// The mask of one stream.
 pub(crate) struct OutboundMask {
-    /// As the stream's `Hello` names it.
+    /// The mask that the stream's `Hello` announced.
     pub(crate) bits: u32,
 }
 
@@ -28,18 +28,19 @@ impl OutboundMask {
         OutboundMask { bits: meta.mask }
     }
 
-    /// Masks a message by the mask in force.
+    /// Masks a message with the mask in force.
     pub(crate) fn apply(&self, tables: &impl TableRead, message: &mut Up) -> Result<(), TableError> {
         match message {
             Up::JobResult(result) => {
-                // It may quote a value that was typed a moment ago.
+                // The result may quote a value that was typed a moment ago.
                 if let Some(masker) = SiteMasker::load(tables, &rows::meta(tables)?)? {
                     message::redact(&mut result.detail, result.coded.as_mut(), &|text| masker.text(text));
                 }
             }
-            // Masked where they are made: `outbox_batch`, `replay`, `mask_report` and the bundle's writer.
+            // These are masked where they are built: in `outbox_batch`, `replay`, `mask_report` and the bundle's
+            // writer.
             Up::Batch(_) | Up::DeltaBatch(_) | Up::History(_) | Up::Status(_) | Up::Bundle(_) => {}
-            // The Web Admin's own bytes.
+            // These contain only bytes that came from the Web Admin.
             Up::Removals(_) | Up::ReleaseRequest(_) => {}
             Up::Hello(_) | Up::CheckIn(_) | Up::Sign(_) | Up::Goodbye(_) | Up::OpenAlerts(_) => {}
         }
@@ -47,7 +48,7 @@ impl OutboundMask {
     }
 }
 
-/// Masks a site report by the mask in force. Reads every device.
+/// Masks a site report with the mask in force. Reads every device.
 pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> Result<(), TableError> {
     let Some(masker) = SiteMasker::load(tables, &rows::meta(tables)?)? else { return Ok(()) };
     let SiteReport {
@@ -68,41 +69,50 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         activity,
         timeline,
     } = report;
+
     for outcome in networks.iter_mut().flat_map(|network| &mut network.last_sweep) {
         outcome.reason = masker.text(&outcome.reason);
-        // A token would tell the reader nothing.
+        // A list of tokens is useless to a reader, so masked addresses are only counted.
         if outcome.addresses.iter().any(|address| masker.text(address) != *address) {
-            (outcome.addresses, outcome.unlisted) = (Vec::new(), outcome.count);
+            outcome.addresses = Vec::new();
+            outcome.unlisted = outcome.count;
         }
     }
+
+    // Messages that have both a text and a code with arguments.
     let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
     let cases = duplicates
         .iter_mut()
-        .flat_map(|it| [(&mut it.what, &mut it.what_coded), (&mut it.why, &mut it.why_coded)]);
+        .flat_map(|case| [(&mut case.what, &mut case.what_coded), (&mut case.why, &mut case.why_coded)]);
     let messages = cases
-        .chain(findings.map(|it| (&mut it.what, &mut it.coded)))
-        .chain(networks.iter_mut().map(|it| (&mut it.why, &mut it.coded)))
-        .chain(decisions.iter_mut().map(|it| (&mut it.what, &mut it.coded)))
-        .chain(profiles.iter_mut().map(|it| (&mut it.why, &mut it.coded)))
-        .chain(update.iter_mut().map(|it| (&mut it.detail, &mut it.coded)));
+        .chain(findings.map(|finding| (&mut finding.what, &mut finding.coded)))
+        .chain(networks.iter_mut().map(|network| (&mut network.why, &mut network.coded)))
+        .chain(decisions.iter_mut().map(|decision| (&mut decision.what, &mut decision.coded)))
+        .chain(profiles.iter_mut().map(|profile| (&mut profile.why, &mut profile.coded)))
+        .chain(update.iter_mut().map(|update| (&mut update.detail, &mut update.coded)));
     for (text, coded) in messages {
         message::redact(text, coded.as_mut(), &|text| masker.text(text));
     }
+
+    // Plain texts.
     let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
-    let texts = (nodes.iter_mut().flat_map(|it| [&mut it.address, &mut it.trouble]))
-        .chain(
-            networks.iter_mut().flat_map(|it| [&mut it.id, &mut it.network, &mut it.name, &mut it.location]),
-        )
-        .chain(timeline.iter_mut().flat_map(|it| it.ranges.iter_mut().chain([&mut it.why])))
-        .chain(findings.flat_map(|it| [&mut it.about, &mut it.fix]))
-        .chain(duplicates.iter_mut().map(|it| &mut it.id))
-        .chain(update.iter_mut().flat_map(|it| &mut it.nodes).map(|it| &mut it.detail))
-        .chain(activity.iter_mut().flat_map(|it| &mut it.networks))
-        .chain(exposure.iter_mut().flat_map(|it| &mut it.groups).map(|it| &mut it.detail))
-        .chain(profiles.iter_mut().map(|it| &mut it.error));
+    let node_texts = nodes.iter_mut().flat_map(|node| [&mut node.address, &mut node.trouble]);
+    let network_texts = networks.iter_mut().flat_map(|network| {
+        [&mut network.id, &mut network.network, &mut network.name, &mut network.location]
+    });
+    let texts = node_texts
+        .chain(network_texts)
+        .chain(timeline.iter_mut().flat_map(|event| event.ranges.iter_mut().chain([&mut event.why])))
+        .chain(findings.flat_map(|finding| [&mut finding.about, &mut finding.fix]))
+        .chain(duplicates.iter_mut().map(|case| &mut case.id))
+        .chain(update.iter_mut().flat_map(|update| &mut update.nodes).map(|node| &mut node.detail))
+        .chain(activity.iter_mut().flat_map(|activity| &mut activity.networks))
+        .chain(exposure.iter_mut().flat_map(|exposure| &mut exposure.groups).map(|group| &mut group.detail))
+        .chain(profiles.iter_mut().map(|profile| &mut profile.error));
     for text in texts {
         *text = masker.text(text);
     }
+
     if let Some(settings) = settings {
         settings.toml = site::map_strings(&settings.toml, &mut |text| masker.text(text));
     }
@@ -125,6 +135,7 @@ pub(crate) fn resolve_job(tables: &impl TableRead, job: &mut Job) -> Result<(), 
         }
         _ => return Ok(()),
     };
+
     let meta = rows::meta(tables)?;
     if has_token(argument)
         && let Some(masker) = SiteMasker::load(tables, &meta)?
@@ -134,7 +145,8 @@ pub(crate) fn resolve_job(tables: &impl TableRead, job: &mut Job) -> Result<(), 
     Ok(())
 }
 
-/// A text that is not TOML stays as it is, so that its error names the right line.
+/// Resolves the tokens in a settings text. A text that is not TOML stays as it is, so that its error names the right
+/// line.
 fn resolve_settings(tables: &impl TableRead, text: &mut String) -> Result<(), TableError> {
     let meta = rows::meta(tables)?;
     if has_token(text)
@@ -147,14 +159,20 @@ fn resolve_settings(tables: &impl TableRead, text: &mut String) -> Result<(), Ta
     Ok(())
 }
 
+/// Replaces the face pseudonyms in a split with the device's real faces.
 fn resolve_faces(tables: &impl TableRead, split: &mut SplitDevice) -> Result<(), TableError> {
     let device: Option<DeviceRow> = tables.row(Table::Devices, split.device.as_bytes())?;
-    let (faces, hash) = (device.unwrap_or_default().faces, keyed_hash(&rows::meta(tables)?));
+    let faces = device.unwrap_or_default().faces;
+    let hash = keyed_hash(&rows::meta(tables)?);
+
     for evidence in &mut split.evidence {
-        // All 128 bits, or a short prefix would match any face.
-        let digits = evidence.strip_prefix(FACE_PSEUDONYM_PREFIX).filter(|digits| digits.len() >= 32);
-        if let Some(face) = digits.and_then(|digits| faces.iter().find(|face| hash(face).starts_with(digits)))
-        {
+        let Some(digits) = evidence.strip_prefix(FACE_PSEUDONYM_PREFIX) else { continue };
+        // Requires all 128 bits, because a short prefix could match any face.
+        if digits.len() < 32 {
+            continue;
+        }
+
+        if let Some(face) = faces.iter().find(|face| hash(face).starts_with(digits)) {
             face.clone_into(evidence);
         }
     }
@@ -172,8 +190,9 @@ mod tests {
     use super::*;
 
     fn report_about(address: &str) -> SiteReport {
-        let said = message::device_silent("d1", address);
-        let (text, coded) = (|| said.text.clone(), || said.coded.clone());
+        let silent = message::device_silent("d1", address);
+        let text = || silent.text.clone();
+        let coded = || silent.coded.clone();
         let findings = vec![ReportedFinding { what: text(), coded: coded(), ..Default::default() }];
         SiteReport {
             doctor: Some(ReportedChecks { passed: 0, findings }),
@@ -193,11 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn arguments_get_the_same_tokens_as_their_texts() {
-        let (mut tables, meta) = (MemoryTables::default(), Meta { mask: u32::MAX, ..Meta::default() });
+    fn mask_report_puts_the_same_token_in_a_message_text_and_its_coded_arguments() {
+        let mut tables = MemoryTables::default();
+        let meta = Meta { mask: u32::MAX, ..Meta::default() };
         tables.change(|tables| tables.put(Table::Meta, b"meta", &meta));
         let mut report = report_about("10.1.0.7");
+
         mask_report(&tables, &mut report).unwrap();
+
         assert_eq!(report, report_about(&site::token(&keyed_hash(&meta), "10.1.0.7")));
     }
 }

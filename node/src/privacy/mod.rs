@@ -29,11 +29,12 @@ fn keyed_hash(meta: &Meta) -> impl Fn(&str) -> String + Send + Sync + use<> {
     move |text| HEXLOWER.encode(hmac::sign(&key, text.as_bytes()).as_ref())
 }
 
-/// An encoded outbox entry as it leaves the site.
+/// Masks an encoded outbox entry before it leaves the site.
 pub(crate) fn mask_entry(tables: &impl TableRead, meta: &Meta, encoded: Bytes) -> Result<Bytes, TableError> {
     if meta.mask == 0 && meta.pseudonym_key.is_empty() {
         return Ok(encoded);
     }
+
     let clear = OutboxEntry::decode(encoded)
         .map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })?;
     Ok(entry::mask_outgoing(tables, meta, &keyed_hash(meta), clear)?.encode_to_vec().into())
@@ -51,6 +52,7 @@ impl SiteMasker {
         if meta.mask == 0 {
             return Ok(None);
         }
+
         let mut values = site::site_values(tables, meta)?;
         for host in server_names(meta) {
             values.add_field("address", &host);
@@ -63,34 +65,36 @@ impl SiteMasker {
         self.values.replace(text, &mut |value| site::token(&self.hash, value))
     }
 
-    /// The values that a job may name by their tokens: those in the settings, networks and review cases.
+    /// Maps tokens to the values that a job may name: those in the settings, networks and review cases.
     fn known_tokens(
         &self,
         tables: &impl TableRead,
         meta: &Meta,
     ) -> Result<BTreeMap<String, String>, TableError> {
         let mut known = BTreeMap::new();
-        let mut note = |text: &str| {
+        let mut collect_tokens = |text: &str| {
             self.values.replace(text, &mut |value| {
                 known.insert(site::token(&self.hash, value), value.to_owned());
                 String::new()
             })
         };
-        site::map_strings(&meta.settings_toml, &mut note);
+        site::map_strings(&meta.settings_toml, &mut collect_tokens);
+
         // A range is named by the first address of one segment and the last of another.
-        let ends = |segment: &str| {
+        let range_text = |segment: &str| {
             segment
                 .parse()
-                .map(|it: ipnet::IpNet| format!("{}-{}", it.network(), it.broadcast()))
+                .map(|network: ipnet::IpNet| format!("{}-{}", network.network(), network.broadcast()))
                 .unwrap_or_default()
         };
         let units = rows::units(tables)?
             .into_iter()
-            .flat_map(|unit| [ends(&unit.segment), unit.prefix, unit.segment]);
+            .flat_map(|unit| [range_text(&unit.segment), unit.prefix, unit.segment]);
         let segments = rows::segments(tables)?.into_iter().map(|segment| segment.prefix);
         let cases = tables.all::<ReviewRow>(Table::Review, &[])?.into_iter().map(|case| case.id);
+
         for text in units.chain(segments).chain(cases) {
-            note(&text);
+            collect_tokens(&text);
         }
         Ok(known)
     }

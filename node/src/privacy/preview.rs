@@ -146,10 +146,9 @@ fn flatten(path: &str, value: &Value, lines: &mut Vec<(String, String)>) {
     match value {
         Value::Object(object) => object.iter().for_each(|(key, item)| flatten(&child(key), item, lines)),
         Value::Array(items) if items.iter().any(Value::is_object) => {
-            items
-                .iter()
-                .zip(1..)
-                .for_each(|(item, n): (_, u32)| flatten(&child(&n.to_string()), item, lines));
+            for (index, item) in items.iter().enumerate() {
+                flatten(&child(&(index + 1).to_string()), item, lines);
+            }
         }
         Value::Array(items) => items.iter().for_each(|item| flatten(path, item, lines)),
         Value::String(text) => lines.push((path.to_owned(), text.clone())),
@@ -161,27 +160,30 @@ fn flatten(path: &str, value: &Value, lines: &mut Vec<(String, String)>) {
 pub(crate) fn of_device(tables: &impl TableRead, device: &DeviceRow) -> Result<DevicePreview, TableError> {
     let meta = rows::meta(tables)?;
     let hidden = rows::is_hidden_address(&meta, rows::last_address(device));
+
     let mut entries = Vec::new();
     if !hidden {
         for entry in entry::entries_of_device(tables, &meta, device)? {
-            entries.push(describe(super::mask_entry(tables, &meta, entry.encode_to_vec().into())?)?);
+            let masked = super::mask_entry(tables, &meta, entry.encode_to_vec().into())?;
+            entries.push(decode_entry(masked)?);
         }
     }
     Ok(DevicePreview { device: device.id.clone(), hidden, entries })
 }
 
-fn describe(sent: Bytes) -> Result<PreviewEntry, TableError> {
+fn decode_entry(sent: Bytes) -> Result<PreviewEntry, TableError> {
     let bytes = sent.len() as u64;
     let entry =
         OutboxEntry::decode(sent).map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })?;
+
     let (kind, fields) = match (&entry.row, &entry.news, &entry.alert) {
         (Some(row), ..) => ("reading", reading_fields(&entry, row)),
         (None, Some(news), _) => {
-            let typed = |it: &Typed| TypedValueObject {
-                field: it.field.clone(),
-                value: non_empty(&it.value),
-                by: non_empty(&it.by),
-                at: ApiTime::known(it.at_ms),
+            let to_object = |typed: &Typed| TypedValueObject {
+                field: typed.field.clone(),
+                value: non_empty(&typed.value),
+                by: non_empty(&typed.by),
+                at: ApiTime::known(typed.at_ms),
             };
             let fields = SentFields {
                 device: non_empty(&news.device),
@@ -189,7 +191,7 @@ fn describe(sent: Bytes) -> Result<PreviewEntry, TableError> {
                 address: non_empty(&news.address),
                 status: Status::from_word(&news.status),
                 expired_at: ApiTime::known(news.expired_at_ms),
-                typed: non_empty_list(news.typed.iter().map(typed).collect()),
+                typed: non_empty_list(news.typed.iter().map(to_object).collect()),
                 ..SentFields::default()
             };
             ("update", fields)
@@ -216,7 +218,9 @@ fn describe(sent: Bytes) -> Result<PreviewEntry, TableError> {
 
 fn reading_fields(entry: &OutboxEntry, row: &ReadingRow) -> SentFields {
     let reading = convert::decode(&row.reading).unwrap_or_default();
-    let (facts, text) = (&reading.facts, |text: &Option<String>| non_empty(text.as_deref()?));
+    let facts = &reading.facts;
+    let text = |text: &Option<String>| non_empty(text.as_deref()?);
+
     SentFields {
         id: non_empty(&row.id),
         device: non_empty(&row.device),

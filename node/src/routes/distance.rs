@@ -24,57 +24,72 @@ const MAX_SILENT_HOPS: u32 = 3;
 const TRIES_PER_HOP: u32 = 2;
 /// Equal to the largest `hops` in the settings.
 const MAX_HOPS: u32 = 32;
-/// Six of these are longer than the three seconds after which a router gives up on ARP and says "host unreachable".
+/// Six timeouts last longer than the three seconds after which a router gives up on ARP and reports "host
+/// unreachable".
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// At most 20 datagrams a second.
 const MIN_SEND_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One address being measured.
-#[derive(Debug)]
+/// A router that answered "time exceeded" for a TTL.
+#[derive(Clone, Copy, Debug)]
+struct Hop {
+    ttl: u32,
+    router: IpAddr,
+}
+
+/// The measurement of one address.
+#[derive(Debug, Default)]
 struct Traceroute {
     ttl: u32,
+    /// Unanswered datagrams at this TTL.
     tries: u32,
-    silent: u32,
+    /// Consecutive TTLs without a reply.
+    silent_hops: u32,
     sent: u32,
-    last: Option<(u32, IpAddr)>,
-    seen: BTreeSet<IpAddr>,
-    end: Option<Option<u32>>,
+    last_hop: Option<Hop>,
+    routers_seen: BTreeSet<IpAddr>,
+    is_done: bool,
+    /// The result: the number of routers before the address, if that is known.
+    hops: Option<u32>,
 }
 
 impl Traceroute {
     fn new() -> Self {
-        Traceroute { ttl: 1, tries: 0, silent: 0, sent: 0, last: None, seen: BTreeSet::new(), end: None }
+        Traceroute { ttl: 1, ..Traceroute::default() }
     }
 
-    /// The time to live of the next datagram; `None` at the end.
+    /// The TTL of the next datagram. `None` when the measurement is over.
     fn poll(&mut self) -> Option<u32> {
-        let more = self.end.is_none() && self.sent < MAX_PACKETS && self.ttl <= MAX_HOPS + 1;
-        self.sent += u32::from(more);
-        more.then_some(self.ttl)
+        if self.is_done || self.sent >= MAX_PACKETS || self.ttl > MAX_HOPS + 1 {
+            return None;
+        }
+
+        self.sent += 1;
+        Some(self.ttl)
     }
 
-    fn handle(&mut self, heard: HopReply) {
-        match heard {
+    fn handle(&mut self, reply: HopReply) {
+        match reply {
             HopReply::Exceeded { ttl, from } if ttl == self.ttl => {
-                self.last = Some((ttl, from));
-                if self.seen.insert(from) {
+                self.last_hop = Some(Hop { ttl, router: from });
+                if self.routers_seen.insert(from) {
                     self.next_ttl();
-                    self.silent = 0;
+                    self.silent_hops = 0;
                 } else {
-                    // The same router again: the route goes in circles.
-                    self.end = Some(None);
+                    // The same router again: a routing loop.
+                    self.end_with(None);
                 }
             }
-            HopReply::Arrived { ttl } => self.end = Some(Some(ttl - 1)),
-            // Only the router on the address's own link can know that it is not there, and not before it asked in vain
-            // by ARP: one that says so at once has no route, and its neighbours send it whole ranges that nobody has.
+            HopReply::Arrived { ttl } => self.end_with(Some(ttl - 1)),
+            // Only the router on the address's own link can know that the host is absent, and only after its ARP
+            // requests time out. A router that answers at once has no route: its neighbours send it whole unused ranges.
             HopReply::NoHost { from } => {
-                let last = self.last.filter(|(_, last)| *last == from && self.silent > 0);
-                self.end = Some(last.map(|(ttl, _)| ttl));
+                let last_hop = self.last_hop.filter(|hop| hop.router == from && self.silent_hops > 0);
+                self.end_with(last_hop.map(|hop| hop.ttl));
             }
-            HopReply::Refused => self.end = Some(None),
-            // A late answer about an earlier datagram says nothing new.
-            HopReply::Exceeded { .. } | HopReply::Silence => self.miss(),
+            HopReply::Refused => self.end_with(None),
+            // A late reply to an earlier datagram counts as no reply.
+            HopReply::Exceeded { .. } | HopReply::Silence => self.handle_no_reply(),
         }
     }
 
@@ -83,77 +98,85 @@ impl Traceroute {
         self.tries = 0;
     }
 
-    fn miss(&mut self) {
+    fn handle_no_reply(&mut self) {
         self.tries += 1;
         if self.tries >= TRIES_PER_HOP {
             self.next_ttl();
-            self.silent += 1;
-            if self.silent >= MAX_SILENT_HOPS {
-                self.end = Some(None);
+            self.silent_hops += 1;
+            if self.silent_hops >= MAX_SILENT_HOPS {
+                self.end_with(None);
             }
         }
     }
 
+    fn end_with(&mut self, hops: Option<u32>) {
+        self.is_done = true;
+        self.hops = hops;
+    }
+
     fn finish(self) -> Option<u32> {
-        self.end.flatten()
+        self.hops
     }
 }
 
-/// Whom to send datagrams to where no device is known: addresses in the middle, where routers rarely are.
+/// The addresses to measure in a segment without known devices. They are from its middle, where routers rarely are.
 pub(crate) fn candidates(net: Ipv4Net, exclude: &[IpNet]) -> Vec<Ipv4Addr> {
     /// Addresses of one segment that are measured.
     const MAX_CANDIDATES: usize = 2;
-    let (first, last) = (u32::from(net.network()), u32::from(net.broadcast()));
+
+    let first = u32::from(net.network());
+    let last = u32::from(net.broadcast());
     let middle = first + (last - first) / 2;
     let hosts = (middle..=last).take(64).map(Ipv4Addr::from);
-    // Network and broadcast addresses are no hosts, but of two addresses both are.
+
+    // Network and broadcast addresses are not hosts, except in a /31 or /32.
     let is_host = |ip: &Ipv4Addr| net.prefix_len() >= 31 || (*ip != net.network() && *ip != net.broadcast());
     let allowed = |ip: &Ipv4Addr| !exclude.iter().any(|prefix| prefix.contains(&IpAddr::V4(*ip)));
     hosts.filter(is_host).filter(allowed).take(MAX_CANDIDATES).collect()
 }
 
-/// Routers before the furthest of some addresses of one segment; `None` where none of them could be measured. The
-/// furthest, because one of them may be the last router itself, which is nearer by one. Nothing is sent once `stopped`;
-/// `sent` is called for each datagram, and tells how long the next one has to wait at the least.
+/// Counts the routers before the furthest of some addresses of one segment. `None` if none could be measured. It takes
+/// the furthest, because one address may be the last router itself, which is one hop nearer.
 ///
-/// # Errors
-/// When the socket fails; unreachable networks are no errors.
+/// Nothing is sent once `is_stopped` returns true. `on_send` is called for each datagram, and returns the minimum delay
+/// before the next. Fails only if the socket does; an unreachable network is not an error.
 pub(crate) fn measure(
     addresses: &[Ipv4Addr],
-    stopped: impl Fn() -> bool,
-    sent: impl Fn() -> Duration,
+    is_stopped: impl Fn() -> bool,
+    on_send: impl Fn() -> Duration,
 ) -> io::Result<Option<u32>> {
     let mut furthest = None;
     for address in addresses {
-        furthest = furthest.max(measure_one(*address, &stopped, &sent)?);
+        furthest = furthest.max(measure_one(*address, &is_stopped, &on_send)?);
     }
     Ok(furthest)
 }
 
 fn measure_one(
     to: Ipv4Addr,
-    stopped: &impl Fn() -> bool,
-    sent: &impl Fn() -> Duration,
+    is_stopped: &impl Fn() -> bool,
+    on_send: &impl Fn() -> Duration,
 ) -> io::Result<Option<u32>> {
     let prober = HopProber::open(to, REPLY_TIMEOUT)?;
-    let mut search = Traceroute::new();
-    while let Some(ttl) = search.poll() {
-        if stopped() {
+    let mut traceroute = Traceroute::new();
+    while let Some(ttl) = traceroute.poll() {
+        if is_stopped() {
             return Ok(None);
         }
-        let pause = sent().max(MIN_SEND_INTERVAL);
-        search.handle(prober.probe(ttl)?);
-        sleep_unless_stopped(pause, stopped);
+
+        let pause = on_send().max(MIN_SEND_INTERVAL);
+        traceroute.handle(prober.probe(ttl)?);
+        sleep_unless_stopped(pause, is_stopped);
     }
-    Ok(search.finish())
+    Ok(traceroute.finish())
 }
 
-/// Sleeps for `left`, but returns soon after `stopped` becomes true.
-fn sleep_unless_stopped(mut left: Duration, stopped: &impl Fn() -> bool) {
-    while !left.is_zero() && !stopped() {
-        let part = left.min(REPLY_TIMEOUT);
+/// Sleeps for `remaining`, but returns soon after `is_stopped` becomes true.
+fn sleep_unless_stopped(mut remaining: Duration, is_stopped: &impl Fn() -> bool) {
+    while !remaining.is_zero() && !is_stopped() {
+        let part = remaining.min(REPLY_TIMEOUT);
         std::thread::sleep(part);
-        left -= part;
+        remaining -= part;
     }
 }
 
@@ -162,9 +185,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What stands where on the way.
+    /// How one hop on the path replies.
     #[derive(Clone, Copy, Debug)]
-    enum Stop {
+    enum FakeHop {
         Router(u8),
         Silent,
     }
@@ -173,38 +196,48 @@ mod tests {
         Ipv4Addr::new(10, 0, 0, n).into()
     }
 
-    fn run(way: &[Stop], at_the_end: HopReply) -> Option<u32> {
-        let mut search = Traceroute::new();
-        while let Some(ttl) = search.poll() {
-            search.handle(match way.get(ttl as usize - 1) {
-                Some(Stop::Router(n)) => HopReply::Exceeded { ttl, from: ip(*n) },
-                Some(Stop::Silent) => HopReply::Silence,
-                None => match at_the_end {
+    fn run(path: &[FakeHop], final_reply: HopReply) -> Option<u32> {
+        let mut traceroute = Traceroute::new();
+        while let Some(ttl) = traceroute.poll() {
+            traceroute.handle(match path.get(ttl as usize - 1) {
+                Some(FakeHop::Router(n)) => HopReply::Exceeded { ttl, from: ip(*n) },
+                Some(FakeHop::Silent) => HopReply::Silence,
+                None => match final_reply {
                     HopReply::Arrived { .. } => HopReply::Arrived { ttl },
                     other => other,
                 },
             });
         }
-        search.finish()
+        traceroute.finish()
     }
 
     #[test]
-    fn known_ways() {
-        let chain = [Stop::Router(1), Stop::Router(2)];
+    fn hop_count_is_known_only_after_arrival_or_the_last_routers_arp_timeout() {
+        let chain = [FakeHop::Router(1), FakeHop::Router(2)];
         let arrived = HopReply::Arrived { ttl: 0 };
         assert_eq!(run(&chain, arrived), Some(2));
-        assert_eq!(run(&[Stop::Router(1), Stop::Silent, Stop::Router(3)], arrived), Some(3));
-        let in_vain = [Stop::Router(1), Stop::Router(2), Stop::Silent];
+        assert_eq!(run(&[FakeHop::Router(1), FakeHop::Silent, FakeHop::Router(3)], arrived), Some(3));
+
+        let arp_timed_out = [FakeHop::Router(1), FakeHop::Router(2), FakeHop::Silent];
         assert_eq!(
-            run(&in_vain, HopReply::NoHost { from: ip(2) }),
+            run(&arp_timed_out, HopReply::NoHost { from: ip(2) }),
             Some(2),
             "the last router has no such host"
         );
-        assert_eq!(run(&in_vain, HopReply::NoHost { from: ip(1) }), None, "a router before it cannot know");
+        assert_eq!(
+            run(&arp_timed_out, HopReply::NoHost { from: ip(1) }),
+            None,
+            "a router before it cannot know"
+        );
         assert_eq!(run(&chain, HopReply::NoHost { from: ip(2) }), None, "it has no such network");
+
         assert_eq!(run(&chain, HopReply::Silence), None);
         assert_eq!(run(&chain, HopReply::Refused), None);
-        assert_eq!(run(&[Stop::Router(1), Stop::Router(2), Stop::Router(1)], arrived), None, "a loop");
+        assert_eq!(
+            run(&[FakeHop::Router(1), FakeHop::Router(2), FakeHop::Router(1)], arrived),
+            None,
+            "a loop"
+        );
         assert_eq!(run(&[], arrived), Some(0));
     }
 
@@ -212,6 +245,7 @@ mod tests {
     fn candidates_are_hosts_in_the_middle() {
         let of = |net: &str, exclude: &[IpNet]| candidates(net.parse().unwrap(), exclude);
         let at = |n: u8| Ipv4Addr::new(10, 0, 0, n);
+
         assert_eq!(of("10.0.0.0/24", &[]), [at(127), at(128)]);
         assert_eq!(of("10.0.0.0/24", &["10.0.0.127/32".parse().unwrap()]), [at(128), at(129)]);
         assert_eq!(of("10.0.0.0/30", &[]), [at(1), at(2)]);
@@ -220,44 +254,48 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_no_router_away() {
+    fn loopback_is_zero_hops_away_and_a_stopped_measurement_sends_nothing() {
         let here = [Ipv4Addr::new(127, 0, 0, 1)];
         let sent = std::cell::Cell::new(0);
         let count = || {
             sent.set(sent.get() + 1);
             Duration::ZERO
         };
+
         assert_eq!(measure(&here, || true, count).unwrap(), None);
         assert_eq!(sent.get(), 0);
+
         assert_eq!(measure(&here, || false, count).unwrap(), Some(0));
         assert!(sent.get() > 0);
     }
 
     #[test]
-    fn datagrams_keep_to_the_pace_of_all_packets() {
+    fn next_datagram_waits_for_the_rate_limit() {
         let here = Ipv4Addr::new(127, 9, 9, 9);
-        // Takes the first datagram and says nothing, or else whoever has the port does.
+        // Receives the first datagram and does not reply. If the port is in use, its owner does the same.
         let _silent = std::net::UdpSocket::bind((here, 33_435));
-        let (sent, looks) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+        let sent = std::cell::Cell::new(0);
+        let stop_checks = std::cell::Cell::new(0);
         let count = || {
             sent.set(sent.get() + 1);
             Duration::MAX
         };
-        let stopped = || looks.replace(looks.get() + 1) > 1;
+        let stopped = || stop_checks.replace(stop_checks.get() + 1) > 1;
+
         assert_eq!(measure(&[here], stopped, count).unwrap(), None);
         assert_eq!(sent.get(), 1);
     }
 
     proptest! {
         #[test]
-        fn every_search_ends_in_time(
-            heard in prop::collection::vec((0u8..5, 0u32..40, any::<u8>()), 1..60),
+        fn traceroute_ends_within_the_packet_limit_for_any_replies(
+            replies in prop::collection::vec((0u8..5, 0u32..40, any::<u8>()), 1..60),
         ) {
-            let mut search = Traceroute::new();
+            let mut traceroute = Traceroute::new();
             let mut sent = 0;
-            while let Some(ttl) = search.poll() {
-                let (kind, other, from) = heard[sent as usize % heard.len()];
-                search.handle(match kind {
+            while let Some(ttl) = traceroute.poll() {
+                let (kind, other, from) = replies[sent as usize % replies.len()];
+                traceroute.handle(match kind {
                     0 => HopReply::Exceeded { ttl, from: ip(from) },
                     1 => HopReply::Exceeded { ttl: other, from: ip(from) },
                     2 => HopReply::Silence,
@@ -267,7 +305,7 @@ mod tests {
                 sent += 1;
                 prop_assert!(sent <= MAX_PACKETS);
             }
-            prop_assert!(search.finish().is_none_or(|hops| hops <= MAX_HOPS));
+            prop_assert!(traceroute.finish().is_none_or(|hops| hops <= MAX_HOPS));
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct CertVerifiers {
 }
 
 impl CertVerifiers {
-    fn of(authorities: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
+    fn new(authorities: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
         let mut roots = RootCertStore::empty();
         for der in authorities {
             roots
@@ -39,12 +39,13 @@ impl CertVerifiers {
                 .map_err(|reason| invalid_material("read the CA certificate", reason))?;
         }
         let roots = Arc::new(roots);
+
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
             .build()
             .map_err(|reason| invalid_material("verify servers", reason))?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
             .allow_unauthenticated()
-            // Our clients have one certificate to show.
+            // Quire's clients have only one certificate, so they need no hint.
             .clear_root_hint_subjects()
             .build()
             .map_err(|reason| invalid_material("verify clients", reason))?;
@@ -53,20 +54,14 @@ impl CertVerifiers {
 }
 
 impl TrustStore {
-    /// Trusts these CAs alone.
-    ///
-    /// # Errors
-    /// When one of them does not parse.
+    /// Trusts only these CAs.
     pub fn new(authorities: &[&[u8]]) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(TrustStore { current: RwLock::new(CertVerifiers::of(authorities)?) }))
+        Ok(Arc::new(TrustStore { current: RwLock::new(CertVerifiers::new(authorities)?) }))
     }
 
-    /// Trusts only these CAs from now on.
-    ///
-    /// # Errors
-    /// As [`TrustStore::new`]; the previous CAs then stay trusted.
+    /// Trusts only these CAs from now on. After an error, the previous CAs stay trusted.
     pub fn replace(&self, authorities: &[&[u8]]) -> Result<(), TlsError> {
-        let next = CertVerifiers::of(authorities)?;
+        let next = CertVerifiers::new(authorities)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         Ok(())
     }
@@ -78,22 +73,24 @@ impl TrustStore {
     /// Whether the chain that a client presented on connecting is acceptable at `now`. A positive result is
     /// cached until the leaf expires or the CAs change.
     pub fn verifies(&self, chain: &[CertificateDer<'_>], now: Millis) -> bool {
-        let Some((leaf, rest)) = chain.split_first() else { return false };
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
         let trusted = self.current();
-        let mut good = trusted.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = trusted.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let hash = pin(leaf);
-        if good.get(&hash).is_some_and(|until| now <= *until) {
+        if cache.get(&hash).is_some_and(|until| now <= *until) {
             return true;
         }
+
         let at = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
-        if trusted.clients.verify_client_cert(leaf, rest, at).is_err() {
+        if trusted.clients.verify_client_cert(leaf, intermediates, at).is_err() {
             return false;
         }
-        if good.len() >= MAX_CACHED_CERTS {
-            good.clear();
+
+        if cache.len() >= MAX_CACHED_CERTS {
+            cache.clear();
         }
-        let until = parse_cert(leaf).map_or(now, |(said, _)| said.until);
-        good.insert(hash, until);
+        let until = parse_cert(leaf).map_or(now, |(info, _)| info.until);
+        cache.insert(hash, until);
         true
     }
 }

@@ -1,7 +1,8 @@
 //! The download of release files, in parts and under `[update] rate`.
 //!
-//! Followers ask the leader. The leader fetches the file of every platform that a node needs: first what other
-//! members have of it, then the rest from the Web Admin. So a new leader continues its predecessor's download.
+//! Followers download from the leader. The leader fetches the file of every platform that a node needs: first the
+//! parts that other members have, then the rest from the Web Admin. So a new leader continues its predecessor's
+//! download.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,15 +27,21 @@ use crate::cluster::{Cluster, MAX_RELEASE_PART_BYTES, ReleaseCache};
 
 /// A part takes this long at the configured rate, so that it delays nothing else on the link for long.
 const PART_MS: u32 = 250;
-/// Time limits for a stream to take a request, and for the Web Admin's answer.
+/// Timeout for an upstream stream to take a request.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the Web Admin's answer.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause after the Web Admin answered without data.
 const BUSY_PAUSE: Duration = Duration::from_secs(5);
 
-type QueuedRequest = (ReleaseRequest, oneshot::Sender<ReleaseChunk>);
+/// A request for the Web Admin, and the channel for its answer.
+pub(crate) struct QueuedRequest {
+    pub(crate) request: ReleaseRequest,
+    pub(crate) reply: oneshot::Sender<ReleaseChunk>,
+}
 
-/// Passes the downloader's requests to the upstream link. It holds one, and the downloader waits. Clones share it.
+/// Passes the downloader's requests to the upstream link. It holds one request; when it is full, the downloader waits.
+/// Clones share the queue.
 #[derive(Clone)]
 pub(crate) struct ChunkQueue {
     sender: mpsc::Sender<QueuedRequest>,
@@ -47,15 +54,15 @@ impl ChunkQueue {
         ChunkQueue { sender, receiver: Arc::new(Mutex::new(receiver)) }
     }
 
-    /// The next request whose answer is still wanted. Cancel safe.
+    /// The next request, or `None` if its sender no longer waits for the answer. Cancel safe.
     pub(crate) async fn next(&self) -> Option<QueuedRequest> {
-        self.receiver.lock().await.recv().await.filter(|(_, reply)| !reply.is_closed())
+        self.receiver.lock().await.recv().await.filter(|queued| !queued.reply.is_closed())
     }
 
-    /// `None` if there is no stream, or it ends before the answer.
+    /// Sends a request to the Web Admin. `None` if there is no stream, or it ends before the answer.
     async fn request(&self, request: ReleaseRequest) -> Option<ReleaseChunk> {
         let (reply, answer) = oneshot::channel();
-        self.sender.send_timeout((request, reply), LINK_TIMEOUT).await.ok()?;
+        self.sender.send_timeout(QueuedRequest { request, reply }, LINK_TIMEOUT).await.ok()?;
         // There is room again once a stream has taken the request.
         drop(tokio::time::timeout(LINK_TIMEOUT, self.sender.reserve()).await.ok()?);
         tokio::time::timeout(CHUNK_TIMEOUT, answer).await.ok()?.ok()
@@ -67,11 +74,14 @@ pub(super) struct Downloader {
     cluster: Cluster,
     cache: ReleaseCache,
     chunks: ChunkQueue,
-    /// The attempt and phase for which unused files were deleted.
-    cleaned: (u64, Phase),
-    /// The members that the leader has yet to ask, and the claim and file for which they were listed.
+    /// The attempt and phase of the update when unused files were last deleted.
+    cleaned_attempt: u64,
+    cleaned_phase: Phase,
+    /// The members that the leader has yet to ask for the file.
     peers: Vec<NodeId>,
-    peers_of: (u64, String),
+    /// The claim and the file for which `peers` was filled.
+    peers_claim: u64,
+    peers_sha256: String,
 }
 
 impl Downloader {
@@ -80,9 +90,11 @@ impl Downloader {
             cluster,
             cache,
             chunks,
-            cleaned: (0, Phase::None),
+            cleaned_attempt: 0,
+            cleaned_phase: Phase::None,
             peers: Vec::new(),
-            peers_of: (0, String::new()),
+            peers_claim: 0,
+            peers_sha256: String::new(),
         }
     }
 
@@ -90,73 +102,91 @@ impl Downloader {
         self.cluster.wait_caught_up().await;
         loop {
             let started = Instant::now();
-            let paced =
-                self.step().await.inspect_err(|error| tracing::debug!(%error, "release not downloaded"));
-            tokio::time::sleep_until(started + paced.ok().flatten().unwrap_or(POLL_INTERVAL)).await;
+            let interval = match self.step().await {
+                Ok(interval) => interval.unwrap_or(POLL_INTERVAL),
+                Err(error) => {
+                    tracing::debug!(%error, "release not downloaded");
+                    POLL_INTERVAL
+                }
+            };
+            tokio::time::sleep_until(started + interval).await;
         }
     }
 
-    /// Stores one more part, and returns the time that it may take at the configured rate.
+    /// Downloads and stores one more part. Returns the time that the part takes at the configured rate, or `None` if
+    /// nothing was stored. A permanent failure ends the update.
     async fn step(&mut self) -> anyhow::Result<Option<Duration>> {
         let row = update::row(&self.cluster.view())?;
         self.delete_unused(&row)?;
         if row.phase() != Phase::Running {
             return Ok(None);
         }
-        let (meta, me) = (rows::meta(&self.cluster.view())?, self.cluster.me().id.0);
-        let wanted = row.nodes.iter().find_map(|report| {
-            let is_needed =
-                report.step() == Step::Downloading && (report.node == me || meta.claim_node == me);
-            let file = report
-                .file
-                .clone()
-                .filter(|file| is_needed && self.cache.stored_bytes(file) < file.length)?;
-            Some((report.platform.clone(), file))
-        });
-        let Some((platform, file)) = wanted else { return Ok(None) };
+
+        let meta = rows::meta(&self.cluster.view())?;
+        let Some((platform, file)) = self.next_incomplete_file(&row, &meta) else { return Ok(None) };
+
         let kbit_per_second = self.cluster.settings()?.unwrap_or_default().update.rate;
         let offset = self.cache.stored_bytes(&file);
-        let rest = u32::try_from(file.length.saturating_sub(offset)).unwrap_or(u32::MAX);
-        let length = (kbit_per_second / 8 * PART_MS).min(MAX_RELEASE_PART_BYTES).min(rest);
+        let remaining = u32::try_from(file.length.saturating_sub(offset)).unwrap_or(u32::MAX);
+        let length = (kbit_per_second / 8 * PART_MS).min(MAX_RELEASE_PART_BYTES).min(remaining);
         let request = ReleaseRequest { version: row.version.clone(), platform, offset, length };
+
         let failure = match self.fetch(&meta, &file, request).await {
             Ok(data) if data.is_empty() => return Ok(None),
             Ok(data) => {
-                let paced = Duration::from_millis(8 * data.len() as u64) / kbit_per_second;
+                let interval = Duration::from_millis(8 * data.len() as u64) / kbit_per_second;
                 let cache = self.cache.clone();
                 match spawn_blocking(move || cache.append(&file, &data)).await? {
-                    Ok(()) => return Ok(Some(paced)),
+                    Ok(()) => return Ok(Some(interval)),
                     Err(error) => message::update_not_stored(&self.cluster.me().name, error),
                 }
             }
             Err(why) => format!("the Web Admin does not send the release: {why}").into(),
         };
+
         let end = update::failure(&self.cluster.view(), row.attempt, failure)?;
         commit(&self.cluster, end).await?;
         Ok(None)
     }
 
-    /// The requested bytes, or none for now. An error is the Web Admin's, and permanent.
+    /// The platform and file of the first incomplete download: this node's own, or on the leader that of any node.
+    fn next_incomplete_file(&self, row: &UpdateRow, meta: &Meta) -> Option<(String, UpdateFile)> {
+        let me = self.cluster.me().id.0;
+        for report in &row.nodes {
+            let is_needed =
+                report.step() == Step::Downloading && (report.node == me || meta.claim_node == me);
+            if is_needed
+                && let Some(file) = &report.file
+                && self.cache.stored_bytes(file) < file.length
+            {
+                return Some((report.platform.clone(), file.clone()));
+            }
+        }
+        None
+    }
+
+    /// Returns the requested bytes, or no bytes if none are available now. An error comes from the Web Admin, and is
+    /// permanent.
     async fn fetch(
         &mut self,
         meta: &Meta,
         file: &UpdateFile,
         request: ReleaseRequest,
     ) -> Result<Bytes, String> {
-        let (me, offset, length) = (self.cluster.me().id, request.offset, request.length);
+        let me = self.cluster.me().id;
+        let offset = request.offset;
+        let length = request.length;
         let part = ReleasePartRequest { envelope: None, sha256: file.sha256.clone(), offset, length };
         if meta.claim_node != me.0 {
-            return Ok(self
-                .cluster
-                .fetch_release_part(NodeId(meta.claim_node), part)
-                .await
-                .unwrap_or_default());
+            let leader = NodeId(meta.claim_node);
+            return Ok(self.cluster.fetch_release_part(leader, part).await.unwrap_or_default());
         }
-        let key = (meta.claim_epoch, file.sha256.clone());
-        if self.peers_of != key {
+
+        if self.peers_claim != meta.claim_epoch || self.peers_sha256 != file.sha256 {
             self.peers =
                 meta.heard.iter().map(|heard| NodeId(heard.node)).filter(|node| *node != me).collect();
-            self.peers_of = key;
+            self.peers_claim = meta.claim_epoch;
+            self.peers_sha256.clone_from(&file.sha256);
         }
         while let Some(peer) = self.peers.pop() {
             let data = self.cluster.fetch_release_part(peer, part.clone()).await.unwrap_or_default();
@@ -165,6 +195,7 @@ impl Downloader {
                 return Ok(data);
             }
         }
+
         let Some(chunk) = self.chunks.request(request).await else { return Ok(Bytes::new()) };
         if !chunk.error.is_empty() {
             return Err(sanitize(&chunk.error));
@@ -177,16 +208,21 @@ impl Downloader {
         Ok(chunk.data)
     }
 
-    /// Keeps files only for an update that runs or may be resumed. After a failure they may be its cause.
+    /// Keeps only the files of an update that runs or may be resumed. After a failure the files may be its cause.
     fn delete_unused(&mut self, row: &UpdateRow) -> std::io::Result<()> {
-        if self.cleaned != (row.attempt, row.phase()) {
-            let manifests =
-                row.manifests.iter().filter(|_| matches!(row.phase(), Phase::Running | Phase::Cancelled));
-            let kept: Vec<String> =
-                manifests.filter_map(|it| Some(signed(it).parse().ok()?.program.sha256)).collect();
-            self.cache.retain(&kept)?;
-            self.cleaned = (row.attempt, row.phase());
+        if self.cleaned_attempt == row.attempt && self.cleaned_phase == row.phase() {
+            return Ok(());
         }
+
+        let mut kept = Vec::<String>::new();
+        if matches!(row.phase(), Phase::Running | Phase::Cancelled) {
+            let releases = row.manifests.iter().filter_map(|manifest| signed(manifest).parse().ok());
+            kept.extend(releases.map(|release| release.program.sha256));
+        }
+        self.cache.retain(&kept)?;
+
+        self.cleaned_attempt = row.attempt;
+        self.cleaned_phase = row.phase();
         Ok(())
     }
 }

@@ -29,7 +29,7 @@ pub(crate) use download::ChunkQueue;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes part in updates until told to stop.
+/// Takes part in updates until `stop` is cancelled.
 pub(crate) async fn run(
     cluster: Cluster,
     data_dir: PathBuf,
@@ -57,15 +57,16 @@ pub(crate) fn status(cluster: &Cluster) -> Result<Option<ReportedUpdate>, TableE
     with_view(cluster, |view| view.status())
 }
 
-/// A manifest of a job or of the row, for verification.
+/// Converts the manifest in a job or in the update row to the form that `quire_release` verifies.
 pub(crate) fn signed(stored: &UpdateManifest) -> SignedManifest {
     SignedManifest { manifest: stored.manifest.to_vec(), signature: stored.signature.to_vec() }
 }
 
-/// Commits a step, and waits until this node's tables have it.
+/// Commits a step of the update, and waits until this node has applied it.
 async fn commit(cluster: &Cluster, what: What) -> anyhow::Result<()> {
     let step = SelfUpdate { by: cluster.me().name.clone(), what: Some(what) };
     let index = cluster.propose(Kind::SelfUpdate(step), COMMIT_TIMEOUT).await?.index;
+
     let mut status = cluster.watch_status();
     tokio::time::timeout(COMMIT_TIMEOUT, status.wait_for(|status| status.applied >= index)).await??;
     Ok(())

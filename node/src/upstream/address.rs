@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The address of a pending move.
 pub(super) fn pending(cluster: &Cluster) -> Option<String> {
-    resume::row(&cluster.view()).ok().map(|kept| kept.next_url).filter(|url| !url.is_empty())
+    resume::row(&cluster.view()).ok().map(|row| row.next_url).filter(|url| !url.is_empty())
 }
 
 /// Completes the move, if the address at which the Web Admin has just welcomed the site is the new one.
@@ -36,19 +36,22 @@ pub(super) fn is_in_use(cluster: &Cluster, url: &str) -> bool {
     rows::meta(&cluster.view()).is_ok_and(|meta| meta.upstream.is_some_and(|enroll| enroll.url == url))
 }
 
-/// Returns when the stream to `url` should be opened anew: a move was begun or cancelled, or the pinned CA's
-/// server answers at the new address. `next` is the move that was pending at the start of this attempt.
+/// Returns when the stream to `url` should be reopened: a move has begun or was cancelled, or the pinned CA's server
+/// answers at the new address. `next` is the move that was pending at the start of this attempt.
 pub(super) async fn wait_for_change(cluster: &Cluster, connector: &Connector, url: &str, next: Option<&str>) {
     let next = next.filter(|next| *next != url);
-    let mut probed = Instant::now();
-    while pending(cluster).as_deref().filter(|now| *now != url) == next {
-        if let Some(next) = next.filter(|_| probed.elapsed() >= PROBE_INTERVAL) {
+    let mut probed_at = Instant::now();
+
+    while pending(cluster).as_deref().filter(|current| *current != url) == next {
+        if let Some(next) = next
+            && probed_at.elapsed() >= PROBE_INTERVAL
+        {
             if let Ok(proxy) = cluster.upstream_proxy()
                 && route::open(next, connector, proxy.as_ref()).await.is_ok()
             {
                 return;
             }
-            probed = Instant::now();
+            probed_at = Instant::now();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

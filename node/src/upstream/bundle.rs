@@ -17,8 +17,8 @@ use super::BundleBuilder;
 
 /// Size limit of a part, small enough not to delay the batches of readings.
 const MAX_PART_BYTES: usize = 256 << 10;
-/// Jobs that may wait while another's bundle is built. A bundle from a minute ago serves as well as a new
-/// one.
+/// Jobs that may wait while another job's bundle is built. Further jobs fail, because a bundle from a minute ago
+/// serves as well as a new one.
 const MAX_QUEUED_BUNDLES: usize = 8;
 
 /// The queue of requested bundles, and the upload in progress.
@@ -32,7 +32,7 @@ pub(super) struct BundleUploader {
 struct BundleUpload {
     job: String,
     pieces: mpsc::Receiver<io::Result<Bytes>>,
-    /// Received and not sent yet.
+    /// The unsent rest of the last piece from the builder.
     piece: Bytes,
     offset: u64,
     digest: Context,
@@ -43,38 +43,37 @@ impl BundleUploader {
         BundleUploader { bundler, sending: None, waiting: VecDeque::new() }
     }
 
-    /// True when none is wanted.
     pub(super) fn is_idle(&self) -> bool {
         self.sending.is_none() && self.waiting.is_empty()
     }
 
-    /// Wants one for `job`; once, however often it is told.
-    ///
-    /// # Errors
-    /// How the job ends when too many wait.
+    /// Queues a bundle for `job`, unless the job has one already. If the queue is full, returns the job's failure.
     pub(super) fn add(&mut self, job: String) -> Result<(), Box<JobResult>> {
-        let known = self.sending.as_ref().is_some_and(|sending| sending.job == job);
-        if known || self.waiting.contains(&job) {
+        let is_sending = self.sending.as_ref().is_some_and(|sending| sending.job == job);
+        if is_sending || self.waiting.contains(&job) {
             return Ok(());
         }
         if self.waiting.len() >= MAX_QUEUED_BUNDLES {
             let detail = format!("{MAX_QUEUED_BUNDLES} bundles wait already: take one of those");
             return Err(Box::new(JobResult { id: job, ok: false, detail, ..JobResult::default() }));
         }
+
         self.waiting.push_back(job);
         Ok(())
     }
 
-    /// The next message of a bundle; waits for ever when none is wanted. Nothing is lost when it is dropped.
+    /// The next message of the current upload. Waits forever if no bundle is queued. Cancel safe.
     pub(super) async fn next(&mut self) -> Up {
         if self.sending.is_none() {
             let Some(job) = self.waiting.pop_front() else { return std::future::pending().await };
-            let (pieces, digest) = ((self.bundler)(), Context::new(&SHA256));
+            let pieces = (self.bundler)();
+            let digest = Context::new(&SHA256);
             self.sending = Some(BundleUpload { job, pieces, piece: Bytes::new(), offset: 0, digest });
         }
+
         let Some(sending) = &mut self.sending else { return std::future::pending().await };
-        let (message, last) = sending.next().await;
-        if last {
+        let (message, is_last) = sending.next().await;
+        if is_last {
             self.sending = None;
         }
         message
@@ -88,11 +87,10 @@ impl BundleUpload {
             match self.pieces.recv().await {
                 Some(Ok(piece)) => self.piece = piece,
                 Some(Err(error)) => {
-                    let (id, detail) = (self.job.clone(), format!("the bundle could not be made: {error}"));
-                    return (
-                        Up::JobResult(JobResult { id, ok: false, detail, ..JobResult::default() }),
-                        true,
-                    );
+                    let detail = format!("the bundle could not be made: {error}");
+                    let result =
+                        JobResult { id: self.job.clone(), ok: false, detail, ..JobResult::default() };
+                    return (Up::JobResult(result), true);
                 }
                 None => {
                     let sha256 = self.digest.clone().finish().as_ref().to_vec();
@@ -100,6 +98,7 @@ impl BundleUpload {
                 }
             }
         }
+
         let data = self.piece.split_to(self.piece.len().min(MAX_PART_BYTES));
         self.digest.update(&data);
         (self.part(data, Vec::new()), false)
@@ -119,58 +118,62 @@ mod tests {
     use super::*;
     use ring::digest::digest;
 
-    fn bundles(pieces: Vec<io::Result<Bytes>>) -> BundleUploader {
+    fn uploader(pieces: Vec<io::Result<Bytes>>) -> BundleUploader {
         let pieces = std::sync::Mutex::new(Some(pieces));
         BundleUploader::new(Arc::new(move || {
             let pieces = pieces.lock().unwrap().take().unwrap_or_default();
-            let (to, from) = mpsc::channel(8);
+            let (sender, receiver) = mpsc::channel(8);
             for piece in pieces {
-                to.try_send(piece).unwrap();
+                sender.try_send(piece).unwrap();
             }
-            from
+            receiver
         }))
     }
 
     #[tokio::test]
-    async fn a_bundle_is_sent_in_order_in_bounded_parts_with_its_hash_behind() {
+    async fn bundle_is_sent_once_in_ordered_bounded_parts_and_ends_with_its_hash() {
         let whole: Vec<u8> = (0..MAX_PART_BYTES + 5_000).map(|n| (n % 251) as u8).collect();
         let pieces =
             whole.chunks(MAX_PART_BYTES + 1_000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
-        let mut bundles = bundles(pieces);
-        bundles.add("j1".into()).unwrap();
-        bundles.add("j1".into()).unwrap();
-        let mut got = Vec::new();
+        let mut uploader = uploader(pieces);
+        uploader.add("j1".into()).unwrap();
+        uploader.add("j1".into()).unwrap();
+
+        let mut received = Vec::new();
         let last = loop {
-            let Up::Bundle(part) = bundles.next().await else { panic!() };
-            assert_eq!((part.job.as_str(), part.offset), ("j1", got.len() as u64));
+            let Up::Bundle(part) = uploader.next().await else { panic!() };
+            assert_eq!((part.job.as_str(), part.offset), ("j1", received.len() as u64));
             assert!(part.data.len() <= MAX_PART_BYTES);
-            got.extend_from_slice(&part.data);
+            received.extend_from_slice(&part.data);
             if !part.sha256.is_empty() {
                 break part;
             }
         };
-        assert_eq!(got, whole);
+
+        assert_eq!(received, whole);
         assert_eq!(last.sha256.as_ref(), digest(&SHA256, &whole).as_ref());
-        assert!(bundles.is_idle());
+        assert!(uploader.is_idle());
     }
 
     #[tokio::test]
-    async fn one_that_breaks_off_is_told_as_failed() {
-        let mut bundles = bundles(vec![Ok(Bytes::from_static(b"x")), Err(io::Error::other("disk"))]);
-        bundles.add("j1".into()).unwrap();
-        assert!(matches!(bundles.next().await, Up::Bundle(_)));
-        let Up::JobResult(result) = bundles.next().await else { panic!() };
+    async fn build_error_fails_the_bundle_job() {
+        let mut uploader = uploader(vec![Ok(Bytes::from_static(b"x")), Err(io::Error::other("disk"))]);
+        uploader.add("j1".into()).unwrap();
+
+        assert!(matches!(uploader.next().await, Up::Bundle(_)));
+        let Up::JobResult(result) = uploader.next().await else { panic!() };
         assert!(!result.ok && result.detail.contains("disk"));
-        assert!(bundles.is_idle());
+        assert!(uploader.is_idle());
     }
 
     #[test]
-    fn no_more_wait_than_may() {
-        let mut bundles = bundles(Vec::new());
+    fn full_queue_refuses_a_new_job_but_accepts_a_queued_one() {
+        let mut uploader = uploader(Vec::new());
         for n in 0..MAX_QUEUED_BUNDLES {
-            bundles.add(n.to_string()).unwrap();
+            uploader.add(n.to_string()).unwrap();
         }
-        assert!(!bundles.add("one more".into()).unwrap_err().ok);
-        assert!(bundles.add("0".into()).is_ok(), "known");
+
+        assert!(!uploader.add("one more".into()).unwrap_err().ok);
+        assert!(uploader.add("0".into()).is_ok(), "known");
     }
 }

@@ -1,7 +1,7 @@
 //! Sending side of delta batches (`quire_proto::delta`).
 //!
-//! The Web Admin asks for a batch whole if it cannot restore it. Until it has answered, the session sends no
-//! further batch, and no message that must follow this batch's entries. So their order is kept.
+//! If the Web Admin cannot restore a delta batch, it asks for the whole batch. Until it has answered, the session
+//! sends no further batch, and no message that must follow this batch's entries. That keeps their order.
 
 use prost::Message as _;
 use quire_coordinator::store::reading_index;
@@ -28,13 +28,16 @@ impl DeltaSender {
         DeltaSender { enabled, unanswered: None, held: None }
     }
 
-    /// The message for a batch whose entries are already masked.
+    /// Encodes a batch as a delta batch if possible, else whole. Its entries must be masked already.
     pub(super) fn encode(&mut self, tables: &impl TableRead, meta: &Meta, batch: Batch) -> Up {
-        // A reading whose base cannot be loaded goes whole.
-        let base = |row: &ReadingRow| sent_base(tables, meta, row, batch.first_seq).ok().flatten();
-        let Some(delta) = self.enabled.then(|| delta::encode(&batch, base)).flatten() else {
+        if !self.enabled {
             return Up::Batch(batch);
-        };
+        }
+
+        // A reading whose base cannot be loaded is sent whole.
+        let base = |row: &ReadingRow| sent_base(tables, meta, row, batch.first_seq).ok().flatten();
+        let Some(delta) = delta::encode(&batch, base) else { return Up::Batch(batch) };
+
         self.unanswered = Some(batch);
         Up::DeltaBatch(delta)
     }
@@ -43,7 +46,7 @@ impl DeltaSender {
         self.unanswered.is_some()
     }
 
-    /// Whether the sent entries through this number will not be asked for again.
+    /// Whether the Web Admin can no longer ask for a resend of the entries up to `through`.
     pub(super) fn is_final(&self, through: u64) -> bool {
         self.unanswered.as_ref().is_none_or(|batch| through < batch.first_seq)
     }
@@ -80,6 +83,7 @@ fn sent_base(
     let Some(previous) = previous.filter(|previous| (1..first_seq).contains(&previous.outbox_seq)) else {
         return Ok(None);
     };
+
     let entry = OutboxEntry { seq: previous.outbox_seq, row: Some(previous), ..OutboxEntry::default() };
     let masked = privacy::mask_entry(tables, meta, entry.encode_to_vec().into())?;
     Ok(OutboxEntry::decode(masked).ok().and_then(|entry| entry.row))
@@ -92,13 +96,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_must_follow_a_delta_batch_waits_for_its_answer() {
+    fn held_message_is_released_only_after_the_delta_batch_is_answered() {
         let batch = Batch { first_seq: 8, entries: Vec::new() };
         let waiting = || {
             let mut sender = DeltaSender { unanswered: Some(batch.clone()), ..DeltaSender::new(true) };
             sender.hold(Up::OpenAlerts(OpenAlerts::default()));
             sender
         };
+
         let mut sender = waiting();
         sender.handle_received(7);
         assert!(sender.is_waiting() && sender.is_final(7) && !sender.is_final(8));

@@ -25,24 +25,23 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for registering a site. The Web Admin signs and stores a certificate for each node.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Registers all nodes at once, so that whichever leads next has a certificate, and commits
-/// the result; answers the site's name. With `replace` it may leave a Web Admin that it is connected to.
-///
-/// # Errors
-/// When the Web Admin cannot be trusted, refuses, or the result cannot be committed.
+/// Registers the site at the Web Admin, commits the enrolment, and returns the site's name. All nodes are registered
+/// at once, so that any future leader has a certificate. With `replace`, the cluster may leave a Web Admin that it is
+/// connected to.
 pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::Result<String> {
     let url = request.upstream.trim().to_owned();
     check_url(&url)?;
-    let expected = parse_pin(request.pin.trim())?;
-    let (code, by) = (extract_code(&request.code).to_owned(), request.by.clone());
+    let expected_pin = parse_pin(request.pin.trim())?;
+
     let (meta, members) = {
         let tables = cluster.view();
         (rows::meta(&tables)?, rows::members(&tables)?)
     };
     if !request.replace {
-        check_may_switch(&meta, &expected)?;
+        check_may_switch(&meta, &expected_pin)?;
     }
-    let (channel, new_proxy) = connect(&cluster, &meta, &request, &Connector::pinned(expected)).await?;
+
+    let (channel, new_proxy) = connect(&cluster, &meta, &request, &Connector::pinned(expected_pin)).await?;
     let requests = members
         .iter()
         .filter(|member| !member.upstream_csr_der.is_empty())
@@ -52,16 +51,17 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::
             csr_der: member.upstream_csr_der.clone(),
         })
         .collect();
-    let request = RegisterRequest {
-        code,
+    let registration = RegisterRequest {
+        code: extract_code(&request.code).to_owned(),
         cluster_id: meta.cluster_id.clone(),
         cluster_name: meta.cluster_name.clone(),
         requests,
     };
-    let reply = await_reply(EnrollmentClient::new(channel).register(request), REGISTER_TIMEOUT).await?;
-    if pin(&reply.ca_certificate_der) != expected {
+    let reply = await_reply(EnrollmentClient::new(channel).register(registration), REGISTER_TIMEOUT).await?;
+    if pin(&reply.ca_certificate_der) != expected_pin {
         bail!("the Web Admin answered with another CA than the pinned one");
     }
+
     let site = sanitize(&reply.site);
     let identities = reply
         .certificates
@@ -71,11 +71,12 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::
     let command = Enroll {
         identities,
         url,
-        pin_sha256: expected.to_vec().into(),
+        pin_sha256: expected_pin.to_vec().into(),
         site: site.clone(),
         ca_certificate_der: reply.ca_certificate_der,
-        by,
+        by: request.by,
     };
+
     if let Some(proxy) = &new_proxy {
         cluster.set_upstream_proxy(Some(proxy), &command.by).await?;
     }
@@ -83,7 +84,7 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::
     Ok(site)
 }
 
-/// Connects to the Web Admin, and returns the proxy that the cluster must store to connect the same way.
+/// Connects to the Web Admin. If that needs a proxy that the cluster has not stored yet, it returns that proxy too.
 async fn connect(
     cluster: &Cluster,
     meta: &Meta,
@@ -97,6 +98,7 @@ async fn connect(
         check_supported(meta).map_err(anyhow::Error::msg)?;
     }
     let proxy = if given.is_some() { given.clone() } else { cluster.upstream_proxy()? };
+
     let authority = route::authority_of(url).unwrap_or_default();
     if proxy.is_some() || proxy::from_environment(url).is_none() {
         dns::revalidate(proxy.as_ref().map_or(host_of(&authority), HttpProxy::host)).await;
@@ -105,14 +107,19 @@ async fn connect(
         Ok(channel) => return Ok((channel, given)),
         Err(error) => format!("{error:#}"),
     };
+
+    // The last resort is the proxy of the operator's shell, unless the attempt above has used it or another proxy.
     let is_untried = |text: &&String| proxy.is_none() && proxy::from_environment(url).as_ref() != Some(*text);
     let shell = request.shell_proxy.as_ref().filter(is_untried).and_then(|text| HttpProxy::parse(text).ok());
-    if let Some(shell) = shell.filter(|_| check_supported(meta).is_ok()) {
+    if let Some(shell) = shell
+        && check_supported(meta).is_ok()
+    {
         match dial(url, connector, Some(&shell)).await {
             Ok(channel) => return Ok((channel, Some(shell))),
             Err(error) => why = format!("{why}; HTTPS_PROXY of this shell: {error:#}"),
         }
     }
+
     let hint = match (&given, &proxy) {
         (None, None) => ". If this network requires a proxy, give it with --proxy",
         (None, Some(_)) => ". `quire proxy` changes or removes the cluster's proxy",
@@ -124,7 +131,7 @@ async fn connect(
     )
 }
 
-/// The link is TLS, whatever somebody writes before the host.
+/// Requires `https://` and a host, because the link always uses TLS.
 pub(super) fn check_url(url: &str) -> anyhow::Result<()> {
     let uri: Option<Uri> = url.parse().ok();
     if uri.is_some_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some()) {
@@ -135,36 +142,35 @@ pub(super) fn check_url(url: &str) -> anyhow::Result<()> {
     )
 }
 
-/// Whether the cluster may enrol at the Web Admin with this pin. Its current Web Admin decides for itself
-/// whether it still wants the site, and one that is lost or has moved cannot be asked. But a connected one
-/// must not lose a site to another by mistake.
+/// Checks that the cluster may enrol at the Web Admin with this pin. Only a switch away from a connected Web Admin is
+/// refused, so that it does not lose a site by mistake. The current Web Admin decides itself whether to enrol the site
+/// again, and one that is lost or has moved cannot be asked.
 fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
-    let connected = meta.link.as_ref().is_some_and(|link| link.state == "connected");
+    let is_connected = meta.link.as_ref().is_some_and(|link| link.state == "connected");
     match &meta.upstream {
-        Some(before) if connected && before.pin_sha256 != *pin => bail!(
+        Some(current) if is_connected && current.pin_sha256 != *pin => bail!(
             "the cluster reports to another Web Admin, {}, as site {}: to leave it for this one, add --replace",
-            before.url,
-            before.site
+            current.url,
+            current.site
         ),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Waits for the Web Admin's reply, with a timeout.
 async fn await_reply<T>(
     reply: impl Future<Output = Result<Response<T>, Status>>,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<T> {
-    let Ok(reply) = tokio::time::timeout(within, reply).await else {
+    let Ok(reply) = tokio::time::timeout(timeout, reply).await else {
         bail!(
             "the Web Admin took the connection and has not answered for {} s: look at its log, and run the same command again",
-            within.as_secs()
+            timeout.as_secs()
         );
     };
-    Ok(reply.map_err(refused)?.into_inner())
+    Ok(reply.map_err(refusal_error)?.into_inner())
 }
 
-fn refused(status: Status) -> anyhow::Error {
+fn refusal_error(status: Status) -> anyhow::Error {
     let fix = if status.code() == Code::AlreadyExists { ": revoke that site there first" } else { "" };
     anyhow::anyhow!("the Web Admin refuses: {}{fix}", sanitize(status.message()))
 }
@@ -190,37 +196,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_site_leaves_a_web_admin_that_is_gone_and_none_that_is_connected() {
-        let at = |state: &str| Meta {
+    fn switch_to_another_web_admin_needs_replace_only_while_connected() {
+        let meta_in_state = |state: &str| Meta {
             upstream: Some(Enroll { pin_sha256: vec![1; 32].into(), ..Enroll::default() }),
             link: Some(Link { state: state.to_owned(), ..Link::default() }),
             ..Meta::default()
         };
-        let (same, other) = ([1; 32], [2; 32]);
+        let same = [1; 32];
+        let other = [2; 32];
+
         assert!(check_may_switch(&Meta::default(), &other).is_ok(), "never enrolled");
         for state in ["", "connecting", "refused"] {
-            assert!(check_may_switch(&at(state), &other).is_ok(), "{state}");
+            assert!(check_may_switch(&meta_in_state(state), &other).is_ok(), "{state}");
         }
-        let why = check_may_switch(&at("connected"), &other).unwrap_err().to_string();
+
+        let why = check_may_switch(&meta_in_state("connected"), &other).unwrap_err().to_string();
         assert!(why.contains("--replace"), "{why}");
         assert!(
-            check_may_switch(&at("connected"), &same).is_ok(),
-            "it says itself whether the site was revoked"
+            check_may_switch(&meta_in_state("connected"), &same).is_ok(),
+            "the same Web Admin decides itself whether the site was revoked"
         );
     }
 
     #[tokio::test]
-    async fn a_web_admin_that_never_answers_is_not_waited_for() {
+    async fn await_reply_times_out_and_sanitizes_a_refusal() {
         let mute = std::future::pending::<Result<Response<()>, Status>>();
         let why = await_reply(mute, Duration::ZERO).await.unwrap_err().to_string();
         assert!(why.contains("has not answered"), "{why}");
+
         let refusal = async { Err::<Response<()>, _>(Status::not_found("no\u{1b}[2Jsite")) };
         let why = await_reply(refusal, COMMIT_TIMEOUT).await.unwrap_err().to_string();
         assert_eq!(why, "the Web Admin refuses: no [2Jsite");
     }
 
     #[test]
-    fn only_https_leads_to_a_web_admin() {
+    fn web_admin_url_must_be_https_with_a_host() {
         assert!(check_url("https://admin.example").is_ok() && check_url("https://[::1]:8443").is_ok());
         for bad in ["http://admin.example:443", "admin.example:443", "admin.example", "https://", ""] {
             assert!(check_url(bad).unwrap_err().to_string().contains("https://HOST:PORT"), "{bad}");
@@ -228,14 +238,14 @@ mod tests {
     }
 
     #[test]
-    fn a_code_may_be_saved_as_it_was_printed() {
+    fn code_is_extracted_from_bare_text_or_site_add_output() {
         for text in ["abcd-efgh", "abcd-efgh\n", "code: abcd-efgh\npin: sha256:00\n"] {
             assert_eq!(extract_code(text), "abcd-efgh");
         }
     }
 
     #[test]
-    fn pins_are_parsed_at_the_door() {
+    fn pin_must_be_sha256_with_64_hex_digits() {
         assert_eq!(parse_pin(&format!("sha256:{}", "0f".repeat(32))).unwrap(), [0x0f; 32]);
         for bad in ["", "0f0f", "sha256:", "sha256:zz", "md5:0f", &format!("sha256:{}", "0f".repeat(31))] {
             assert!(parse_pin(bad).is_err(), "{bad}");

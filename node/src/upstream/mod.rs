@@ -34,6 +34,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 
 use quire_coordinator::schedule::backoff::Backoff;
+use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
 use quire_proto::store::{Enroll, Link};
@@ -58,7 +59,7 @@ use session::{UpstreamSession, UpstreamSessionEnd};
 /// Interval between polls for a new enrolment or another reason to connect.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Builds a support bundle and yields it in pieces. `console` provides it, which this module may not import.
+/// Builds a support bundle and yields it in pieces. It is a callback because this module may not import `console`.
 pub(crate) type BundleBuilder = Arc<dyn Fn() -> mpsc::Receiver<io::Result<Bytes>> + Send + Sync>;
 
 /// What the link needs from the rest of the node. Clones share it.
@@ -71,36 +72,68 @@ pub(crate) struct UpstreamContext {
     pub(crate) chunks: ChunkQueue,
 }
 
-/// Links while `held` names a claim, until told to stop; tells of the link through `link`.
+/// Publishes the link's state. The leader's claim renewals carry it to all nodes.
+#[derive(Clone, Copy)]
+struct LinkPublisher<'a> {
+    link: &'a watch::Sender<Link>,
+    mode: UpstreamMode,
+}
+
+impl LinkPublisher<'_> {
+    fn publish(self, state: &str, detail: String) {
+        let mode = self.mode.as_str().to_owned();
+        self.link.send_replace(Link { state: state.to_owned(), mode, detail, ..Link::default() });
+    }
+
+    /// `ahead` is the Web Admin's last entry if this cluster never made it, else 0. When the next claim renewal commits
+    /// it, the state machine queues all devices for the Web Admin again.
+    fn publish_connected(self, detail: String, ahead: u64) {
+        self.publish("connected", detail);
+        self.link.send_modify(|link| link.ahead = ahead);
+    }
+
+    /// When the next claim renewal commits `preferred_epoch`, the state machine raises the claim above it, if that epoch
+    /// can only have been this cluster's own.
+    fn publish_refused(self, why: String, preferred_epoch: u64) {
+        self.publish("refused", why);
+        self.link.send_modify(|link| link.epoch = preferred_epoch);
+    }
+}
+
+/// Keeps a link to the Web Admin while `held_claim` has an epoch, until `stop` is cancelled. Publishes the link's state
+/// through `link`.
 pub(crate) async fn run(
-    tools: UpstreamContext,
-    mut held: watch::Receiver<Option<Epoch>>,
+    context: UpstreamContext,
+    mut held_claim: watch::Receiver<Option<Epoch>>,
     link: watch::Sender<Link>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let (mut told, mut backoff) = (None, Backoff::new(250, 30_000));
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(250, 30_000);
+
     loop {
-        let claim = *held.borrow_and_update();
+        let claim = *held_claim.borrow_and_update();
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            // A lost or renewed claim drops whatever was going on, the connection included.
-            changed = held.changed() => changed.context("follow the claim")?,
-            pause = run_link_once(&tools, claim, (&link, &mut told), &mut backoff) => {
+            // A lost or new claim cancels the attempt, and so drops the connection.
+            changed = held_claim.changed() => changed.context("follow the claim")?,
+            pause = run_link_once(&context, claim, &link, &mut published_enroll, &mut backoff) => {
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
-                    changed = held.changed() => changed.context("follow the claim")?,
-                    () = wait_for_next_attempt(&tools.cluster, pause) => {}
+                    changed = held_claim.changed() => changed.context("follow the claim")?,
+                    () = wait_for_next_attempt(&context.cluster, pause) => {}
                 }
             }
         }
     }
 }
 
-/// Waits for `pause`, or until the mode, enrolment, mask, proxy, check-in interval, update or members change. Only a leader
-/// with a certificate from the Web Admin can request those of other nodes, so a possible next leader needs one soon.
-/// And the Web Admin accepts a removed node until it learns of the removal.
+/// Waits for `pause`, or until the mode, enrolment, mask, proxy, check-in interval, update or members change. A change
+/// of members needs a prompt link for two reasons. A new member may become leader, and only a leader that has a
+/// certificate from the Web Admin can request one for it. And the Web Admin accepts a removed node until it learns of
+/// the removal.
 async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
-    let wanted = || {
+    let link_inputs = || {
         let tables = cluster.view();
         let check_in = session::settings(cluster).upstream.check_in_ms;
         let members: Vec<u64> =
@@ -109,102 +142,120 @@ async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
         let update = update::status(cluster).ok().flatten().map(|status| (status.enabled, status.state));
         (session::mode(cluster), enrolled, proxy_version(cluster), check_in, members, update)
     };
-    let (before, until) = (wanted(), Instant::now() + pause);
-    while Instant::now() < until && wanted() == before {
-        tokio::time::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now()))).await;
+
+    let before = link_inputs();
+    let deadline = Instant::now() + pause;
+    while Instant::now() < deadline && link_inputs() == before {
+        tokio::time::sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))).await;
     }
 }
 
-/// Runs one connection under a claim, and returns how long to wait before the next. The published link state
-/// stays until the next attempt has ended. It is reset when the claim is lost or the enrolment differs from
-/// `told`.
+/// Runs one connection under a claim, and returns how long to wait before the next.
+///
+/// The published link state stays until the next attempt has ended. It is reset when the claim is lost, or when the
+/// enrolment differs from `published_enroll`, the one that the state describes.
 async fn run_link_once(
-    tools: &UpstreamContext,
-    held: Option<Epoch>,
-    (link, told): (&watch::Sender<Link>, &mut Option<Enroll>),
+    context: &UpstreamContext,
+    claim: Option<Epoch>,
+    link: &watch::Sender<Link>,
+    published_enroll: &mut Option<Enroll>,
     backoff: &mut Backoff,
 ) -> Duration {
-    let Some(epoch) = held else {
+    let Some(epoch) = claim else {
         link.send_replace(Link::default());
-        *told = None;
+        *published_enroll = None;
         return std::future::pending().await;
     };
-    let mode = session::mode(&tools.cluster);
-    let tell = |state: &str, detail: String| {
-        let (state, mode) = (state.to_owned(), mode.as_str().to_owned());
-        link.send_replace(Link { state, mode, detail, ..Link::default() });
-    };
-    let (enroll, identity) = match credentials(&tools.cluster) {
-        Ok(Some(both)) => both,
+
+    let publisher = LinkPublisher { link, mode: session::mode(&context.cluster) };
+    let (enroll, identity) = match credentials(&context.cluster) {
+        Ok(Some(credentials)) => credentials,
         Ok(None) => return POLL_INTERVAL,
         Err(error) => {
-            tell("connecting", format!("{error:#}"));
+            publisher.publish("connecting", format!("{error:#}"));
             return POLL_INTERVAL;
         }
     };
-    if told.as_ref() != Some(&enroll) {
-        tell("connecting", String::new());
-        *told = Some(enroll.clone());
+    if published_enroll.as_ref() != Some(&enroll) {
+        publisher.publish("connecting", String::new());
+        *published_enroll = Some(enroll.clone());
     }
-    let connected = |detail, ahead| {
-        tell("connected", detail);
-        // The next renewal of the claim brings it to the tables, by which the Web Admin is told of all devices.
-        link.send_modify(|link| link.ahead = ahead);
-    };
-    let next = address::pending(&tools.cluster);
-    let attempt = |url: String| {
-        let session = UpstreamSession::new(tools.clone(), epoch, mode, Enroll { url, ..enroll.clone() });
-        run_session(&tools.cluster, session, next.as_deref(), Arc::clone(&identity), connected)
-    };
-    let mut ended = attempt(next.clone().unwrap_or_else(|| enroll.url.clone())).await;
-    if next.as_ref().is_some_and(|next| !address::is_in_use(&tools.cluster, next)) {
-        ended = match (ended, attempt(enroll.url.clone()).await) {
-            // The old address is gone, so only the answer at the new one says what to do.
-            (Ok(refused @ UpstreamSessionEnd::Refused(..)), Err(_)) => Ok(refused),
-            (Err(new), Err(old)) => Err(anyhow::anyhow!("{old:#}; at its new address: {new:#}")),
-            (_, at_old) => at_old,
-        };
-    }
-    match ended.or_else(|error| refusal_if_expired(&tools.cluster).ok_or(error)) {
-        Ok(UpstreamSessionEnd::CheckedIn { next }) => {
+
+    let ended = try_addresses(context, epoch, &enroll, &identity, publisher).await;
+    match ended.or_else(|error| refusal_if_expired(&context.cluster).ok_or(error)) {
+        Ok(UpstreamSessionEnd::CheckedIn { next_in }) => {
             backoff.reset();
-            return next;
+            return next_in;
         }
         Ok(UpstreamSessionEnd::Changed) => return Duration::ZERO,
         Ok(UpstreamSessionEnd::Replayed) => {
-            tell("connecting", String::new());
+            publisher.publish("connecting", String::new());
             backoff.reset();
         }
-        Ok(UpstreamSessionEnd::Refused(why, epoch)) => {
-            let why = sanitize(&why);
+        Ok(UpstreamSessionEnd::Refused { reason, preferred_epoch }) => {
+            let why = sanitize(&reason);
             tracing::warn!(%why, "the Web Admin refuses the link");
-            tell("refused", why);
-            // The next renewal of the claim brings it to the tables, which know whether it can be ours.
-            link.send_modify(|link| link.epoch = epoch);
+            publisher.publish_refused(why, preferred_epoch);
         }
         Ok(UpstreamSessionEnd::Lost) => {
-            tell("connecting", "the connection was lost".to_owned());
+            publisher.publish("connecting", "the connection was lost".to_owned());
             backoff.reset();
         }
         Err(error) => {
             let error = sanitize(&format!("{error:#}"));
             tracing::debug!(%error, "no link");
-            tell("connecting", error);
+            publisher.publish("connecting", error);
         }
     }
+
     Duration::from_millis(backoff.next_ms(rand::random()))
 }
 
-/// The cause of a failed attempt if this node's certificate has expired. TLS 1.3 shows only a broken connection then.
+/// Runs a session at the Web Admin's address. While a move is pending, it tries the new address first, and the old one if
+/// that does not complete the move.
+async fn try_addresses(
+    context: &UpstreamContext,
+    epoch: Epoch,
+    enroll: &Enroll,
+    identity: &Arc<TlsIdentity>,
+    publisher: LinkPublisher<'_>,
+) -> anyhow::Result<UpstreamSessionEnd> {
+    let next_url = address::pending(&context.cluster);
+    let mode = publisher.mode;
+    let on_connected = move |detail: String, ahead: u64| publisher.publish_connected(detail, ahead);
+    let attempt = |url: String| {
+        let session = UpstreamSession::new(context.clone(), epoch, mode, Enroll { url, ..enroll.clone() });
+        run_session(&context.cluster, session, next_url.as_deref(), Arc::clone(identity), on_connected)
+    };
+
+    let first = attempt(next_url.clone().unwrap_or_else(|| enroll.url.clone())).await;
+    if next_url.as_ref().is_none_or(|url| address::is_in_use(&context.cluster, url)) {
+        return first;
+    }
+
+    let at_old = attempt(enroll.url.clone()).await;
+    match (first, at_old) {
+        // The old address is gone, so only the refusal at the new one tells the operator what to do.
+        (Ok(refused @ UpstreamSessionEnd::Refused { .. }), Err(_)) => Ok(refused),
+        (Err(new), Err(old)) => Err(anyhow::anyhow!("{old:#}; at its new address: {new:#}")),
+        (_, at_old) => at_old,
+    }
+}
+
+/// Explains a failed attempt as a refusal if this node's certificate has expired. With TLS 1.3, the client then sees
+/// only a broken connection.
 fn refusal_if_expired(cluster: &Cluster) -> Option<UpstreamSessionEnd> {
     let me = rows::member(&cluster.view(), cluster.me().id).ok()??;
-    let until = tls::parse_cert(&me.upstream_certificate_der)?.0.until;
-    let why = format!(
+    let (certificate, _) = tls::parse_cert(&me.upstream_certificate_der)?;
+    if certificate.until >= clock::now() {
+        return None;
+    }
+
+    Some(UpstreamSessionEnd::refused(format!(
         "expired: this site's certificate ended at {}. If this machine's date is right, connect it again with a new \
          connection string",
-        until.rfc3339()
-    );
-    (until < clock::now()).then_some(UpstreamSessionEnd::Refused(why, 0))
+        certificate.until.rfc3339()
+    )))
 }
 
 /// The enrolment, if there is one, and this node's identity under it.
@@ -217,42 +268,50 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<TlsIdent
             "the Web Admin gave the leader no certificate, and gives it one when the site is enrolled again"
         );
     }
+
     let chain = [me.upstream_certificate_der.as_ref(), enroll.ca_certificate_der.as_ref()];
     let identity = TlsIdentity::new(&chain, cluster.upstream_key())?;
     Ok(Some((enroll, identity)))
 }
 
+/// Connects and runs one session. It ends early if the proxy or the Web Admin's address changes.
 async fn run_session(
     cluster: &Cluster,
     session: UpstreamSession,
     next_url: Option<&str>,
     identity: Arc<TlsIdentity>,
-    connected: impl FnMut(String, u64),
+    on_connected: impl FnMut(String, u64),
 ) -> anyhow::Result<UpstreamSessionEnd> {
     let enroll = session.enroll.clone();
     let connector = Connector::new(Some(identity), TrustStore::new(&[&enroll.ca_certificate_der])?);
-    let version = proxy_version(cluster);
+    let initial_proxy_version = proxy_version(cluster);
+
     let linked = async {
         let proxy = cluster.upstream_proxy()?;
         let stream =
             route::open(&enroll.url, &connector, proxy.as_ref()).await.map_err(anyhow::Error::msg)?;
         let server = route::peer_of(&stream);
 
-        let ended =
-            async { session.run(route::open_channel(&enroll.url, stream).await?, connected).await }.await;
+        let run = async {
+            let channel = route::open_channel(&enroll.url, stream).await?;
+            session.run(channel, on_connected).await
+        };
+        let ended = run.await;
+
         let has_failed =
-            matches!(ended, Err(_) | Ok(UpstreamSessionEnd::Lost | UpstreamSessionEnd::Refused(..)));
+            matches!(ended, Err(_) | Ok(UpstreamSessionEnd::Lost | UpstreamSessionEnd::Refused { .. }));
         // Another server of the same name may work.
-        if let Some(server) = server.filter(|_| has_failed) {
+        if has_failed && let Some(server) = server {
             dns::demote(server);
         }
         ended
     };
     let proxy_changed = async {
-        while proxy_version(cluster) == version {
+        while proxy_version(cluster) == initial_proxy_version {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
+
     tokio::select! {
         ended = linked => ended,
         () = proxy_changed => Ok(UpstreamSessionEnd::Changed),

@@ -8,8 +8,9 @@ use crate::update::ChunkQueue;
 /// Forwards the downloader's requests one at a time, so that each chunk answers the open one.
 pub(super) struct ReleaseRequests {
     queue: ChunkQueue,
-    /// An earlier Web Admin would end the stream at a request.
+    /// Whether the Web Admin serves releases. An older one would end the stream at a request.
     is_served: bool,
+    /// The reply channel of the request that has no answer yet.
     open: Option<oneshot::Sender<ReleaseChunk>>,
 }
 
@@ -23,15 +24,15 @@ impl ReleaseRequests {
         if self.open.is_some() {
             return None;
         }
-        let (request, reply) = self.queue.next().await?;
-        self.open = Some(reply);
+
+        let queued = self.queue.next().await?;
+        self.open = Some(queued.reply);
         if !self.is_served {
-            self.handle_chunk(ReleaseChunk {
-                error: "it runs an earlier release".to_owned(),
-                ..ReleaseChunk::default()
-            });
+            let error = "it runs an earlier release".to_owned();
+            self.handle_chunk(ReleaseChunk { error, ..ReleaseChunk::default() });
+            return None;
         }
-        self.is_served.then_some(request)
+        Some(queued.request)
     }
 
     pub(super) fn handle_chunk(&mut self, chunk: ReleaseChunk) {

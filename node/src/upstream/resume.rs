@@ -1,5 +1,5 @@
-//! The site's part in continuing with a Web Admin that was restored: what the hello says, the replay of the
-//! history, and the encrypted notes that the cluster keeps for it.
+//! The site's part in resuming with a Web Admin that was restored from a backup: the resume state in the hello, the
+//! replay of the history, and the encrypted notes that the cluster stores for the Web Admin.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -25,27 +25,29 @@ use super::session::{COMMIT_TIMEOUT, UpstreamSessionEnd};
 use crate::cluster::{Cluster, ProposeError};
 use crate::privacy;
 
-/// Tells this process from one that runs on a copy of its data directory.
+/// A random id that distinguishes this process from one that runs on a copy of its data directory.
 static INSTANCE: LazyLock<u64> = LazyLock::new(rand::random);
 
 /// The actor in the audit log.
 const ACTOR: &str = "web admin";
 
-/// For the hello of a stream to the address of `enroll`.
+/// The resume state for the hello of a stream to the address in `enroll`.
 pub(super) fn state(cluster: &Cluster, enroll: &Enroll) -> Result<ResumeState, TableError> {
     let tables = cluster.view();
-    let (meta, kept) = (rows::meta(&tables)?, resume::row(&tables)?);
+    let meta = rows::meta(&tables)?;
+    let stored = resume::row(&tables)?;
+
     Ok(ResumeState {
         acked: meta.outbox_acked,
         last: meta.outbox_next.saturating_sub(1),
-        enrolled_after: kept.enrolled_after,
+        enrolled_after: stored.enrolled_after,
         instance: *INSTANCE,
         site: enroll.site.clone(),
-        ticket: kept.ticket,
+        ticket: stored.ticket,
         removals_sha256: resume::is_supported(&meta)
-            .then(|| digest(&SHA256, &kept.removals).as_ref().to_vec().into()),
+            .then(|| digest(&SHA256, &stored.removals).as_ref().to_vec().into()),
         url: enroll.url.clone(),
-        next_url: kept.next_url,
+        next_url: stored.next_url,
     })
 }
 
@@ -54,8 +56,8 @@ pub(super) async fn commit(cluster: &Cluster, what: Update) -> Result<(), Propos
     cluster.propose_as_leader(command, COMMIT_TIMEOUT).await.map(drop)
 }
 
-/// Keeps a ticket or a list of removals. One that is not committed comes again on the next stream.
-pub(super) async fn keep(cluster: &Cluster, note: Update) {
+/// Commits a ticket or a list of removals. If that fails, the Web Admin sends it again on the next stream.
+pub(super) async fn store_note(cluster: &Cluster, note: Update) {
     let is_supported = rows::meta(&cluster.view()).is_ok_and(|meta| resume::is_supported(&meta));
     if is_supported
         && note.encoded_len() <= resume::MAX_KEPT_BYTES
@@ -65,21 +67,25 @@ pub(super) async fn keep(cluster: &Cluster, note: Update) {
     }
 }
 
-/// Sends the readings that the Web Admin has lost, on a stream whose hello named this privacy `mask`.
+/// Sends the readings that the Web Admin has lost, one page at a time. `mask` is the privacy mask in the stream's
+/// hello.
 pub(super) async fn replay(
     cluster: &Cluster,
     request: &Replay,
-    (epoch, mask): (Epoch, u32),
+    epoch: Epoch,
+    mask: u32,
     up: &mpsc::Sender<FromSite>,
     down: &mut Streaming<ToSite>,
 ) -> anyhow::Result<UpstreamSessionEnd> {
     tracing::warn!(after = request.after, "the Web Admin has lost readings: sending them again");
+
     let mut replay = HistoryReplay::new(request);
     loop {
         tokio::task::yield_now().await;
         let page = {
             let tables = cluster.view();
-            let (meta, mut page) = (rows::meta(&tables)?, replay.next_page(&tables)?);
+            let meta = rows::meta(&tables)?;
+            let mut page = replay.next_page(&tables)?;
             if meta.mask != mask {
                 return Ok(UpstreamSessionEnd::Changed);
             }
@@ -88,13 +94,15 @@ pub(super) async fn replay(
             }
             page
         };
+
         let is_last = page.last;
         if is_last {
-            // Before the page, after which the Web Admin does not ask again.
+            // The resync is committed first, because after the last page the Web Admin does not ask again.
             resync(cluster).await?;
         } else if page.entries.is_empty() {
             continue;
         }
+
         up.send(FromSite { epoch: epoch.0, what: Some(Up::History(page)) })
             .await
             .context("send to the Web Admin")?;
@@ -102,18 +110,19 @@ pub(super) async fn replay(
         match answer.ok().and_then(|answer| answer.ok()??.what) {
             Some(Down::HistoryStored(_)) if is_last => return Ok(UpstreamSessionEnd::Replayed),
             Some(Down::HistoryStored(_)) => {}
-            Some(Down::Refused(refused)) => return Ok(UpstreamSessionEnd::Refused(refused.reason, 0)),
+            Some(Down::Refused(refused)) => return Ok(UpstreamSessionEnd::refused(refused.reason)),
             _ => anyhow::bail!("the link ended while readings were sent again"),
         }
     }
 }
 
-/// Queues all devices and open alerts: the history has no merges, typed names or alerts.
+/// Queues all devices and open alerts in the outbox, because the history has no merges, typed names or alerts.
 async fn resync(cluster: &Cluster) -> anyhow::Result<()> {
     let meta = rows::meta(&cluster.view())?;
     if resume::is_supported(&meta) {
         return Ok(commit(cluster, Update::Resync(true)).await?);
     }
+
     // Repeating the enrolment has the same effect, and members of earlier releases know that command.
     let identities = rows::members(&cluster.view())?
         .into_iter()

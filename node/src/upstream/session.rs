@@ -12,7 +12,7 @@
 //! that marks them superseded.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -32,7 +32,8 @@ use quire_proto::upstream::from_site::What as Up;
 use quire_proto::upstream::link_client::LinkClient;
 use quire_proto::upstream::to_site::What as Down;
 use quire_proto::upstream::{
-    Batch, CertificateRequest, CheckIn, FromSite, Goodbye, Hello, Job, SignRequest, ToSite,
+    Batch, CertificateRequest, CheckIn, FromSite, Goodbye, Hello, Job, JobSupport, SignRequest, Signed,
+    ToSite, Welcome,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -51,9 +52,9 @@ use crate::net::traffic;
 use crate::privacy::{self, OutboundMask};
 use crate::{clock, tls};
 
-/// Outgoing messages: the window of four batches, as many deferrable messages, and job results. While the
-/// queue is half full no deferrable message is sent, because a session blocked on a full queue would not
-/// notice that the Web Admin has stopped reading.
+/// Capacity for outgoing messages: the window of four batches, as many deferrable messages, and job results. While the
+/// queue is half full, no deferrable message is sent, because a session blocked on a full queue would not notice that
+/// the Web Admin has stopped reading.
 const SEND_QUEUE_CAPACITY: usize = 16;
 
 /// Interval between polls of the outbox while the stream is idle.
@@ -72,7 +73,7 @@ const CHECK_IN_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between checks for a change that needs a check-in.
 const CHECK_IN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// In Normal mode the stream stays so long after the welcome and after each job, for jobs to arrive.
+/// In Normal mode, the stream stays open this long after the welcome and after each job, so that more jobs can arrive.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// Timeout for the welcome. The Web Admin's database may be busy with other sites' batches.
@@ -83,43 +84,51 @@ pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a session ended.
 pub(super) enum UpstreamSessionEnd {
-    /// Normal mode: the server has what waited for it; the next check-in is due later.
-    CheckedIn {
-        /// When.
-        next: Duration,
-    },
+    /// In Normal mode, the Web Admin has stored everything that was pending. The next check-in is due after `next_in`.
+    CheckedIn { next_in: Duration },
     /// Another mode, enrolment or privacy mask was committed.
     Changed,
-    /// The server does not want this cluster, node or epoch; with the epoch that it prefers to ours, else 0.
-    Refused(String, u64),
+    /// The Web Admin refuses this cluster, node or epoch.
+    Refused {
+        reason: String,
+        /// The epoch that the Web Admin prefers to this leader's, else 0.
+        preferred_epoch: u64,
+    },
     /// The Web Admin has its lost readings again. The next stream continues with the outbox.
     Replayed,
     /// The connection broke.
     Lost,
 }
 
-/// The settings in force, or the defaults where this version cannot read them.
+impl UpstreamSessionEnd {
+    /// A refusal that names no other epoch.
+    pub(super) fn refused(reason: String) -> Self {
+        UpstreamSessionEnd::Refused { reason, preferred_epoch: 0 }
+    }
+}
+
+/// The settings in force, or the defaults if this release cannot read them.
 pub(super) fn settings(cluster: &Cluster) -> Arc<Settings> {
     cluster.settings().ok().flatten().unwrap_or_default()
 }
 
-/// The mode in force: what the Web Admin asked for last, else what the settings say.
+/// The mode in force: the last one that the Web Admin requested, else the one in the settings.
 pub(super) fn mode(cluster: &Cluster) -> UpstreamMode {
-    let asked = rows::meta(&cluster.view()).map(|meta| meta.upstream_mode).unwrap_or_default();
-    match asked.as_str() {
+    let requested = rows::meta(&cluster.view()).map(|meta| meta.upstream_mode).unwrap_or_default();
+    match requested.as_str() {
         "normal" => UpstreamMode::Normal,
         "service" => UpstreamMode::Service,
         _ => settings(cluster).upstream.mode,
     }
 }
 
-/// One stream.
+/// A stream up to the Web Admin's welcome.
 pub(super) struct UpstreamSession {
     cluster: Cluster,
-    tools: UpstreamContext,
+    context: UpstreamContext,
     epoch: Epoch,
     mode: UpstreamMode,
-    /// With the address of this stream.
+    /// The enrolment, with the URL that this stream uses.
     pub(super) enroll: Enroll,
 }
 
@@ -129,48 +138,96 @@ struct ActiveSession {
     up: mpsc::Sender<FromSite>,
     window: SendWindow,
     deltas: DeltaSender,
-    /// The last outbox entry at the time of the welcome, and the last that the Web Admin confirmed. A
-    /// check-in waits only for these, because a busy site always has another entry.
-    pending_at_welcome: u64,
-    received: u64,
-    /// Since the welcome or the last job.
-    quiet_since: std::time::Instant,
-    /// The last check-in, and when it was sent.
-    last_check_in: Option<(CheckIn, std::time::Instant)>,
-    /// The plan, and how many units it has.
-    units: (Epoch, u64),
-    /// Members whose certificates were asked for last, and when.
-    signing: Option<(Vec<u64>, std::time::Instant)>,
+    /// The last outbox entry at the time of the welcome. A check-in waits only for the entries up to this one, because a
+    /// busy site always has another.
+    last_seq_at_welcome: u64,
+    /// The last outbox entry that the Web Admin has confirmed.
+    received_through: u64,
+    /// The time of the welcome or of the last activity, from which [`LINGER`] counts.
+    quiet_since: Instant,
+    last_check_in: Option<SentCheckIn>,
+    /// A plan's epoch and its number of units, cached for check-ins.
+    unit_count_cache: (Epoch, u64),
+    last_sign_request: Option<SentSignRequest>,
     jobs: JobRunner,
     reporter: SiteReporter,
     mask: OutboundMask,
-    /// Support bundles that jobs want.
     bundles: BundleUploader,
     releases: ReleaseRequests,
-    /// What the Web Admin said at the welcome of the alerts that it holds open; empty once it was compared with ours.
-    open_alerts: Bytes,
+    /// The welcome's digest of the alerts that are open at the Web Admin. Empty once it was compared with the local ones.
+    open_alerts_digest: Bytes,
+}
+
+struct SentCheckIn {
+    check_in: CheckIn,
+    sent_at: Instant,
+}
+
+struct SentSignRequest {
+    /// The members whose certificates were requested.
+    nodes: Vec<u64>,
+    sent_at: Instant,
 }
 
 impl UpstreamSession {
-    pub(super) fn new(tools: UpstreamContext, epoch: Epoch, mode: UpstreamMode, enroll: Enroll) -> Self {
-        UpstreamSession { cluster: tools.cluster.clone(), tools, epoch, mode, enroll }
+    pub(super) fn new(context: UpstreamContext, epoch: Epoch, mode: UpstreamMode, enroll: Enroll) -> Self {
+        UpstreamSession { cluster: context.cluster.clone(), context, epoch, mode, enroll }
     }
 
-    /// Runs the stream until it ends; `connected` is called when the server has welcomed it, with what a human should know,
-    /// and the last entry that the server has and this cluster never made, else 0.
+    /// Runs the stream until it ends.
+    ///
+    /// `on_connected` is called after the welcome. If the cluster was rolled back, it gets a note for the operator and
+    /// the Web Admin's last entry, which this cluster never made. Otherwise it gets an empty text and 0.
     pub(super) async fn run(
         self,
         channel: Channel,
-        mut connected: impl FnMut(String, u64),
+        on_connected: impl FnMut(String, u64),
     ) -> anyhow::Result<UpstreamSessionEnd> {
-        let (up, outward) = mpsc::channel(SEND_QUEUE_CAPACITY);
-        let me = self.cluster.me();
         if let Err(error) = self.cluster.ensure_job_key().await {
             tracing::debug!(%error, "no job key yet");
         }
         let support = jobs::support(&self.cluster)?;
         let mask = OutboundMask::new(&rows::meta(&self.cluster.view())?);
-        let hello = Up::Hello(Hello {
+        let hello = Up::Hello(self.hello(&support, &mask)?);
+
+        let (up, outgoing) = mpsc::channel(SEND_QUEUE_CAPACITY);
+        up.send(FromSite { epoch: self.epoch.0, what: Some(hello) }).await.context("say hello")?;
+        let mut client = LinkClient::new(channel).send_compressed(CompressionEncoding::Zstd);
+        let open = client.stream(ReceiverStream::new(outgoing));
+        let mut down = match tokio::time::timeout(WELCOME_TIMEOUT, open).await {
+            Err(_) => anyhow::bail!("the Web Admin does not welcome the stream"),
+            Ok(Err(status)) => return classify_rejection(&status),
+            Ok(Ok(answer)) => answer.into_inner(),
+        };
+
+        let first = tokio::time::timeout(WELCOME_TIMEOUT, down.message()).await;
+        let welcome = match first.context("wait for the welcome")? {
+            Ok(Some(ToSite { what: Some(Down::Welcome(welcome)), at_ms })) => {
+                self.cluster.timing().record_web_admin_clock(at_ms);
+                welcome
+            }
+            Ok(Some(ToSite { what: Some(Down::Refused(refused)), .. })) => {
+                return Ok(UpstreamSessionEnd::Refused {
+                    reason: refused.reason,
+                    preferred_epoch: refused.epoch,
+                });
+            }
+            Ok(_) => anyhow::bail!("the Web Admin ended the link before its welcome"),
+            Err(status) => return classify_rejection(&status),
+        };
+
+        address::handle_welcome(&self.cluster, &self.enroll.url).await?;
+        if let Some(request) = &welcome.replay {
+            return resume::replay(&self.cluster, request, self.epoch, mask.bits, &up, &mut down).await;
+        }
+        self.exchange_notes(&welcome, &up).await?;
+
+        self.run_after_welcome(welcome, support, mask, up, &mut down, on_connected).await
+    }
+
+    fn hello(&self, support: &JobSupport, mask: &OutboundMask) -> anyhow::Result<Hello> {
+        let me = self.cluster.me();
+        Ok(Hello {
             cluster_id: me.cluster_id.to_vec().into(),
             node: me.id.0,
             node_name: me.name.clone(),
@@ -185,82 +242,78 @@ impl UpstreamSession {
                 UpstreamMode::Normal => settings(&self.cluster).upstream.check_in_ms,
                 UpstreamMode::Service => 0,
             },
-        });
-        up.send(FromSite { epoch: self.epoch.0, what: Some(hello) }).await.context("say hello")?;
-        let mut client = LinkClient::new(channel).send_compressed(CompressionEncoding::Zstd);
-        let open = client.stream(ReceiverStream::new(outward));
-        let mut down = match tokio::time::timeout(WELCOME_TIMEOUT, open).await {
-            Err(_) => anyhow::bail!("the Web Admin does not welcome the stream"),
-            Ok(Err(status)) => return classify_rejection(&status),
-            Ok(Ok(answer)) => answer.into_inner(),
-        };
-        let first = tokio::time::timeout(WELCOME_TIMEOUT, down.message()).await;
-        let welcome = match first.context("wait for the welcome")? {
-            Ok(Some(ToSite { what: Some(Down::Welcome(welcome)), at_ms })) => {
-                self.cluster.timing().record_web_admin_clock(at_ms);
-                welcome
-            }
-            Ok(Some(ToSite { what: Some(Down::Refused(refused)), .. })) => {
-                return Ok(UpstreamSessionEnd::Refused(refused.reason, refused.epoch));
-            }
-            Ok(_) => anyhow::bail!("the Web Admin ended the link before its welcome"),
-            Err(status) => return classify_rejection(&status),
-        };
-        address::handle_welcome(&self.cluster, &self.enroll.url).await?;
-        if let Some(request) = &welcome.replay {
-            return resume::replay(&self.cluster, request, (self.epoch, mask.bits), &up, &mut down).await;
-        }
+        })
+    }
+
+    /// Stores the welcome's ticket, and sends the stored list of removals if the Web Admin has a different one.
+    async fn exchange_notes(&self, welcome: &Welcome, up: &mpsc::Sender<FromSite>) -> anyhow::Result<()> {
         if !welcome.ticket.is_empty() {
-            resume::keep(&self.cluster, Update::Ticket(welcome.ticket.clone())).await;
+            resume::store_note(&self.cluster, Update::Ticket(welcome.ticket.clone())).await;
         }
+
         if !welcome.removals_sha256.is_empty() {
-            let kept = Up::Removals(quire_coordinator::upstream::resume::row(&self.cluster.view())?.removals);
-            up.send(FromSite { epoch: self.epoch.0, what: Some(kept) })
-                .await
-                .context("send to the Web Admin")?;
+            let removals = quire_coordinator::upstream::resume::row(&self.cluster.view())?.removals;
+            let message = FromSite { epoch: self.epoch.0, what: Some(Up::Removals(removals)) };
+            up.send(message).await.context("send to the Web Admin")?;
         }
+        Ok(())
+    }
+
+    /// Opens the send window at the committed acknowledgement, and runs the stream's loop.
+    async fn run_after_welcome(
+        self,
+        welcome: Welcome,
+        support: JobSupport,
+        mask: OutboundMask,
+        up: mpsc::Sender<FromSite>,
+        down: &mut Streaming<ToSite>,
+        mut on_connected: impl FnMut(String, u64),
+    ) -> anyhow::Result<UpstreamSessionEnd> {
         let meta = rows::meta(&self.cluster.view())?;
-        let owed = meta.outbox_next.saturating_sub(1);
+        let last_seq = meta.outbox_next.saturating_sub(1);
         let mut window = SendWindow::new(meta.outbox_acked + 1);
-        window.handle_appended(owed);
-        // A Web Admin that has nothing of this cluster takes it from wherever its outbox begins.
+        window.handle_appended(last_seq);
+        // A Web Admin that has no entry of this cluster accepts the outbox from wherever it begins.
         let through = if welcome.through == 0 { meta.outbox_acked } else { welcome.through };
         if let Err(error) = window.handle_welcome(through) {
-            return Ok(UpstreamSessionEnd::Refused(error.to_string(), 0));
+            return Ok(UpstreamSessionEnd::refused(error.to_string()));
         }
+
         tracing::info!(epoch = %self.epoch, through, "upstream link");
-        if through > owed {
+        if through > last_seq {
             let detail = format!(
-                "put back to an earlier day: it made {owed} entries, and the Web Admin has {through}"
+                "put back to an earlier day: it made {last_seq} entries, and the Web Admin has {through}"
             );
             tracing::warn!(%detail, "this cluster goes on from there, and the Web Admin keeps what it has");
-            connected(detail, through);
+            on_connected(detail, through);
         } else {
-            connected(String::new(), 0);
+            on_connected(String::new(), 0);
         }
-        let bundles = BundleUploader::new(self.tools.bundler.clone());
-        let mut welcomed = ActiveSession {
-            jobs: JobRunner::new(self.tools.clone()),
-            reporter: SiteReporter::new(&self.tools, &welcome, support),
-            releases: ReleaseRequests::new(self.tools.chunks.clone(), welcome.serves_releases),
+
+        let mut active = ActiveSession {
+            bundles: BundleUploader::new(self.context.bundler.clone()),
+            jobs: JobRunner::new(self.context.clone()),
+            reporter: SiteReporter::new(&self.context, &welcome, support),
+            releases: ReleaseRequests::new(self.context.chunks.clone(), welcome.serves_releases),
             mask,
             session: self,
             up,
             window,
             deltas: DeltaSender::new(welcome.accepts_deltas),
-            pending_at_welcome: owed,
-            received: meta.outbox_acked,
+            last_seq_at_welcome: last_seq,
+            received_through: meta.outbox_acked,
             quiet_since: clock::monotonic(),
             last_check_in: None,
-            units: (Epoch(0), 0),
-            signing: None,
-            bundles,
-            open_alerts: welcome.open_alerts,
+            unit_count_cache: (Epoch(0), 0),
+            last_sign_request: None,
+            open_alerts_digest: welcome.open_alerts,
         };
-        let ended = welcomed.run_loop(&mut down).await?;
-        let waits = welcomed.window.poll_timeout().is_some();
-        if matches!(ended, UpstreamSessionEnd::Lost) && waits && welcomed.received == meta.outbox_acked {
-            // No success: the same would be sent again at once, and again.
+        let ended = active.run_loop(down).await?;
+
+        let awaits_receipt = active.window.poll_timeout().is_some();
+        let has_stored_nothing = active.received_through == meta.outbox_acked;
+        if matches!(ended, UpstreamSessionEnd::Lost) && awaits_receipt && has_stored_nothing {
+            // `Lost` would reset the backoff, and the same batch would be sent again and again without a pause.
             anyhow::bail!("the link ended before the Web Admin stored anything of what it was sent");
         }
         Ok(ended)
@@ -271,7 +324,7 @@ impl UpstreamSession {
 fn classify_rejection(status: &Status) -> anyhow::Result<UpstreamSessionEnd> {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => {
-            Ok(UpstreamSessionEnd::Refused(status.message().to_owned(), 0))
+            Ok(UpstreamSessionEnd::refused(status.message().to_owned()))
         }
         _ => anyhow::bail!("the Web Admin cannot take the link now: {}", status.message()),
     }
@@ -279,11 +332,12 @@ fn classify_rejection(status: &Status) -> anyhow::Result<UpstreamSessionEnd> {
 
 impl ActiveSession {
     async fn run_loop(&mut self, down: &mut Streaming<ToSite>) -> anyhow::Result<UpstreamSessionEnd> {
-        let mut look = tokio::time::interval(OUTBOX_POLL_INTERVAL);
-        let mut sign = tokio::time::interval(CERTIFICATE_POLL_INTERVAL);
-        let mut alive = tokio::time::interval(CHECK_IN_POLL_INTERVAL);
-        let mut report = tokio::time::interval(REPORT_POLL_INTERVAL);
-        report.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut outbox_tick = tokio::time::interval(OUTBOX_POLL_INTERVAL);
+        let mut certificate_tick = tokio::time::interval(CERTIFICATE_POLL_INTERVAL);
+        let mut check_in_tick = tokio::time::interval(CHECK_IN_POLL_INTERVAL);
+        let mut report_tick = tokio::time::interval(REPORT_POLL_INTERVAL);
+        report_tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             self.send_batches().await?;
             self.send_deferred_results().await?;
@@ -291,48 +345,50 @@ impl ActiveSession {
             if let Some(ended) = self.end_if_due().await? {
                 return Ok(ended);
             }
-            let room = self.up.capacity() > SEND_QUEUE_CAPACITY / 2;
+
+            let has_room = self.up.capacity() > SEND_QUEUE_CAPACITY / 2;
             tokio::select! {
                 message = down.message() => match message {
                     Ok(Some(ToSite { what, at_ms })) => {
                         self.session.cluster.timing().record_web_admin_clock(at_ms);
-                        if let Some(ended) = self.handle(what).await? {
+                        if let Some(ended) = self.handle_message(what).await? {
                             return Ok(ended);
                         }
                     }
                     Ok(None) | Err(_) => return Ok(UpstreamSessionEnd::Lost),
                 },
-                _ = look.tick() => if self.window.is_stalled(clock::monotonic_millis()) {
-                    // The connection lives and the server behind it does not.
+                _ = outbox_tick.tick() => if self.window.is_stalled(clock::monotonic_millis()) {
+                    // The connection is alive, but the Web Admin confirms nothing.
                     return Ok(UpstreamSessionEnd::Lost);
                 },
-                step = self.bundles.next(), if room => {
+                part = self.bundles.next(), if has_room => {
                     self.quiet_since = clock::monotonic();
-                    self.send(step).await?;
+                    self.send(part).await?;
                 }
-                Some(request) = self.releases.next(), if room => self.send(Up::ReleaseRequest(request)).await?,
+                Some(request) = self.releases.next(), if has_room => self.send(Up::ReleaseRequest(request)).await?,
                 () = self.jobs.wait_for_read() => {}
-                _ = report.tick(), if room => self.send_report(false).await?,
-                _ = sign.tick(), if room => self.ask_for_certificates().await?,
-                _ = alive.tick(), if room => self.check_in().await?,
+                _ = report_tick.tick(), if has_room => self.send_report(false).await?,
+                _ = certificate_tick.tick(), if has_room => self.request_certificates().await?,
+                _ = check_in_tick.tick(), if has_room => self.check_in().await?,
             }
         }
     }
 
-    /// Every message after the hello passes here, and so through the privacy mask.
+    /// Applies the privacy mask and sends. Every message of an active session passes through here.
     async fn send(&self, mut what: Up) -> anyhow::Result<()> {
         self.mask.apply(&self.session.cluster.view(), &mut what)?;
         let message = FromSite { epoch: self.session.epoch.0, what: Some(what) };
         self.up.send(message).await.context("send to the Web Admin")
     }
 
-    /// Commits what the server stored, so that another leader does not send it again.
+    /// Commits what the Web Admin has confirmed, so that the next leader does not send it again.
     async fn commit_ack(&mut self) {
         let Some(through) = self.window.take_ack() else { return };
         let sent_bytes = rows::meta(&self.session.cluster.view()).map_or(0, |meta| traffic::to_commit(&meta));
         let command = Kind::Ack(Ack { claim: self.session.epoch.0, through, sent_bytes });
+
         if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
-            // The server makes up for it: it knows what is sent again.
+            // No harm follows: the Web Admin recognises entries that are sent again.
             tracing::debug!(%error, through, "acknowledgement not committed");
             let acked = rows::meta(&self.session.cluster.view()).map_or(0, |meta| meta.outbox_acked);
             self.window.handle_ack_failed(acked);
@@ -341,26 +397,31 @@ impl ActiveSession {
         }
     }
 
+    /// Sends as many outbox batches as the window allows. Once all are sent, it reconciles the open alerts.
     async fn send_batches(&mut self) -> anyhow::Result<()> {
         let tables = self.session.cluster.view();
         let meta = rows::meta(&tables)?;
         if meta.mask != self.mask.bits {
-            // The next stream's hello tells the Web Admin of the mask first.
+            // The next stream's hello must announce the new mask first.
             return Ok(());
         }
+
         self.window.handle_appended(meta.outbox_next.saturating_sub(1));
         if let Some(held) = self.deltas.release() {
             self.send(held).await?;
         }
-        while let Some(want) = self.window.next_batch().filter(|_| !self.deltas.is_waiting()) {
-            let (entries, through) = outbox_batch(&tables, want)?;
-            let batch = self.deltas.encode(&tables, &meta, Batch { first_seq: want.from, entries });
+        while let Some(range) = self.window.next_batch()
+            && !self.deltas.is_waiting()
+        {
+            let (entries, through) = outbox_batch(&tables, range)?;
+            let batch = self.deltas.encode(&tables, &meta, Batch { first_seq: range.from, entries });
             self.send(batch).await?;
             self.window.handle_sent(through, clock::monotonic_millis());
         }
+
         if self.window.has_sent_all() {
-            let held = std::mem::take(&mut self.open_alerts);
-            if let Some(open) = alerts::open_alerts_if_different(&tables, &held)? {
+            let digest = std::mem::take(&mut self.open_alerts_digest);
+            if let Some(open) = alerts::open_alerts_if_different(&tables, &digest)? {
                 match self.deltas.is_waiting() {
                     true => self.deltas.hold(Up::OpenAlerts(open)),
                     false => self.send(Up::OpenAlerts(open)).await?,
@@ -372,38 +433,42 @@ impl ActiveSession {
 
     /// Ends the stream if the mode, the enrolment or the mask changed, or a check-in is complete.
     async fn end_if_due(&mut self) -> anyhow::Result<Option<UpstreamSessionEnd>> {
-        let now = mode(&self.session.cluster);
+        let current_mode = mode(&self.session.cluster);
         let meta = rows::meta(&self.session.cluster.view())?;
-        let is_same = meta.upstream.as_ref() == Some(&self.session.enroll) && meta.mask == self.mask.bits;
-        if now != self.session.mode || !is_same {
+        let is_unchanged =
+            meta.upstream.as_ref() == Some(&self.session.enroll) && meta.mask == self.mask.bits;
+        if current_mode != self.session.mode || !is_unchanged {
             self.send(Up::Goodbye(Goodbye {})).await?;
             return Ok(Some(UpstreamSessionEnd::Changed));
         }
-        let quiet = now == UpstreamMode::Normal
+
+        let is_quiet = current_mode == UpstreamMode::Normal
             && clock::monotonic().duration_since(self.quiet_since) > LINGER
             && self.bundles.is_idle()
             && self.jobs.is_idle()
             && self.reporter.is_idle();
-        if quiet && self.received >= self.pending_at_welcome {
+        if is_quiet && self.received_through >= self.last_seq_at_welcome {
             self.send(Up::Goodbye(Goodbye {})).await?;
-            let every = settings(&self.session.cluster).upstream.check_in_ms;
-            let next = Duration::from_millis(every).min(self.reporter.max_check_in_interval());
-            return Ok(Some(UpstreamSessionEnd::CheckedIn { next }));
+            let interval_ms = settings(&self.session.cluster).upstream.check_in_ms;
+            let next_in = Duration::from_millis(interval_ms).min(self.reporter.max_check_in_interval());
+            return Ok(Some(UpstreamSessionEnd::CheckedIn { next_in }));
         }
         Ok(None)
     }
 
-    async fn handle(&mut self, what: Option<Down>) -> anyhow::Result<Option<UpstreamSessionEnd>> {
+    /// Handles a message from the Web Admin. Returns `Some` if it ends the session.
+    async fn handle_message(&mut self, what: Option<Down>) -> anyhow::Result<Option<UpstreamSessionEnd>> {
         match what {
             Some(Down::Received(received)) => {
                 if let Err(error) = self.window.handle_received(received.through) {
-                    return Ok(Some(UpstreamSessionEnd::Refused(error.to_string(), 0)));
+                    return Ok(Some(UpstreamSessionEnd::refused(error.to_string())));
                 }
-                if self.received < self.pending_at_welcome {
-                    // What else is due may stand behind it.
+
+                if self.received_through < self.last_seq_at_welcome {
+                    // Other messages, such as jobs, may be queued behind this receipt.
                     self.quiet_since = clock::monotonic();
                 }
-                self.received = received.through;
+                self.received_through = received.through;
                 self.deltas.handle_received(received.through);
             }
             Some(Down::Resend(resend)) => {
@@ -414,23 +479,12 @@ impl ActiveSession {
                     self.send(Up::Batch(batch)).await?;
                 }
             }
-            Some(Down::Signed(signed)) => {
-                let identities = signed
-                    .certificates
-                    .into_iter()
-                    .map(|issued| UpstreamIdentity {
-                        node: issued.node,
-                        certificate_der: issued.certificate_der,
-                    })
-                    .collect();
-                let command = Kind::PutUpstreamIdentities(PutUpstreamIdentities { identities });
-                if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
-                    tracing::debug!(%error, "certificates not committed; they are asked for again");
-                }
-            }
+            Some(Down::Signed(signed)) => self.commit_certificates(signed).await,
             Some(Down::Job(job)) => return self.handle_job(job).await,
-            Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::Refused(refused.reason, 0))),
-            Some(Down::Removals(list)) => resume::keep(&self.session.cluster, Update::Removals(list)).await,
+            Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::refused(refused.reason))),
+            Some(Down::Removals(list)) => {
+                resume::store_note(&self.session.cluster, Update::Removals(list)).await
+            }
             Some(Down::ReleaseChunk(chunk)) => self.releases.handle_chunk(chunk),
             // A second welcome, or a message of a newer version.
             Some(Down::Welcome(_) | Down::HistoryStored(_)) | None => {}
@@ -438,9 +492,23 @@ impl ActiveSession {
         Ok(None)
     }
 
+    async fn commit_certificates(&self, signed: Signed) {
+        let identities = signed
+            .certificates
+            .into_iter()
+            .map(|issued| UpstreamIdentity { node: issued.node, certificate_der: issued.certificate_der })
+            .collect();
+
+        let command = Kind::PutUpstreamIdentities(PutUpstreamIdentities { identities });
+        if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
+            tracing::debug!(%error, "certificates not committed; they are asked for again");
+        }
+    }
+
     async fn handle_job(&mut self, job: Job) -> anyhow::Result<Option<UpstreamSessionEnd>> {
         let mut job = self.jobs.decrypt(job);
         privacy::resolve_job(&self.session.cluster.view(), &mut job)?;
+
         match self.jobs.start(job).await {
             JobProgress::Ended(result) => {
                 self.send_report(result.ok).await?;
@@ -454,6 +522,7 @@ impl ActiveSession {
             JobProgress::Deferred => {}
             JobProgress::Interrupted => return Ok(Some(UpstreamSessionEnd::Lost)),
         }
+
         self.quiet_since = clock::monotonic();
         Ok(None)
     }
@@ -473,7 +542,7 @@ impl ActiveSession {
         Ok(())
     }
 
-    /// Sends the site report if it changed. After a job it precedes the result, so that whoever waits for the
+    /// Sends the site report if it has changed. After a job it precedes the result, so that a user who waits for the
     /// job then sees its effect.
     async fn send_report(&mut self, after_job: bool) -> anyhow::Result<()> {
         let was_idle = self.reporter.is_idle();
@@ -487,7 +556,8 @@ impl ActiveSession {
         Ok(())
     }
 
-    async fn ask_for_certificates(&mut self) -> anyhow::Result<()> {
+    /// Requests certificates for the members that have none or need a renewal.
+    async fn request_certificates(&mut self) -> anyhow::Result<()> {
         let now = clock::now();
         let requests: Vec<CertificateRequest> = rows::members(&self.session.cluster.view())?
             .into_iter()
@@ -499,83 +569,97 @@ impl ActiveSession {
                 csr_der: member.upstream_csr_der,
             })
             .collect();
+
         let nodes: Vec<u64> = requests.iter().map(|request| request.node).collect();
-        let asked = self.signing.as_ref().is_some_and(|(before, at)| {
-            *before == nodes && clock::monotonic().duration_since(*at) < CERTIFICATE_RETRY_INTERVAL
+        let was_just_requested = self.last_sign_request.as_ref().is_some_and(|last| {
+            last.nodes == nodes
+                && clock::monotonic().duration_since(last.sent_at) < CERTIFICATE_RETRY_INTERVAL
         });
-        if !nodes.is_empty() && !asked {
+        if !nodes.is_empty() && !was_just_requested {
             self.send(Up::Sign(SignRequest { requests })).await?;
-            self.signing = Some((nodes, clock::monotonic()));
+            self.last_sign_request = Some(SentSignRequest { nodes, sent_at: clock::monotonic() });
         }
         Ok(())
     }
 
-    /// Says how the cluster is, when that changed or was said long ago.
+    /// Sends the cluster's counts of nodes, devices and units, if they have changed or [`CHECK_IN_INTERVAL`] has
+    /// passed.
     async fn check_in(&mut self) -> anyhow::Result<()> {
         let tables = self.session.cluster.view();
         let meta = rows::meta(&tables)?;
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let nodes: Vec<u64> = rows::members(&tables)?.into_iter().map(|member| member.id).collect();
-        let now = CheckIn {
+        let check_in = CheckIn {
             at_ms: clock::now().0,
             members: count(nodes.len()),
             alive: count(meta.heard.len()),
             devices: rows::active_device_count(&meta),
-            units: planner::count_units(&tables, Epoch(meta.plan_epoch), &mut self.units)?,
+            units: planner::count_units(&tables, Epoch(meta.plan_epoch), &mut self.unit_count_cache)?,
             pending: rows::outbox_pending(&meta),
             nodes,
         };
-        let told = |said: &CheckIn| (said.nodes.clone(), said.alive, said.devices, said.units);
-        let news = self.last_check_in.as_ref().is_none_or(|(said, at)| {
-            told(said) != told(&now) || clock::monotonic().duration_since(*at) >= CHECK_IN_INTERVAL
+
+        let is_due = self.last_check_in.as_ref().is_none_or(|last| {
+            has_changed(&last.check_in, &check_in)
+                || clock::monotonic().duration_since(last.sent_at) >= CHECK_IN_INTERVAL
         });
-        if news {
-            self.send(Up::CheckIn(now.clone())).await?;
-            self.last_check_in = Some((now, clock::monotonic()));
+        if is_due {
+            self.send(Up::CheckIn(check_in.clone())).await?;
+            self.last_check_in = Some(SentCheckIn { check_in, sent_at: clock::monotonic() });
         }
         Ok(())
     }
 }
 
-/// Reads a batch of entries from the first wanted number on, always at least one, and returns it with the
-/// last number that it covers. Numbers without an entry are superseded, and one small entry marks each run of
-/// them.
-///
-/// # Errors
-/// When the store fails.
-pub fn outbox_batch(tables: &impl TableRead, want: BatchRange) -> anyhow::Result<(Vec<Bytes>, u64)> {
-    let mut entries: Vec<Bytes> = Vec::new();
-    let (mut next, mut bytes) = (want.from, 0);
-    let gap = |from: u64, through: u64| {
-        let entry = OutboxEntry { seq: from, superseded_through: through, ..OutboxEntry::default() };
-        Bytes::from(entry.encode_to_vec())
-    };
-    let most = usize::try_from(MAX_BATCH_ENTRIES).unwrap_or(usize::MAX);
+/// Whether two check-ins differ in more than their time and the outbox's length.
+fn has_changed(old: &CheckIn, new: &CheckIn) -> bool {
+    old.nodes != new.nodes || old.alive != new.alive || old.devices != new.devices || old.units != new.units
+}
+
+/// Reads and masks a batch of at least one entry, from the start of `range`. Returns it with the last number that it
+/// covers. Numbers without an entry are superseded, and one small entry marks each run of them.
+pub fn outbox_batch(tables: &impl TableRead, range: BatchRange) -> anyhow::Result<(Vec<Bytes>, u64)> {
+    let max_entries = usize::try_from(MAX_BATCH_ENTRIES).unwrap_or(usize::MAX);
     let meta = rows::meta(tables)?;
-    for (seq, entry) in outbox::pending_entries(tables, want.from, most)? {
+
+    let mut entries: Vec<Bytes> = Vec::new();
+    let mut next_seq = range.from;
+    let mut bytes = 0;
+    for (seq, entry) in outbox::pending_entries(tables, range.from, max_entries)? {
         let entry = privacy::mask_entry(tables, &meta, entry)?;
         bytes += entry.len();
         if bytes > MAX_BATCH_BYTES && !entries.is_empty() {
-            return Ok((entries, next - 1));
+            return Ok((entries, next_seq - 1));
         }
-        if seq > next {
-            entries.push(gap(next, seq - 1));
+
+        if seq > next_seq {
+            entries.push(superseded_marker(next_seq, seq - 1));
         }
         entries.push(entry);
-        next = seq + 1;
+        next_seq = seq + 1;
     }
+
     if entries.is_empty() {
-        entries.push(gap(want.from, want.through));
-        next = want.through + 1;
+        entries.push(superseded_marker(range.from, range.through));
+        next_seq = range.through + 1;
     }
-    Ok((entries, next - 1))
+    Ok((entries, next_seq - 1))
 }
 
-/// Whether a member has no certificate, or less than a third of its certificate's life is left: the Web Admin signs another
+/// An encoded entry that marks the numbers `from..=through` as superseded.
+fn superseded_marker(from: u64, through: u64) -> Bytes {
+    let entry = OutboxEntry { seq: from, superseded_through: through, ..OutboxEntry::default() };
+    Bytes::from(entry.encode_to_vec())
+}
+
+/// Whether a member has no certificate, or less than a third of its lifetime is left. The Web Admin then signs a new
 /// one for the same key.
 fn needs_certificate(certificate: &[u8], now: Millis) -> bool {
-    let said = tls::parse_cert(certificate).map(|(said, _)| said);
-    said.is_none_or(|said| said.until.0.saturating_sub(now.0) < said.until.0.saturating_sub(said.from.0) / 3)
+    let Some((info, _)) = tls::parse_cert(certificate) else { return true };
+
+    let lifetime_ms = info.until.0.saturating_sub(info.from.0);
+    let remaining_ms = info.until.0.saturating_sub(now.0);
+    remaining_ms < lifetime_ms / 3
 }
 
 #[cfg(test)]
@@ -585,14 +669,15 @@ mod tests {
     use quire_coordinator::store::tables::{MemoryTables, Table};
 
     #[test]
-    fn a_certificate_is_asked_for_again_before_it_ends() {
+    fn certificate_is_needed_if_missing_or_in_the_last_third_of_its_lifetime() {
         let authority = tls::ClusterCa::generate("web admin").unwrap();
         let names =
             tls::CertNames { common_name: "n".into(), dns: "n.quire".into(), uri: "quire://n".into() };
         let request = tls::TlsKeyPair::generate().unwrap().signing_request("n").unwrap();
-        let (from, until): (Millis, Millis) =
-            ("1970-01-01T00:00:00Z".parse().unwrap(), "2030-01-01T00:00:00Z".parse().unwrap());
+        let from: Millis = "1970-01-01T00:00:00Z".parse().unwrap();
+        let until: Millis = "2030-01-01T00:00:00Z".parse().unwrap();
         let certificate = authority.sign(&request, &names, until).unwrap();
+
         assert!(needs_certificate(&[], from) && !needs_certificate(&certificate, from));
         assert!(!needs_certificate(&certificate, "2009-12-01T00:00:00Z".parse().unwrap()));
         assert!(needs_certificate(&certificate, "2010-02-01T00:00:00Z".parse().unwrap()));
@@ -600,19 +685,21 @@ mod tests {
     }
 
     #[test]
-    fn numbers_without_an_entry_are_said_to_be_superseded() {
+    fn outbox_batch_marks_each_gap_as_superseded() {
         let mut tables = MemoryTables::default();
         let put = |seq: u64| {
             let entry = OutboxEntry { seq, zone: "hq".into(), ..OutboxEntry::default() };
             (Table::Outbox, Bytes::copy_from_slice(&number_key(seq)), Some(entry.encode_to_vec().into()))
         };
         tables.commit([3, 4, 900, 901].map(put).into_iter());
+
         let (found, through) = outbox_batch(&tables, BatchRange { from: 1, through: 500 }).unwrap();
         let found: Vec<_> = found.into_iter().map(|entry| OutboxEntry::decode(entry).unwrap()).collect();
         let numbers: Vec<_> = found.iter().map(|entry| (entry.seq, entry.superseded_through)).collect();
         assert_eq!(numbers, [(1, 2), (3, 0), (4, 0), (5, 899), (900, 0), (901, 0)]);
         assert_eq!(through, 901);
+
         let (found, through) = outbox_batch(&tables, BatchRange { from: 902, through: 950 }).unwrap();
-        assert_eq!((found.len(), through), (1, 950), "nothing is left behind the last entry");
+        assert_eq!((found.len(), through), (1, 950), "one marker covers the numbers after the last entry");
     }
 }

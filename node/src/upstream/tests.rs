@@ -33,10 +33,10 @@ use crate::cluster::{READ_TIMEOUT, SettingsChange, SettingsOrigin};
 use crate::net::route::SERVER_NAME;
 use crate::tls::{Acceptor, CertNames, ClusterCa, TlsKeyPair};
 
-/// What a site says, and where it is answered.
+/// The site's messages, and the sender for the Web Admin's.
 type Stream = (Streaming<FromSite>, mpsc::Sender<Result<ToSite, Status>>);
 
-/// Hands every stream to the test.
+/// Passes every stream to the test.
 struct MockWebAdmin(mpsc::Sender<Stream>);
 
 #[tonic::async_trait]
@@ -48,8 +48,8 @@ impl Service for MockWebAdmin {
         request: Request<Streaming<FromSite>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
         let (answers, stream) = mpsc::channel(8);
-        let handed = self.0.send((request.into_inner(), answers)).await;
-        handed.map_err(|_| Status::cancelled("the test is over"))?;
+        let passed = self.0.send((request.into_inner(), answers)).await;
+        passed.map_err(|_| Status::cancelled("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
@@ -58,8 +58,8 @@ fn to_site(what: Down) -> Result<ToSite, Status> {
     Ok(ToSite { what: Some(what), ..ToSite::default() })
 }
 
-/// Welcomes the next stream.
-async fn welcomed(streams: &mut mpsc::Receiver<Stream>) -> Stream {
+/// Accepts the next stream and sends it a default welcome.
+async fn accept_and_welcome(streams: &mut mpsc::Receiver<Stream>) -> Stream {
     let (input, answers) = streams.recv().await.unwrap();
     answers.send(to_site(Down::Welcome(Welcome::default()))).await.unwrap();
     (input, answers)
@@ -69,9 +69,10 @@ async fn propose(cluster: &Cluster, kind: Kind) -> Option<Answer> {
     cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result
 }
 
-/// A node that is enrolled at such a Web Admin and holds a claim.
-async fn enrolled(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stream>) {
-    let own = SocketAddr::from(([127, 0, 0, 1], 0));
+/// Starts a mock Web Admin, and a node that is enrolled there and holds a claim. Returns the mock's incoming streams
+/// too.
+async fn start_enrolled_node(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stream>) {
+    let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
     let cluster = init(dir, "n1").await;
 
     let authority = ClusterCa::generate("web admin").unwrap();
@@ -83,15 +84,17 @@ async fn enrolled(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stre
     let key = TlsKeyPair::generate().unwrap();
     let identity = TlsIdentity::new(&[&sign(&key, SERVER_NAME), authority.certificate()], &key).unwrap();
     let acceptor = Acceptor::new(identity, TrustStore::new(&[authority.certificate()]).unwrap());
-    let listener = TcpListener::bind(own).await.unwrap();
+
+    let listener = TcpListener::bind(loopback).await.unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     let incoming = futures::stream::unfold((listener, acceptor), |(listener, acceptor)| async move {
         let (stream, _) = listener.accept().await.ok()?;
         let stream = acceptor.accept(stream).await.map_err(io::Error::other);
         Some((stream, (listener, acceptor)))
     });
-    let (hand, streams) = mpsc::channel(1);
-    let link = LinkServer::new(MockWebAdmin(hand)).accept_compressed(tonic::codec::CompressionEncoding::Zstd);
+    let (stream_sender, streams) = mpsc::channel(1);
+    let link = LinkServer::new(MockWebAdmin(stream_sender))
+        .accept_compressed(tonic::codec::CompressionEncoding::Zstd);
     let server = tonic::transport::Server::builder().add_service(link);
     tokio::spawn(async move { server.serve_with_incoming(incoming).await });
 
@@ -103,24 +106,29 @@ async fn enrolled(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Receiver<Stre
         ..Enroll::default()
     };
     propose(&cluster, Kind::Enroll(enroll)).await;
+
     let claim = propose(&cluster, Kind::Claim(Claim { node: 1, ..Claim::default() })).await;
     let Some(Answer::Epoch(epoch)) = claim else { panic!("{claim:?}") };
-    let tools = UpstreamContext {
+
+    let context = UpstreamContext {
         cluster,
         scripts: ProfileRegistry::built_in(),
         chunks: crate::update::ChunkQueue::new(),
         bundler: Arc::new(|| mpsc::channel(1).1),
         checks: FindingsCache::new(Arc::new(|| Box::pin(async { Vec::new() }))),
     };
-    (tools, Epoch(epoch), streams)
+    (context, Epoch(epoch), streams)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_refusal_is_called_one_and_the_last_word_stays_during_the_next_attempt() {
+async fn only_auth_errors_count_as_refusal_and_the_link_state_stays_during_the_next_attempt() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
     let mut last = Link { state: "connecting".into(), mode: "service".into(), ..Link::default() };
+
     for (status, state) in [
         (Status::permission_denied("revoked"), "refused"),
         (Status::unavailable("the database failed"), "connecting"),
@@ -133,54 +141,67 @@ async fn only_a_refusal_is_called_one_and_the_last_word_stays_during_the_next_at
             answers.send(Err(status)).await.unwrap();
             during
         };
-        let attempt = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+        let attempt = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff);
         let (_, during) = tokio::join!(attempt, answer);
+
         assert_eq!(during, last);
         last = link.borrow().clone();
         assert!(last.state == state && last.detail.contains(&why), "{last:?}");
     }
-    tools.cluster.shutdown().await;
+
+    context.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_a_long_refusal_the_beginning_is_kept() {
+async fn long_refusal_reason_is_truncated() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+
     let answer = async {
         let (input, answers) = streams.recv().await.unwrap();
         let reason = "gone\n".repeat(600_000);
         answers.send(to_site(Down::Refused(Refused { reason, ..Refused::default() }))).await.unwrap();
         input
     };
-    tokio::join!(run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff), answer);
+    tokio::join!(run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff), answer);
+
     let link = link.borrow().clone();
     assert!(link.state == "refused" && link.detail.starts_with("gone gone"), "{}", link.detail.len());
     assert!(link.detail.len() < 1_000, "{}", link.detail.len());
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_the_web_admin_gave_no_certificate_says_so() {
+async fn link_state_reports_a_leader_without_a_certificate() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, _streams) = enrolled(&dir).await;
-    // As it is kept, it names nobody's certificate.
-    let enroll = rows::meta(&tools.cluster.view()).unwrap().upstream.unwrap();
-    propose(&tools.cluster, Kind::Enroll(enroll)).await;
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff).await;
+    let (context, epoch, _streams) = start_enrolled_node(&dir).await;
+    // The stored enrolment lists no certificates, so committing it again leaves the leader without one.
+    let enroll = rows::meta(&context.cluster.view()).unwrap().upstream.unwrap();
+    propose(&context.cluster, Kind::Enroll(enroll)).await;
+
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+    run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff).await;
+
     let link = link.borrow().clone();
     assert!(link.state == "connecting" && link.detail.contains("gave the leader no certificate"), "{link:?}");
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
 }
 
-/// As one does whose disk is full.
+/// A Web Admin with a full disk behaves like this.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_web_admin_that_stores_nothing_is_asked_ever_more_seldom() {
+async fn backoff_grows_while_the_web_admin_stores_nothing() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
-    propose(&tools.cluster, reading(1)).await;
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
+    propose(&context.cluster, reading(1)).await;
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+
     for (failures, welcomes) in [(1, false), (2, true), (3, true)] {
         let admin = async {
             let (mut input, answers) = streams.recv().await.unwrap();
@@ -191,14 +212,15 @@ async fn a_web_admin_that_stores_nothing_is_asked_ever_more_seldom() {
             }
             input
         };
-        let attempt = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
+        let attempt = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff);
         tokio::join!(attempt, admin);
         assert_eq!((backoff.failures(), link.borrow().state.as_str()), (failures, "connecting"));
     }
-    tools.cluster.shutdown().await;
+
+    context.cluster.shutdown().await;
 }
 
-/// One more reading for the outbox.
+/// A command that records one more reading, for the outbox.
 fn reading(seq: u64) -> Kind {
     reading_of(seq, "CNB1234567", Counters::default())
 }
@@ -220,42 +242,50 @@ fn reading_of(seq: u64, serial: &str, counters: Counters) -> Kind {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_normal_mode_a_site_leaves_though_it_always_has_another_reading() {
+async fn normal_mode_check_in_ends_although_new_readings_keep_arriving() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
-    propose(&tools.cluster, Kind::SetUpstreamMode(normal)).await;
-    propose(&tools.cluster, reading(1)).await;
+    propose(&context.cluster, Kind::SetUpstreamMode(normal)).await;
+    propose(&context.cluster, reading(1)).await;
+
     let admin = async {
-        let (mut input, answers) = welcomed(&mut streams).await;
+        let (mut input, answers) = accept_and_welcome(&mut streams).await;
         let mut seq = 1;
         while let Ok(Some(message)) = input.message().await {
             let Some(Up::Batch(batch)) = message.what else { continue };
             seq += 1;
-            propose(&tools.cluster, reading(seq)).await;
+            propose(&context.cluster, reading(seq)).await;
             let last = OutboxEntry::decode(batch.entries.last().unwrap().clone()).unwrap();
             let through = last.seq.max(last.superseded_through);
-            // The site may have left meanwhile.
+            // The site may have closed the stream meanwhile.
             let _ = answers.send(to_site(Down::Received(Received { through }))).await;
         }
     };
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
-    // Only a hang can make it fail.
-    let visited = tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(visit, admin).0 }).await;
+
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+    let attempt = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff);
+    // The timeout only guards against a hang.
+    let pause = tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(attempt, admin).0 }).await;
+
     let next = Duration::from_millis(Settings::default().upstream.check_in_ms);
-    assert_eq!(visited.expect("the site leaves"), next);
+    assert_eq!(pause.expect("the check-in ends"), next);
     assert_eq!(link.borrow().state, "connected", "until it fails to check in");
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_site_that_was_put_back_says_so_with_its_claim() {
+async fn link_state_reports_a_web_admin_that_is_ahead_of_the_outbox() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
-    propose(&tools.cluster, Kind::SetUpstreamMode(normal)).await;
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+    propose(&context.cluster, Kind::SetUpstreamMode(normal)).await;
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+
     for (through, ahead) in [(0, 0), (900, 900)] {
         let admin = async {
             let (mut input, answers) = streams.recv().await.unwrap();
@@ -263,119 +293,153 @@ async fn a_site_that_was_put_back_says_so_with_its_claim() {
             answers.send(to_site(Down::Welcome(welcome))).await.unwrap();
             while let Ok(Some(_)) = input.message().await {}
         };
-        let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
-        tokio::join!(visit, admin);
+        let attempt = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff);
+        tokio::join!(attempt, admin);
         assert_eq!(link.borrow().ahead, ahead, "{:?}", link.borrow());
     }
-    tools.cluster.shutdown().await;
+
+    context.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_of_a_later_version_keep_no_site_from_checking_in() {
+async fn check_in_succeeds_with_unreadable_settings_of_a_later_version() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
-    propose(&tools.cluster, Kind::SetUpstreamMode(normal)).await;
+    propose(&context.cluster, Kind::SetUpstreamMode(normal)).await;
+
     let text = "[discovery]\nsegments = [\"10.2.0.0/24\"]\n";
-    let (known, _) = tools.cluster.seal_settings(text, "test").unwrap();
+    let (known, _) = context.cluster.seal_settings(text, "test").unwrap();
     let later = PutSettings { toml: format!("{}\n[later]\n", known.toml), ..known };
-    propose(&tools.cluster, Kind::PutSettings(later)).await;
-    assert!(tools.cluster.settings().is_err());
+    propose(&context.cluster, Kind::PutSettings(later)).await;
+    assert!(context.cluster.settings().is_err());
+
     let admin = async {
-        let (mut input, _answers) = welcomed(&mut streams).await;
+        let (mut input, _answers) = accept_and_welcome(&mut streams).await;
         while let Ok(Some(_)) = input.message().await {}
     };
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
-    let (next, ()) = tokio::join!(visit, admin);
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+    let attempt = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff);
+    let (next, ()) = tokio::join!(attempt, admin);
+
     assert_eq!(next, Duration::from_millis(Settings::default().upstream.check_in_ms));
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_joins_or_is_removed_does_not_wait_for_the_next_check_in() {
+async fn join_or_removal_of_a_member_ends_the_wait_for_the_next_check_in() {
     let dir = TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
-    let wakes = async |command: Kind| {
+    let propose_during_wait = async |command: Kind| {
         let both = async {
-            tokio::join!(
-                wait_for_next_attempt(&cluster, Duration::from_secs(3_600)),
-                propose(&cluster, command)
-            )
-            .1
+            let wait = wait_for_next_attempt(&cluster, Duration::from_secs(3_600));
+            let ((), answer) = tokio::join!(wait, propose(&cluster, command));
+            answer
         };
-        // Only a hang can make it fail.
+        // The timeout only guards against a hang.
         tokio::time::timeout(Duration::from_secs(60), both).await.unwrap()
     };
+
     let mut joined = Vec::new();
     for (name, address) in [("n2", "127.0.0.1:1"), ("n3", "127.0.0.1:2")] {
         let expires_at_ms = crate::clock::now().0 + 3_600_000;
         let token = CreateToken { id: name.into(), expires_at_ms, ..CreateToken::default() };
         propose(&cluster, Kind::CreateToken(token)).await;
+
         let cluster_version = quire_proto::CLUSTER_VERSION;
         let member =
             Member { name: name.into(), address: address.into(), cluster_version, ..Member::default() };
-        let answer =
-            wakes(Kind::Join(Join { token_id: name.into(), member: Some(member), ..Join::default() })).await;
+        let answer = propose_during_wait(Kind::Join(Join {
+            token_id: name.into(),
+            member: Some(member),
+            ..Join::default()
+        }))
+        .await;
         let Some(Answer::Node(id)) = answer else { panic!("{answer:?}") };
         joined.push(id);
     }
-    wakes(Kind::RemoveMember(quire_proto::store::RemoveMember { id: joined[0], by: "test".into() })).await;
+
+    propose_during_wait(Kind::RemoveMember(quire_proto::store::RemoveMember {
+        id: joined[0],
+        by: "test".into(),
+    }))
+    .await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_web_admin_that_holds_other_alerts_open_is_told_which_are_behind_all_that_waits() {
+async fn differing_open_alerts_are_listed_after_the_pending_outbox_entries() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let normal = SetUpstreamMode { mode: "normal".into(), by: "test".into() };
-    propose(&tools.cluster, Kind::SetUpstreamMode(normal)).await;
-    let (rule, subject) = ("node down".into(), "node/2".into());
-    let change = AlertChange { rule, subject, raised: true, upstream: true, ..AlertChange::default() };
-    let settings_index = rows::meta(&tools.cluster.view()).unwrap().settings_index;
-    let raised = Alert { claim: epoch.0, settings_index, changes: vec![change] };
-    propose(&tools.cluster, Kind::Alert(raised)).await;
-    let [id] = &alert::open_upstream_ids(&tools.cluster.view()).unwrap()[..] else { panic!("not raised") };
+    propose(&context.cluster, Kind::SetUpstreamMode(normal)).await;
 
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    let ours = format!("{id}\n");
-    for (held, wanted) in [("of a lost day\n", vec!["a batch", id.as_str()]), (ours.as_str(), vec![])] {
+    let change = AlertChange {
+        rule: "node down".into(),
+        subject: "node/2".into(),
+        raised: true,
+        upstream: true,
+        ..AlertChange::default()
+    };
+    let settings_index = rows::meta(&context.cluster.view()).unwrap().settings_index;
+    let raised = Alert { claim: epoch.0, settings_index, changes: vec![change] };
+    propose(&context.cluster, Kind::Alert(raised)).await;
+    let [id] = &alert::open_upstream_ids(&context.cluster.view()).unwrap()[..] else { panic!("not raised") };
+
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+    let local_ids = format!("{id}\n");
+    for (remote_ids, expected) in
+        [("of a lost day\n", vec!["a batch", id.as_str()]), (local_ids.as_str(), vec![])]
+    {
         let admin = async {
             let (mut input, answers) = streams.recv().await.unwrap();
-            let open_alerts = digest(&SHA256, held.as_bytes()).as_ref().to_vec().into();
+            let open_alerts = digest(&SHA256, remote_ids.as_bytes()).as_ref().to_vec().into();
             let welcome = Welcome { open_alerts, ..Welcome::default() };
             answers.send(to_site(Down::Welcome(welcome))).await.unwrap();
-            let mut said = Vec::new();
+
+            let mut received = Vec::new();
             while let Ok(Some(message)) = input.message().await {
                 match message.what {
-                    Some(Up::OpenAlerts(open)) => said.extend(open.ids),
+                    Some(Up::OpenAlerts(open)) => received.extend(open.ids),
                     Some(Up::Batch(batch)) => {
-                        said.push("a batch".to_owned());
+                        received.push("a batch".to_owned());
                         let through = batch.first_seq + batch.entries.len() as u64 - 1;
                         answers.send(to_site(Down::Received(Received { through }))).await.unwrap();
                     }
                     _ => {}
                 }
             }
-            said
+            received
         };
-        let visit = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff);
-        assert_eq!(tokio::join!(visit, admin).1, wanted);
+
+        let attempt = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff);
+        assert_eq!(tokio::join!(attempt, admin).1, expected);
     }
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_take_the_names_that_people_write() {
+async fn jobs_accept_a_plain_device_address_and_a_prefix_without_zone() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
-    propose(&tools.cluster, reading(1)).await;
-    let (unit, zone, prefix) = ("any:10.1.3.0/24".into(), "any".into(), "10.1.3.0/24".into());
-    let grant = Grant { unit, zone, prefix, segment: "10.1.0.0/16".into(), node: 1, ..Grant::default() };
-    propose(&tools.cluster, Kind::Plan(Plan { claim: epoch.0, grants: vec![grant], ..Plan::default() }))
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
+    propose(&context.cluster, reading(1)).await;
+    let grant = Grant {
+        unit: "any:10.1.3.0/24".into(),
+        zone: "any".into(),
+        prefix: "10.1.3.0/24".into(),
+        segment: "10.1.0.0/16".into(),
+        node: 1,
+        ..Grant::default()
+    };
+    propose(&context.cluster, Kind::Plan(Plan { claim: epoch.0, grants: vec![grant], ..Plan::default() }))
         .await;
+
     let admin = async {
-        let (mut input, answers) = welcomed(&mut streams).await;
+        let (mut input, answers) = accept_and_welcome(&mut streams).await;
         for (id, what) in [
             ("1", JobWhat::ReadDevice("127.0.0.9".into())),
             ("2", JobWhat::SweepSegment("10.1.3.0/24".into())),
@@ -383,12 +447,13 @@ async fn jobs_take_the_names_that_people_write() {
             let job = Job { id: id.into(), what: Some(what), ..Job::default() };
             answers.send(to_site(Down::Job(job))).await.unwrap();
         }
+
         let mut results = BTreeMap::new();
         while results.len() < 2 {
             match input.message().await.unwrap().unwrap().what {
                 Some(Up::JobResult(result)) => {
                     if result.id == "2" {
-                        propose(&tools.cluster, reading(2)).await;
+                        propose(&context.cluster, reading(2)).await;
                     }
                     results.insert(result.id.clone(), result);
                 }
@@ -396,34 +461,41 @@ async fn jobs_take_the_names_that_people_write() {
                 _ => {}
             }
         }
+
         assert!(results["1"].ok && results["1"].detail.contains("CNB1234567"), "{results:?}");
         assert!(
             results["2"].ok && results["2"].detail == "asked for a sweep of 1 address range",
             "{results:?}"
         );
     };
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
     tokio::select! {
         () = admin => {}
-        _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
+        _ = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff) => panic!("{:?}", link.borrow()),
     }
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
 }
 
-/// The result of a job that reads the printer of [`reading`], at whose address the node then reads `serial`.
+/// Runs a read job for the printer of [`reading`], and returns its result. The node then finds a printer with `serial`
+/// at that address.
 async fn read_job(settings: &str, serial: &str, counters: Counters) -> JobResult {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
-    let cluster = &tools.cluster;
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
+    let cluster = &context.cluster;
     let settings = format!("[upstream]\nmode = \"service\"\n{settings}");
     let change = SettingsChange::new(&settings, "test", SettingsOrigin::Site);
     cluster.change_settings(change, Duration::from_secs(20)).await.unwrap();
     propose(cluster, reading(1)).await;
+
     let admin = async {
-        let (mut input, answers) = welcomed(&mut streams).await;
+        let (mut input, answers) = accept_and_welcome(&mut streams).await;
         let job =
             Job { id: "1".into(), what: Some(JobWhat::ReadDevice("CNB1234567".into())), ..Job::default() };
         answers.send(to_site(Down::Job(job))).await.unwrap();
+
         let is_asked = |_: &_| cluster.view().get(Table::Jobs, b"1").unwrap().is_some();
         cluster.watch_status().wait_for(is_asked).await.unwrap();
         propose(cluster, reading_of(2, serial, counters)).await;
@@ -433,31 +505,36 @@ async fn read_job(settings: &str, serial: &str, counters: Counters) -> JobResult
             }
         }
     };
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
+
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
     let result = tokio::select! {
-        // Only a hang can make it fail.
+        // The timeout only guards against a hang.
         result = tokio::time::timeout(2 * READ_TIMEOUT, admin) => result.unwrap(),
-        _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
+        _ = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff) => panic!("{:?}", link.borrow()),
     };
-    tools.cluster.shutdown().await;
+    context.cluster.shutdown().await;
     result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_job_returns_the_counters_of_a_printer_that_counts_sheets() {
+async fn read_job_returns_the_counters_and_their_unit() {
     let unit = Some("sheets".to_owned());
     let counters = Counters { total: Some(900), scans: Some(7), unit, ..Counters::default() };
     let result = read_job("", "CNB1234567", counters).await;
+
     assert!(result.ok && result.detail.ends_with("(serial CNB1234567): total 900 sheets"), "{result:?}");
     let counters = BTreeMap::from_iter(result.read.unwrap().counters);
     assert_eq!(counters, [("scans".to_owned(), 7), ("total".to_owned(), 900)].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_job_names_the_printer_that_answers_instead() {
+async fn read_job_fails_and_names_another_printer_that_answers_at_the_address() {
     for (settings, place) in [("", "127.0.0.9:161"), ("[privacy]\nmask = [\"address\"]", "masked-")] {
         let JobResult { ok, detail, read, coded, .. } =
             read_job(settings, "CNB7654321", Counters::default()).await;
+
         assert!(!ok && read.is_none(), "{detail}");
         assert!(detail.contains(&format!("another printer answers at {place}")), "{detail}");
         assert!(detail.contains("(Laser 400, serial CNB7654321, device "), "{detail}");
@@ -468,36 +545,40 @@ async fn a_read_job_names_the_printer_that_answers_instead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_web_admin_that_reads_nothing_for_a_while_is_heard_all_the_same() {
+async fn session_keeps_handling_messages_while_the_web_admin_reads_nothing() {
     let dir = TempDir::new().unwrap();
-    let (tools, epoch, mut streams) = enrolled(&dir).await;
+    let (context, epoch, mut streams) = start_enrolled_node(&dir).await;
     let endless: BundleBuilder = Arc::new(|| {
-        let (pieces, taken) = mpsc::channel::<io::Result<Bytes>>(1);
+        let (pieces, receiver) = mpsc::channel::<io::Result<Bytes>>(1);
         let noise: Bytes = (0..256 << 10).map(|_| rand::random::<u8>()).collect();
         tokio::spawn(async move { while pieces.send(Ok(noise.clone())).await.is_ok() {} });
-        taken
+        receiver
     });
-    let tools = UpstreamContext { bundler: endless, ..tools };
-    let mut standing = tools.cluster.watch_status();
+    let context = UpstreamContext { bundler: endless, ..context };
+    let mut status = context.cluster.watch_status();
+
     let admin = async {
-        let (_unread, answers) = welcomed(&mut streams).await;
+        let (_unread, answers) = accept_and_welcome(&mut streams).await;
         let bundle = Job { id: "1".into(), what: Some(JobWhat::Bundle(true)), ..Job::default() };
         answers.send(to_site(Down::Job(bundle))).await.unwrap();
-        // Far more than there is room for parts of the bundle; each is an entry of the log.
+        // Each message causes a log entry. There are far more of them than the send queue has room for bundle parts.
         for _ in 0..100 {
-            let before = standing.borrow().applied;
+            let before = status.borrow().applied;
             answers.send(to_site(Down::Signed(Signed::default()))).await.unwrap();
-            standing.wait_for(|now| now.applied > before).await.unwrap();
+            status.wait_for(|current| current.applied > before).await.unwrap();
         }
     };
-    let (link, mut told, mut backoff) = (watch::Sender::new(Link::default()), None, Backoff::new(1, 1));
-    let heard = async {
+
+    let link = watch::Sender::new(Link::default());
+    let mut published_enroll = None;
+    let mut backoff = Backoff::new(1, 1);
+    let handled = async {
         tokio::select! {
             () = admin => {}
-            _ = run_link_once(&tools, Some(epoch), (&link, &mut told), &mut backoff) => panic!("{:?}", link.borrow()),
+            _ = run_link_once(&context, Some(epoch), &link, &mut published_enroll, &mut backoff) => panic!("{:?}", link.borrow()),
         }
     };
-    // Only a hang can make it fail.
-    assert!(tokio::time::timeout(Duration::from_secs(60), heard).await.is_ok());
-    tools.cluster.shutdown().await;
+    // The timeout only guards against a hang.
+    assert!(tokio::time::timeout(Duration::from_secs(60), handled).await.is_ok());
+    context.cluster.shutdown().await;
 }

@@ -13,19 +13,24 @@ use super::{JobFailure, checked_name, refusal};
 use crate::clock;
 use crate::cluster::Cluster;
 
-/// The change to commit for a job.
+/// Checks a node job, and returns the change to commit.
 pub(super) fn resolve(cluster: &Cluster, by: String, job: &NodeJob) -> Result<UpdateMember, JobFailure> {
-    let (tables, name) = (cluster.view(), checked_name(&job.name)?);
-    let (meta, members) = (rows::meta(&tables)?, rows::members(&tables)?);
+    let tables = cluster.view();
+    let name = checked_name(&job.name)?;
+    let meta = rows::meta(&tables)?;
+    let members = rows::members(&tables)?;
+
     let mut named = members.iter().filter(|member| member.name == name);
     let member = named.next().ok_or_else(|| refusal(message::node_unknown(name)))?;
     if named.next().is_some() {
         return Err(refusal(message::node_ambiguous(name)));
     }
+
     if job.drain && !member.draining && !member.witness {
-        let node = |it: &Member| NodeView::of(it, cluster.is_alive(&meta, NodeId(it.id)), Millis(0));
+        let node_view =
+            |member: &Member| NodeView::of(member, cluster.is_alive(&meta, NodeId(member.id)), Millis(0));
         let settings = cluster.settings()?.unwrap_or_default();
-        let plan = PlanView::read(&tables, &settings, members.iter().map(node).collect(), clock::now())?;
+        let plan = PlanView::read(&tables, &settings, members.iter().map(node_view).collect(), clock::now())?;
         if !plan.has_other_collector(NodeId(member.id)) {
             return Err(refusal(message::last_working_node()));
         }
@@ -33,5 +38,6 @@ pub(super) fn resolve(cluster: &Cluster, by: String, job: &NodeJob) -> Result<Up
             return Err(refusal(message::node_irreplaceable()));
         }
     }
+
     Ok(UpdateMember { id: member.id, draining: Some(job.drain), by, ..UpdateMember::default() })
 }

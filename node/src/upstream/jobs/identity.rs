@@ -1,4 +1,4 @@
-//! Identity jobs: resolves the devices, decisions and review cases that a job names, among the visible ones.
+//! Identity jobs: resolves the devices, decisions and review cases that a job names, among those that are not hidden.
 
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -12,15 +12,16 @@ use super::{JobFailure, checked_name, find_device, refusal};
 use crate::cluster::Cluster;
 use crate::upstream::report::{are_visible, case_alias, visible_devices_of_decision};
 
-/// Evidence that one split may name.
+/// Limit on the pieces of evidence in one split.
 const MAX_EVIDENCE: usize = 64;
 /// Length limit of one piece of evidence. A face joins a vendor, a serial number, a MAC and an engine ID.
 const MAX_EVIDENCE_BYTES: usize = 1024;
 
-/// The decision to commit for a job.
+/// Checks an identity job, and returns the decision to commit.
 pub(super) fn resolve(cluster: &Cluster, job: IdentityJob) -> Result<Decision, JobFailure> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
+
     match job.what.ok_or_else(|| refusal(message::unknown_request("decision")))? {
         What::Merge(merge) => Ok(Decision::Merge(Merge {
             into: find_device(cluster, &merge.into)?,
@@ -48,7 +49,8 @@ pub(super) fn resolve(cluster: &Cluster, job: IdentityJob) -> Result<Decision, J
             }
         }
         What::KeepApart(case) => {
-            let (case, key) = (checked_name(&case)?, cluster.alias_key()?);
+            let case = checked_name(&case)?;
+            let key = cluster.alias_key()?;
             let cases: Vec<ReviewRow> = tables.all(Table::Review, &[])?;
             match cases.into_iter().find(|row| row.id == case || case_alias(&key, row) == case) {
                 Some(row) if are_visible(&tables, &meta, &row.devices)? => Ok(Decision::Settle(row.id)),

@@ -1,6 +1,6 @@
 //! Execution of the Web Admin's jobs on the leader.
 //!
-//! This file checks `[remote] deny` and runs each kind. `read` waits for meters while the link goes on, and
+//! This file checks `[remote] deny` and runs each kind of job. `read` waits for meters without blocking the link, and
 //! `identity` checks identity decisions against hidden devices. `drain` checks that other nodes can take over.
 //!
 //! Invariant: a job takes effect once. It is committed under its id, and when the Web Admin sends it again,
@@ -46,43 +46,52 @@ use read::PendingReads;
 /// Timeout for one commit on behalf of a job.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Length limit of a job's id and of a segment's or device's name. Every node stores a refused job under
-/// them.
+/// Length limit of a job's id and of a segment's or device's name, because every node stores them, even for a refused
+/// job.
 const MAX_NAME_BYTES: usize = 256;
 
-/// The kinds that need cluster version 9. With them left out, it does not matter which node of a partly
-/// upgraded cluster leads.
+/// The kinds of job that need cluster version 9. They are refused below that version, so it does not matter which node
+/// of a partly upgraded cluster leads.
 const VERSION_9_KINDS: [&str; 3] = ["segment", "device", "identity"];
 
-/// The jobs that this cluster takes now.
+/// The kinds of job that this cluster accepts now.
 pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
     let meta = rows::meta(&cluster.view())?;
     let is_upgraded = meta.cluster_version >= VERSION_9;
-    let kinds = JOB_KINDS.into_iter().filter(|kind| is_upgraded || !VERSION_9_KINDS.contains(kind));
-    let kinds =
-        kinds.filter(|kind| !matches!(*kind, UPDATE_JOB | "node") || meta.cluster_version >= VERSION_10);
-    let kinds = kinds.chain(resume::is_supported(&meta).then_some(ADDRESS_JOB));
+
+    let mut kinds: Vec<&'static str> = JOB_KINDS.to_vec();
+    if !is_upgraded {
+        kinds.retain(|kind| !VERSION_9_KINDS.contains(kind));
+    }
+    if meta.cluster_version < VERSION_10 {
+        kinds.retain(|kind| !matches!(*kind, UPDATE_JOB | "node"));
+    }
+    if resume::is_supported(&meta) {
+        kinds.push(ADDRESS_JOB);
+    }
+    if meta.cluster_version >= VERSION_11 {
+        kinds.push(PROFILE_JOB);
+    }
+
     Ok(JobSupport {
-        kinds: kinds
-            .chain((meta.cluster_version >= VERSION_11).then_some(PROFILE_JOB))
-            .map(str::to_owned)
-            .collect(),
+        kinds: kinds.into_iter().map(str::to_owned).collect(),
         denied: denied_kinds(cluster)?,
         settings_options: is_upgraded,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
     })
 }
 
-/// `[remote] deny`. It also holds while this node cannot open the secrets of the settings.
+/// The kinds in `[remote] deny`. The list also applies while this node cannot decrypt the settings' secrets.
 fn denied_kinds(cluster: &Cluster) -> Result<Vec<String>, TableError> {
     if let Ok(settings) = cluster.settings() {
         return Ok(settings.unwrap_or_default().remote.deny.iter().map(|kind| (*kind).to_owned()).collect());
     }
+
     let stored: toml::Table = rows::meta(&cluster.view())?.settings_toml.parse().unwrap_or_default();
     Ok(match stored.get("remote").and_then(|remote| remote.get("deny")) {
         None => Vec::new(),
         Some(toml::Value::Array(kinds)) if kinds.is_empty() => Vec::new(),
-        // Only the settings parser knows all spellings of the kinds.
+        // Only the settings parser knows all spellings of the kinds, so a list that is not empty denies them all.
         Some(_) => JOB_KINDS.map(str::to_owned).to_vec(),
     })
 }
@@ -108,9 +117,9 @@ fn kind_of(what: &JobWhat) -> &'static str {
 /// Why a job was not done.
 #[derive(Debug)]
 enum JobFailure {
-    /// For good.
+    /// The job has failed permanently.
     Refused(SiteMessage),
-    /// The leader changed meanwhile, or the answer did not come in time: the job may still take effect.
+    /// The leader changed, or the commit timed out. The job may still take effect.
     Unknown(String),
 }
 
@@ -155,29 +164,37 @@ pub(super) enum JobProgress {
     Interrupted,
 }
 
-/// How a job that was accepted goes on.
+/// What remains to do after a job was accepted.
 enum Accepted {
     Done(SiteMessage),
     /// Done, and its result must follow the device updates that it put into the outbox.
     DoneAfterOutbox(SiteMessage),
+    /// The support bundle must be uploaded.
     Bundle,
+    /// The result follows when the device read has ended.
     Reading,
+}
+
+/// A result that must wait for outbox entries.
+struct DeferredResult {
+    /// The last outbox entry that must be sent before it.
+    after_seq: u64,
+    result: JobResult,
 }
 
 /// The jobs of one stream.
 pub(super) struct JobRunner {
     cluster: Cluster,
-    tools: UpstreamContext,
+    context: UpstreamContext,
     reads: PendingReads,
-    /// Results, each with the last outbox entry that must be sent before it. The Web Admin sends a job once per
-    /// stream, so these are at most as many as its open jobs.
-    deferred: VecDeque<(u64, JobResult)>,
+    /// The Web Admin sends a job once per stream, so these are at most as many as its open jobs.
+    deferred: VecDeque<DeferredResult>,
 }
 
 impl JobRunner {
-    pub(super) fn new(tools: UpstreamContext) -> Self {
-        let cluster = tools.cluster.clone();
-        JobRunner { reads: PendingReads::new(cluster.clone()), cluster, tools, deferred: VecDeque::new() }
+    pub(super) fn new(context: UpstreamContext) -> Self {
+        let cluster = context.cluster.clone();
+        JobRunner { reads: PendingReads::new(cluster.clone()), cluster, context, deferred: VecDeque::new() }
     }
 
     /// Whether every job has been answered.
@@ -193,12 +210,12 @@ impl JobRunner {
 
     /// The next deferred result, once `has_sent` is true for the outbox entries that precede it.
     pub(super) fn take_result(&mut self, has_sent: impl Fn(u64) -> bool) -> Option<JobResult> {
-        self.deferred.pop_front_if(|(through, _)| has_sent(*through)).map(|(_, result)| result)
+        self.deferred.pop_front_if(|deferred| has_sent(deferred.after_seq)).map(|deferred| deferred.result)
     }
 
     fn defer(&mut self, result: JobResult) {
         let next = rows::meta(&self.cluster.view()).map_or(0, |meta| meta.outbox_next);
-        self.deferred.push_back((next.saturating_sub(1), result));
+        self.deferred.push_back(DeferredResult { after_seq: next.saturating_sub(1), result });
     }
 
     /// Replaces a job's encrypted settings with their text. A job that cannot be decrypted stays as it is, and
@@ -213,15 +230,17 @@ impl JobRunner {
         job
     }
 
-    /// Runs a job as far as it needs no device.
+    /// Runs a job up to the point where it would wait for a device or an upload.
     pub(super) async fn start(&mut self, job: Job) -> JobProgress {
         let id = job.id.clone();
         let accepted = self.run(job).await;
+
         let hidden = HiddenAddresses::of(&rows::meta(&self.cluster.view()).unwrap_or_default());
         let result = |ok, what: SiteMessage| {
             let (detail, coded) = hidden.redact_message(what.text, what.coded);
             JobResult { id: id.clone(), ok, detail, coded, read: None }
         };
+
         match accepted {
             Ok(Accepted::Done(detail)) => JobProgress::Ended(result(true, detail)),
             Ok(Accepted::DoneAfterOutbox(detail)) => {
@@ -238,103 +257,131 @@ impl JobRunner {
         }
     }
 
+    /// Answers a repeated job from its stored outcome, or else checks and executes it.
     async fn run(&mut self, job: Job) -> Result<Accepted, JobFailure> {
-        let (id, force) = (job.id.as_str(), job.force);
+        let id = job.id.as_str();
         if id.len() > MAX_NAME_BYTES {
             return Err(refusal("the job's id is too long"));
         }
         let what = job.what.ok_or_else(|| refusal(message::unknown_request("job")))?;
-        let (kind, by) = (kind_of(&what), audit_actor(&job.by));
-        let before: Option<JobRow> = self.cluster.view().row(Table::Jobs, id.as_bytes())?;
-        match &before {
+        let by = audit_actor(&job.by);
+
+        let stored: Option<JobRow> = self.cluster.view().row(Table::Jobs, id.as_bytes())?;
+        match &stored {
             Some(row) if !row.rejected.is_empty() => {
                 return Err(refusal(SiteMessage { text: row.rejected.clone(), coded: row.coded.clone() }));
             }
-            // These go on after their first commit, or their result does not depend on it.
-            Some(_) if matches!(kind, "read" | "bundle" | "sweep" | "service-mode") => {}
+            // These kinds continue after their first commit, or their result does not depend on it.
+            Some(_) if matches!(kind_of(&what), "read" | "bundle" | "sweep" | "service-mode") => {}
             Some(_) => return Ok(Accepted::Done(message::job_done_before())),
             None => {}
         }
+
+        self.check_allowed(id, &by, &what).await?;
+        self.execute(id, by, what, job.force, stored.is_some()).await
+    }
+
+    /// Refuses a job that `[remote] deny` forbids, or that the cluster version does not support.
+    async fn check_allowed(&self, id: &str, by: &str, what: &JobWhat) -> Result<(), JobFailure> {
         let support = support(&self.cluster)?;
+        let kind = kind_of(what);
+
         let denied_as = match kind {
             ADDRESS_JOB => "settings",
             PROFILE_JOB => "script",
             other => other,
         };
-        let cancels_update = matches!(&what, JobWhat::Update(job) if job.cancel);
+        let cancels_update = matches!(what, JobWhat::Update(job) if job.cancel);
         if !cancels_update && support.denied.iter().any(|denied| denied == denied_as) {
             let why = message::job_denied(denied_as);
-            return Err(self.refuse_and_audit(id, &by, why).await);
+            return Err(self.refuse_and_audit(id, by, why).await);
         }
-        let needs_options = matches!(&what, JobWhat::Settings(it) if it.merge || it.base_version.is_some());
+
+        let needs_options = matches!(what, JobWhat::Settings(job) if job.merge || job.base_version.is_some());
         if !support.kinds.iter().any(|known| known == kind) || (needs_options && !support.settings_options) {
             return Err(refusal(message::nodes_outdated()));
         }
-        let command = match what {
-            JobWhat::SweepSegment(segment) => return self.sweep(id, &by, checked_name(&segment)?).await,
+        Ok(())
+    }
+
+    /// `is_repeat` says that the job was committed before.
+    async fn execute(
+        &mut self,
+        id: &str,
+        by: String,
+        what: JobWhat,
+        force: bool,
+        is_repeat: bool,
+    ) -> Result<Accepted, JobFailure> {
+        match what {
+            JobWhat::SweepSegment(segment) => self.sweep(id, &by, checked_name(&segment)?).await,
             JobWhat::ReadDevice(device) => {
-                self.reads.start(id, &by, checked_name(&device)?, before.is_some()).await?;
-                return Ok(Accepted::Reading);
+                self.reads.start(id, &by, checked_name(&device)?, is_repeat).await?;
+                Ok(Accepted::Reading)
             }
             JobWhat::Bundle(_) => {
                 self.commit(id, Kind::Ask(Ask { by, what: Some(AskWhat::Bundle(true)) })).await?;
-                return Ok(Accepted::Bundle);
+                Ok(Accepted::Bundle)
             }
             JobWhat::SettingsToml(text) => {
                 let job =
                     SettingsJob { text: Some(settings_job::Text::Toml(text)), ..SettingsJob::default() };
-                return self.change_settings(id, &by, job, force).await;
+                self.change_settings(id, &by, job, force).await
             }
-            JobWhat::Settings(job) => return self.change_settings(id, &by, job, force).await,
-            JobWhat::Segment(job) => return self.decide_segment(id, by, job).await,
-            JobWhat::ServiceMode(on) => {
-                let mode = if on { UpstreamMode::Service } else { UpstreamMode::Normal };
-                self.commit(
-                    id,
-                    Kind::SetUpstreamMode(SetUpstreamMode { mode: mode.as_str().to_owned(), by }),
-                )
-                .await?;
-                return Ok(Accepted::Done(
-                    format!("ServiceMode is {}", if on { "on" } else { "off" }).into(),
-                ));
-            }
-            JobWhat::ScriptSource(source) => {
-                let committed = rows::scripts(&self.cluster.view())?;
-                let accepted =
-                    script::precheck_profile(&self.tools.scripts, &committed, source, &by, false).await;
-                let (mut put, _) = accepted.map_err(|error| refusal(error.to_string()))?;
-                put.matches = script::matching_devices(self.cluster.view(), &put.source).await?;
-                return self.commit(id, Kind::PutScript(put)).await.map(Accepted::Done);
-            }
+            JobWhat::Settings(job) => self.change_settings(id, &by, job, force).await,
+            JobWhat::Segment(job) => self.decide_segment(id, by, job).await,
+            JobWhat::ServiceMode(is_on) => self.set_service_mode(id, by, is_on).await,
+            JobWhat::ScriptSource(source) => self.put_profile(id, &by, source).await,
             JobWhat::Profile(job) => {
-                let remove = RemoveScript {
-                    name: checked_name(&job.name)?.to_owned(),
-                    by,
-                    trial_only: job.trial_only,
-                };
-                return self.commit(id, Kind::RemoveScript(remove)).await.map(Accepted::Done);
+                let name = checked_name(&job.name)?.to_owned();
+                let remove = RemoveScript { name, by, trial_only: job.trial_only };
+                self.commit(id, Kind::RemoveScript(remove)).await.map(Accepted::Done)
             }
             JobWhat::Address(url) => {
                 enroll::check_url(checked_name(&url)?).map_err(|error| refusal(error.to_string()))?;
                 let update = UpdateUpstream { by, what: Some(update_upstream::What::NextUrl(url)) };
-                return self.commit(id, Kind::UpdateUpstream(update)).await.map(Accepted::Done);
+                self.commit(id, Kind::UpdateUpstream(update)).await.map(Accepted::Done)
             }
             JobWhat::Update(job) => {
                 let step = SelfUpdate { by, what: Some(update::validate(id, job)?) };
-                return self.commit(id, Kind::SelfUpdate(step)).await.map(Accepted::Done);
+                self.commit(id, Kind::SelfUpdate(step)).await.map(Accepted::Done)
             }
             JobWhat::Node(job) => {
                 let update = drain::resolve(&self.cluster, by, &job)?;
                 self.commit(id, Kind::UpdateMember(update)).await?;
                 let verb = if job.drain { "drained" } else { "resumed" };
-                return Ok(Accepted::Done(format!("{verb} node `{}`", job.name).into()));
+                Ok(Accepted::Done(format!("{verb} node `{}`", job.name).into()))
             }
-            JobWhat::Device(job) => self.device_command(by, job)?,
-            JobWhat::Identity(job) => Kind::DecideIdentity(DecideIdentity {
-                by,
-                what: Some(identity::resolve(&self.cluster, job)?),
-            }),
-        };
+            JobWhat::Device(job) => {
+                let command = self.device_command(by, job)?;
+                self.commit_device_change(id, command).await
+            }
+            JobWhat::Identity(job) => {
+                let decision = DecideIdentity { by, what: Some(identity::resolve(&self.cluster, job)?) };
+                self.commit_device_change(id, Kind::DecideIdentity(decision)).await
+            }
+        }
+    }
+
+    async fn set_service_mode(&self, id: &str, by: String, is_on: bool) -> Result<Accepted, JobFailure> {
+        let mode = if is_on { UpstreamMode::Service } else { UpstreamMode::Normal };
+        let command = SetUpstreamMode { mode: mode.as_str().to_owned(), by };
+        self.commit(id, Kind::SetUpstreamMode(command)).await?;
+
+        Ok(Accepted::Done(format!("ServiceMode is {}", if is_on { "on" } else { "off" }).into()))
+    }
+
+    async fn put_profile(&self, id: &str, by: &str, source: String) -> Result<Accepted, JobFailure> {
+        let committed = rows::scripts(&self.cluster.view())?;
+        let checked = script::precheck_profile(&self.context.scripts, &committed, source, by, false).await;
+        let (mut put, _) = checked.map_err(|error| refusal(error.to_string()))?;
+
+        put.matches = script::matching_devices(self.cluster.view(), &put.source).await?;
+        self.commit(id, Kind::PutScript(put)).await.map(Accepted::Done)
+    }
+
+    /// Commits a command that puts device updates into the outbox.
+    async fn commit_device_change(&self, id: &str, command: Kind) -> Result<Accepted, JobFailure> {
         let mut changes = self.commit(id, command).await?;
         // The hint about `quire undo` is for the site's own shell.
         if let Some(hint) = changes.rfind(" (`quire undo ") {
@@ -364,25 +411,26 @@ impl JobRunner {
         JobFailure::Refused(why)
     }
 
-    /// One prefix may mean units in several zones. Each is committed as a job of its own, so that none is
-    /// swept twice.
+    /// Requests a sweep. One prefix may match units in several zones. Each request is committed under its own job id,
+    /// so that a repeated job sweeps none twice.
     async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<Accepted, JobFailure> {
         let mut units = rows::units(&self.cluster.view())?;
         let settings = session::settings(&self.cluster);
         let hidden = HiddenAddresses::of(&rows::meta(&self.cluster.view())?);
         if segment.parse::<std::net::IpAddr>().is_ok() {
-            // The answer must not tell a hidden address from its neighbours.
+            // The answer must not reveal which addresses are hidden.
             units.retain(|unit| !hidden.covers_network(&unit.prefix));
         } else if hidden.covers_network(segment) {
             return Err(refusal(message::network_not_searched(segment)));
         }
-        let (names, asked) = lookup::sweep_targets(&units, &settings.discovery.exclude, segment);
+
+        let (names, summary) = lookup::sweep_targets(&units, &settings.discovery.exclude, segment);
         for (n, name) in names.into_iter().enumerate() {
-            let own = if n == 0 { id.to_owned() } else { format!("{id}/{n}") };
+            let request_id = if n == 0 { id.to_owned() } else { format!("{id}/{n}") };
             let ask = Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) };
-            self.commit(&own, Kind::Ask(ask)).await?;
+            self.commit(&request_id, Kind::Ask(ask)).await?;
         }
-        Ok(Accepted::Done(asked))
+        Ok(Accepted::Done(summary))
     }
 
     async fn change_settings(
@@ -400,14 +448,15 @@ impl JobRunner {
         let text = zeroize::Zeroizing::new(text.ok_or_else(|| {
             refusal("the settings were encrypted to a key that the site no longer has: send them again")
         })?);
+
         let text = zeroize::Zeroizing::new(restore_withheld(&self.cluster, &text)?.map_err(refusal)?);
-        let text = match job.base_version.filter(|_| !job.merge) {
-            Some(_) => {
-                let stored = rows::meta(&self.cluster.view())?.settings_toml;
-                zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text))
-            }
-            None => text,
+        let text = if job.base_version.is_some() && !job.merge {
+            let stored = rows::meta(&self.cluster.view())?.settings_toml;
+            zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text))
+        } else {
+            text
         };
+
         let change = SettingsChange {
             job: id,
             merge: job.merge,
@@ -434,11 +483,11 @@ impl JobRunner {
         };
         let typed = checked_name(&job.network)?;
         let prefix = quire_proto::input::canonical_target(typed).unwrap_or_else(|_| typed.to_owned());
+
         let tables = self.cluster.view();
         let is_found = |network: ipnet::IpNet| {
-            Ok::<_, TableError>(
-                rows::segments(&tables)?.iter().any(|row| row.prefix == network.trunc().to_string()),
-            )
+            let found = rows::segments(&tables)?;
+            Ok::<_, TableError>(found.iter().any(|row| row.prefix == network.trunc().to_string()))
         };
         let is_hidden = HiddenAddresses::of(&rows::meta(&tables)?).covers_network(&prefix);
         if let Ok(network) = prefix.parse()
@@ -449,6 +498,7 @@ impl JobRunner {
             ));
         }
         drop(tables);
+
         let command = DecideSegment {
             prefix: prefix.clone(),
             zone: checked_name(&job.zone)?.to_owned(),
@@ -458,6 +508,7 @@ impl JobRunner {
             from_web_admin: true,
         };
         let mut changes = self.commit(id, Kind::DecideSegment(command)).await?;
+
         if decision == ACCEPTED
             && let Some(note) = prefix.parse().ok().and_then(|prefix| self.cluster.credential_note(prefix))
         {
@@ -501,10 +552,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_is_answered_only_if_its_outcome_is_known() {
-        let answered = |error: ProposeError| matches!(JobFailure::from(error), JobFailure::Refused(_));
-        assert!(answered(ProposeError::Rejected("no such segment".into())));
-        assert!(answered(ProposeError::TooLong(5_000_000)));
-        assert!(!answered(ProposeError::NoQuorum) && !answered(ProposeError::Timeout));
+    fn propose_error_is_a_refusal_only_if_the_outcome_is_known() {
+        let is_refusal = |error: ProposeError| matches!(JobFailure::from(error), JobFailure::Refused(_));
+        assert!(is_refusal(ProposeError::Rejected("no such segment".into())));
+        assert!(is_refusal(ProposeError::TooLong(5_000_000)));
+        assert!(!is_refusal(ProposeError::NoQuorum) && !is_refusal(ProposeError::Timeout));
     }
 }

@@ -20,7 +20,7 @@ use crate::cluster::{self, Cluster, READ_TIMEOUT};
 use crate::upstream::report::is_hidden_device;
 use crate::upstream::session;
 
-/// Reads that may wait at once. A further one fails, and says so.
+/// Limit on reads that wait at once. A further read job is refused.
 const MAX_PENDING_READS: usize = 4_096;
 
 /// The counters that a result names in words. All others are in its `read` field.
@@ -52,29 +52,33 @@ impl PendingReads {
         if self.tasks.len() >= MAX_PENDING_READS {
             return Err(refusal(format!("{MAX_PENDING_READS} reads are waiting already: try again later")));
         }
+
         let settings = session::settings(&self.cluster);
         let device = lookup::find_readable_device(&self.cluster.view(), &settings, device, true)?;
         let device = device.map_err(JobFailure::Refused)?;
         let row: DeviceRow = self.cluster.view().row(Table::Devices, device.as_bytes())?.unwrap_or_default();
+
         let ask = Kind::Ask(Ask { by: by.to_owned(), what: Some(AskWhat::ReadDevice(device.clone())) });
-        // The first request may have ended with a miss that nobody reported. No second one would follow it.
+        // The first request may have ended with a miss that was never reported. Proposing it under the job's id again
+        // would start no new read.
         let asked = match is_repeat && row.misses > 0 {
             true => self.cluster.propose_as_leader(ask, COMMIT_TIMEOUT).await?,
             false => self.cluster.propose_job(job, ask, COMMIT_TIMEOUT).await?,
         };
-        let (cluster, id) = (self.cluster.clone(), job.to_owned());
+
+        let cluster = self.cluster.clone();
+        let id = job.to_owned();
         self.tasks.spawn(async move {
-            let (SiteMessage { text: detail, coded }, read) =
-                match wait_for_meters(&cluster, &device, asked.index).await {
-                    Ok((what, read)) => (what, Some(read)),
-                    Err(why) => (why, None),
-                };
-            JobResult { id, ok: read.is_some(), detail, coded, read }
+            let (message, read) = match wait_for_meters(&cluster, &device, asked.index).await {
+                Ok((summary, read)) => (summary, Some(read)),
+                Err(why) => (why, None),
+            };
+            JobResult { id, ok: read.is_some(), detail: message.text, coded: message.coded, read }
         });
         Ok(())
     }
 
-    /// The result of the next read that ends. Waits for ever while there is none. Cancel safe.
+    /// The result of the next read that ends. Waits forever while there is none. Cancel safe.
     pub(super) async fn next(&mut self) -> JobResult {
         loop {
             match self.tasks.join_next().await {
@@ -86,13 +90,15 @@ impl PendingReads {
     }
 }
 
+/// Waits for the read that was requested at log index `asked_index`. Returns a summary and the meters.
 async fn wait_for_meters(
     cluster: &Cluster,
     device: &str,
-    asked: u64,
+    asked_index: u64,
 ) -> Result<(SiteMessage, ReadResult), SiteMessage> {
     let outcome =
-        cluster.wait_for_read(device, asked, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
+        cluster.wait_for_read(device, asked_index, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
+
     let meta = rows::meta(&cluster.view()).map_err(|error| error.to_string())?;
     if let cluster::ReadResult::Read(row)
     | cluster::ReadResult::Silent(row)
@@ -101,26 +107,28 @@ async fn wait_for_meters(
     {
         return Err(message::device_unknown(device));
     }
+
     let row = outcome.into_result()?;
     let reading = convert::decode(&row.reading).map_err(|error| error.to_string())?;
     let serial =
         reading.facts.serial.as_ref().map(|serial| format!(" (serial {serial})")).unwrap_or_default();
-    let detail = match describe(&reading.counters).as_str() {
+    let detail = match describe_meters(&reading.counters).as_str() {
         "" => message::device_without_meters(format!("{}{serial}", row.id)),
         meters => format!("read device {}{serial}: {meters}", row.id).into(),
     };
-    let counters = known(&reading.counters).map(|(name, count)| (name.to_owned(), count)).collect();
+    let counters = known_counters(&reading.counters).map(|(name, count)| (name.to_owned(), count)).collect();
     Ok((detail, ReadResult { device: row.id, at_ms: row.metered_at_ms, counters }))
 }
 
 /// The counters that have a value, by name.
-fn known(counters: &Counters) -> impl Iterator<Item = (&'static str, u64)> {
+fn known_counters(counters: &Counters) -> impl Iterator<Item = (&'static str, u64)> {
     meters::fields(counters).into_iter().filter_map(|(name, count)| Some((name, count?)))
 }
 
-fn describe(counters: &Counters) -> String {
-    let has_main = known(counters).any(|(name, _)| MAIN_COUNTERS.contains(&name));
-    let shown = known(counters).filter(|(name, _)| !has_main || MAIN_COUNTERS.contains(name));
+/// Lists the main counters in words, or all counters if the device has none of those.
+fn describe_meters(counters: &Counters) -> String {
+    let has_main = known_counters(counters).any(|(name, _)| MAIN_COUNTERS.contains(&name));
+    let shown = known_counters(counters).filter(|(name, _)| !has_main || MAIN_COUNTERS.contains(name));
     let words = shown.map(|(name, count)| match &counters.unit {
         Some(unit) if name == "total" => format!("{name} {count} {unit}"),
         _ => format!("{name} {count}"),

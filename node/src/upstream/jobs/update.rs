@@ -15,12 +15,14 @@ pub(super) fn validate(id: &str, job: UpdateJob) -> Result<What, JobFailure> {
     if cancel {
         return Ok(What::Cancel(true));
     }
+
     if !(1..=MAX_MANIFESTS).contains(&manifests.len()) {
         return Err(refusal(format!("a release needs 1 to {MAX_MANIFESTS} manifests")));
     }
-    let stored =
+
+    let to_stored =
         |JobManifest { platform, manifest, signature }| UpdateManifest { platform, manifest, signature };
-    let manifests: Vec<_> = manifests.into_iter().map(stored).collect();
+    let manifests: Vec<_> = manifests.into_iter().map(to_stored).collect();
     for sent in &manifests {
         let manifest = signed(sent).parse().map_err(|error| refusal(sanitize(&error.to_string())))?;
         if manifest.version.to_string() != version || manifest.platform != sent.platform {

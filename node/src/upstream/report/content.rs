@@ -24,7 +24,7 @@ use quire_proto::upstream::{
 use ring::hmac;
 
 use super::{HiddenAddresses, are_visible, is_hidden_device, settings, visible_devices_of_decision};
-use crate::cluster::{Cluster, SettingsError};
+use crate::cluster::{Cluster, DbView, SettingsError};
 use crate::doctor::{DoctorFinding, FindingState, check_sweeps};
 use crate::upstream::session;
 use crate::{clock, privacy};
@@ -33,7 +33,7 @@ use crate::{clock, privacy};
 const MAX_NETWORKS_BYTES: usize = 160 << 10;
 const MAX_LIST_BYTES: usize = 64 << 10;
 const MAX_SETTINGS_BYTES: usize = 512 << 10;
-/// Size limit of the exposure report, which comes on top: about 25,000 findings. The Web Admin accepts 2 MiB in all.
+/// Additional size limit of the exposure report: about 25,000 findings. The Web Admin accepts 2 MiB in all.
 const MAX_EXPOSURE_BYTES: usize = 640 << 10;
 
 /// The id of a review case in the report. Its own id may contain an address.
@@ -47,10 +47,15 @@ pub(super) fn build(
     cluster: &Cluster,
     findings: Option<&[DoctorFinding]>,
 ) -> Result<SiteReport, SettingsError> {
-    let (tables, secret) = (cluster.view(), cluster.alias_key()?);
-    let (meta, members, units) = (rows::meta(&tables)?, rows::members(&tables)?, rows::units(&tables)?);
-    let (hidden, in_force) = (HiddenAddresses::of(&meta), session::settings(cluster));
-    let discovery = &in_force.discovery;
+    let tables = cluster.view();
+    let secret = cluster.alias_key()?;
+    let meta = rows::meta(&tables)?;
+    let members = rows::members(&tables)?;
+    let units = rows::units(&tables)?;
+    let hidden = HiddenAddresses::of(&meta);
+    let settings_in_force = session::settings(cluster);
+    let discovery = &settings_in_force.discovery;
+
     let now = clock::now();
     let is_due = |unit: &UnitRow| {
         unit.node > 0
@@ -58,24 +63,35 @@ pub(super) fn build(
             && !hidden.covers_network(&unit.prefix)
     };
     let sweep = progress::summarize(units.iter().filter(|unit| is_due(unit)), discovery);
-    let toml = settings::for_report(&meta, &secret).0;
+
     let mut truncated = Vec::new();
-    if toml.len() > MAX_SETTINGS_BYTES {
+    let (toml, _) = settings::for_report(&meta, &secret);
+    let reported_settings = if toml.len() <= MAX_SETTINGS_BYTES {
+        Some(ReportedSettings { version: history::current_version(&meta), toml })
+    } else {
         truncated.push("settings".to_owned());
-    }
-    let configured = searched_networks(&tables, (&hidden, discovery), &units, &members, is_due)?;
-    let networks = all_networks(&tables, (&hidden, discovery), &members, configured)?;
-    // By the same view as the devices, because the site may just have withdrawn its consent.
-    let exposure = match cluster.settings_of(&meta).ok().flatten().filter(|it| it.privacy.send_exposure) {
-        Some(allowed) => {
-            let visible = exposure::evaluate(&tables, &allowed, now, |it| !is_hidden_device(&meta, it))?;
+        None
+    };
+
+    let searched = searched_networks(&tables, &hidden, discovery, &units, &members, is_due)?;
+    let networks = all_networks(&tables, &hidden, discovery, &members, searched)?;
+
+    // The consent is read from the same view as the devices, because the site may just have withdrawn it.
+    let exposure = match cluster.settings_of(&meta).ok().flatten() {
+        Some(current) if current.privacy.send_exposure => {
+            let visible =
+                exposure::evaluate(&tables, &current, now, |device| !is_hidden_device(&meta, device))?;
             Some(bounded_exposure(visible, &mut truncated))
         }
-        None => None,
+        _ => None,
     };
+
     let activity = cluster.activity(&meta, &members, &units, discovery, &hidden.0);
     let mut takeovers = timeline::takeovers(&tables, &hidden.0)?;
-    takeovers.iter_mut().for_each(|takeover| takeover.why = hidden.redact(&takeover.why));
+    for takeover in &mut takeovers {
+        takeover.why = hidden.redact(&takeover.why);
+    }
+
     let mut report = SiteReport {
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -89,50 +105,66 @@ pub(super) fn build(
             done: sweep.done,
             seconds_left: sweep.seconds_left,
         }),
-        doctor: findings.map(|cached| {
-            let findings = &mut [cached, &check_sweeps(&tables, discovery, true)].concat();
-            findings.sort_by_key(|finding| finding.state);
-            let passed = findings.iter().filter(|finding| finding.state == FindingState::Ok).count();
-            let findings = bounded("doctor", problems_and_notes(findings, &hidden), &mut truncated);
-            ReportedChecks { passed: u32::try_from(passed).unwrap_or(u32::MAX), findings }
-        }),
+        doctor: findings.map(|cached| checks(&tables, discovery, &hidden, cached, &mut truncated)),
         duplicates: bounded("duplicates", duplicates(&tables, &meta, &secret)?, &mut truncated),
         decisions: bounded("decisions", decisions(&tables, &meta)?, &mut truncated),
         profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
-        settings: (toml.len() <= MAX_SETTINGS_BYTES)
-            .then(|| ReportedSettings { version: history::current_version(&meta), toml }),
+        settings: reported_settings,
         update: crate::update::status(cluster)?,
         exposure,
         truncated,
     };
+
     // A new view, because a mask may have been set meanwhile.
     privacy::mask_report(&cluster.view(), &mut report)?;
     Ok(report)
 }
 
-/// If the networks do not fit, the outcomes that need no remedy first lose their addresses.
+/// The cached findings of `doctor`, together with a fresh check of the sweeps.
+fn checks(
+    tables: &DbView,
+    discovery: &DiscoverySettings,
+    hidden: &HiddenAddresses,
+    cached: &[DoctorFinding],
+    truncated: &mut Vec<String>,
+) -> ReportedChecks {
+    let mut findings = [cached, &check_sweeps(tables, discovery, true)].concat();
+    findings.sort_by_key(|finding| finding.state);
+
+    let passed = findings.iter().filter(|finding| finding.state == FindingState::Ok).count();
+    let findings = bounded("doctor", problems_and_notes(&findings, hidden), truncated);
+    ReportedChecks { passed: u32::try_from(passed).unwrap_or(u32::MAX), findings }
+}
+
+/// Limits the networks to [`MAX_NETWORKS_BYTES`]. If they do not fit, the sweep outcomes that need no fix lose their
+/// address lists first.
 fn bounded_networks(mut networks: Vec<ReportedNetwork>, truncated: &mut Vec<String>) -> Vec<ReportedNetwork> {
     if networks.iter().map(prost::Message::encoded_len).sum::<usize>() > MAX_NETWORKS_BYTES {
-        for outcome in networks.iter_mut().flat_map(|it| &mut it.last_sweep).filter(|it| it.fix.is_empty()) {
-            (outcome.addresses, outcome.unlisted) = (Vec::new(), outcome.count);
+        let outcomes = networks.iter_mut().flat_map(|network| &mut network.last_sweep);
+        for outcome in outcomes.filter(|outcome| outcome.fix.is_empty()) {
+            outcome.addresses = Vec::new();
+            outcome.unlisted = outcome.count;
         }
     }
+
     bounded_by(MAX_NETWORKS_BYTES, "networks", networks, truncated)
 }
 
 /// The leading findings that fit into [`MAX_EXPOSURE_BYTES`].
 fn bounded_exposure(mut exposure: ReportedExposure, truncated: &mut Vec<String>) -> ReportedExposure {
-    /// The most that the encoding adds to a text or a group.
-    const FRAMING: usize = 4;
+    /// The most bytes that protobuf adds to a text or a group.
+    const FRAMING_BYTES: usize = 4;
+
     let mut bytes = 0;
     let mut fits = |group: &mut ReportedExposureGroup| {
-        bytes += group.finding.len() + group.detail.len() + 3 * FRAMING;
+        bytes += group.finding.len() + group.detail.len() + 3 * FRAMING_BYTES;
         group.devices.retain(|id| {
-            bytes += id.len() + FRAMING;
+            bytes += id.len() + FRAMING_BYTES;
             bytes <= MAX_EXPOSURE_BYTES
         });
         !group.devices.is_empty()
     };
+
     exposure.groups.retain_mut(&mut fits);
     exposure.unchecked.retain_mut(&mut fits);
     if bytes > MAX_EXPOSURE_BYTES {
@@ -188,20 +220,20 @@ fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode
 type NetworkMap = BTreeMap<(String, String), ReportedNetwork>;
 
 fn network(prefix: &str, zone: &str) -> ReportedNetwork {
-    let (network, zone) = (prefix.to_owned(), zone.to_owned());
     ReportedNetwork {
-        id: network.clone(),
-        network,
-        zone,
+        id: prefix.to_owned(),
+        network: prefix.to_owned(),
+        zone: zone.to_owned(),
         state: "configured".to_owned(),
         ..Default::default()
     }
 }
 
-/// The networks that have units, with the sums of those.
+/// The networks that have units, each with the totals of its units.
 fn searched_networks(
     tables: &impl TableRead,
-    (hidden, discovery): (&HiddenAddresses, &DiscoverySettings),
+    hidden: &HiddenAddresses,
+    discovery: &DiscoverySettings,
     units: &[UnitRow],
     members: &[Member],
     is_due: impl Fn(&UnitRow) -> bool,
@@ -215,18 +247,24 @@ fn searched_networks(
             })?;
         }
     }
-    let visible = |unit: &&UnitRow| {
+
+    let visible_devices = |unit: &&UnitRow| {
         u64::from(unit.devices.saturating_sub(hidden_devices.get(&unit.unit).copied().unwrap_or(0)))
     };
+
     let summed = networks::searched(units, discovery, &hidden.0).into_iter().map(|searched| {
-        let (name, zone, units) = (&searched.name, searched.zone, &searched.units);
-        let swept = units.iter().map(|unit| unit.swept_at_ms);
-        let is_complete = swept.clone().all(|at_ms| at_ms > 0);
+        let name = &searched.name;
+        let zone = searched.zone;
+        let units = &searched.units;
+        // A network counts as swept only once all of its units are.
+        let is_swept = units.iter().all(|unit| unit.swept_at_ms > 0);
+        let swept_at_ms = if is_swept { units.iter().map(|unit| unit.swept_at_ms).max() } else { None };
         let owners = members.iter().filter(|member| units.iter().any(|unit| unit.node == member.id));
+
         let summed = ReportedNetwork {
             hops: units.iter().filter_map(|unit| unit.hops).min(),
-            devices: units.iter().map(visible).sum(),
-            swept_at: timestamp(swept.max().filter(|_| is_complete).unwrap_or(0)),
+            devices: units.iter().map(visible_devices).sum(),
+            swept_at: timestamp(swept_at_ms.unwrap_or(0)),
             sweeping: units.iter().any(|unit| is_due(unit)),
             last_sweep: searched.outcomes(&discovery.exclude, AddressScope::Without(&hidden.0)),
             nodes: owners.map(|member| member.name.clone()).collect(),
@@ -237,10 +275,12 @@ fn searched_networks(
     Ok(summed.collect())
 }
 
-/// All networks. Those with rejected logins or that wait for a decision come first, so that a long list keeps them.
+/// The configured and the found networks. Those with rejected logins or that wait for a decision come first, so that
+/// truncation keeps them.
 fn all_networks(
     tables: &impl TableRead,
-    (hidden, discovery): (&HiddenAddresses, &DiscoverySettings),
+    hidden: &HiddenAddresses,
+    discovery: &DiscoverySettings,
     members: &[Member],
     mut searched: NetworkMap,
 ) -> Result<Vec<ReportedNetwork>, TableError> {
@@ -251,11 +291,14 @@ fn all_networks(
         discovery.segments.iter().map(|segment| (networks::network_name(segment, &hidden.0), &segment.zone));
     let mut all: Vec<ReportedNetwork> =
         named.collect::<BTreeSet<_>>().into_iter().map(|(name, zone)| take(&name, zone)).collect();
-    let (found, (reach, _)) = (rows::segments(tables)?, rows::reach_map(tables)?);
+
+    let found = rows::segments(tables)?;
+    let (reach, _) = rows::reach_map(tables)?;
     for (row, evaluated) in segments::evaluate(&found, discovery, &reach, &segments::zones(members)) {
         if evaluated.verdict == SegmentVerdict::Named && row.decision.is_empty() {
             continue;
         }
+
         let is_decided = matches!(evaluated.state, SegmentState::Accepted | SegmentState::Refused)
             && evaluated.verdict != SegmentVerdict::Excluded;
         let SiteMessage { text: why, coded } =
@@ -273,18 +316,20 @@ fn all_networks(
         }
     }
 
-    let waits = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
+    let is_proposed = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
     all.sort_by_cached_key(|network| {
-        let is_rejected = network.last_sweep.iter().any(|it| it.outcome == "rejected");
-        let first =
+        let is_rejected = network.last_sweep.iter().any(|outcome| outcome.outcome == "rejected");
+        let first_address =
             network.network.split(['/', '-']).next().and_then(|ip| ip.parse::<std::net::IpAddr>().ok());
-        (!is_rejected, !waits(network), first, network.network.parse::<ipnet::IpNet>().ok())
+        (!is_rejected, !is_proposed(network), first_address, network.network.parse::<ipnet::IpNet>().ok())
     });
     Ok(all)
 }
 
 fn problems_and_notes(findings: &[DoctorFinding], hidden: &HiddenAddresses) -> Vec<ReportedFinding> {
-    let shown = findings.iter().filter(|it| it.state != FindingState::Ok && !hidden.is_named_in(&it.about));
+    let shown = findings
+        .iter()
+        .filter(|finding| finding.state != FindingState::Ok && !hidden.is_named_in(&finding.about));
     let reported = |finding: &DoctorFinding| {
         let (what, coded) = hidden.redact_message(finding.what.clone(), finding.coded.clone());
         ReportedFinding {
@@ -304,7 +349,9 @@ fn duplicates(
     meta: &Meta,
     secret: &hmac::Key,
 ) -> Result<Vec<ReportedDuplicate>, TableError> {
-    let (hidden, mut reported) = (HiddenAddresses::of(meta), Vec::new());
+    let hidden = HiddenAddresses::of(meta);
+
+    let mut reported = Vec::new();
     for case in tables.all::<ReviewRow>(Table::Review, &[])? {
         if are_visible(tables, meta, &case.devices)? {
             let id = case_alias(secret, &case);
@@ -325,10 +372,12 @@ fn duplicates(
 }
 
 fn decisions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<ReportedDecision>, TableError> {
-    let (hidden, mut reported) = (HiddenAddresses::of(meta), Vec::new());
+    let hidden = HiddenAddresses::of(meta);
+    let mut reported = Vec::new();
     for row in tables.all::<DecisionRow>(Table::Decisions, &[])?.into_iter().rev() {
         if let Some(devices) = visible_devices_of_decision(tables, meta, &row)? {
-            let (at, (what, coded)) = (timestamp(row.at_ms), hidden.redact_message(row.what, row.coded));
+            let at = timestamp(row.at_ms);
+            let (what, coded) = hidden.redact_message(row.what, row.coded);
             reported.push(ReportedDecision { id: row.index, at, by: row.by, what, coded, devices });
         }
     }
@@ -340,7 +389,9 @@ fn profiles(
     hidden: &HiddenAddresses,
     members: &[Member],
 ) -> Result<Vec<ReportedProfile>, TableError> {
-    let name_of = |node: NodeId| members.iter().find(|member| member.id == node.0).map(|it| it.name.clone());
+    let name_of =
+        |node: NodeId| members.iter().find(|member| member.id == node.0).map(|member| member.name.clone());
+
     let mut reported = Vec::new();
     for row in rows::scripts(tables)? {
         for listed in profile::list_versions(&row) {
@@ -369,19 +420,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_list_is_cut_and_named() {
-        let (one, mut truncated) = (network("10.100.100.0/24", "warehouse"), Vec::new());
+    fn long_list_is_truncated_and_its_name_recorded() {
+        let one = network("10.100.100.0/24", "warehouse");
+        let mut truncated = Vec::new();
+
         assert_eq!(bounded("few", vec![one.clone(); 3], &mut truncated).len(), 3);
         let kept = bounded("many", vec![one.clone(); 10_000], &mut truncated).len();
         assert_eq!((kept, truncated), (MAX_LIST_BYTES / one.encoded_len(), vec!["many".to_owned()]));
     }
 
     #[test]
-    fn a_long_exposure_report_is_cut_within_a_group() {
+    fn long_exposure_report_is_truncated_within_a_group() {
         let devices = vec!["d".repeat(20); 50_000];
         let group = quire_proto::upstream::ReportedExposureGroup { devices, ..Default::default() };
-        let (whole, mut truncated) =
-            (ReportedExposure { groups: vec![group; 2], ..Default::default() }, Vec::new());
+        let whole = ReportedExposure { groups: vec![group; 2], ..Default::default() };
+        let mut truncated = Vec::new();
+
         let cut = bounded_exposure(whole, &mut truncated);
         assert!(cut.groups.len() == 1 && cut.encoded_len() <= MAX_EXPOSURE_BYTES);
         assert_eq!(truncated, ["exposure"]);

@@ -46,6 +46,7 @@ impl HiddenAddresses {
         if self.0.is_empty() {
             return text.to_owned();
         }
+
         let addresses = MaskedValues::new(PrivacyMask { address: true, ..PrivacyMask::default() });
         addresses.replace(text, &mut |found| {
             if self.covers_network(found) { MASK_PLACEHOLDER } else { found }.to_owned()
@@ -53,7 +54,7 @@ impl HiddenAddresses {
     }
 }
 
-/// Whether the Web Admin must not hear of a device.
+/// Whether the device must be kept from the Web Admin.
 pub(in crate::upstream) fn is_hidden_device(meta: &Meta, device: &DeviceRow) -> bool {
     rows::is_hidden_address(meta, rows::last_address(device))
 }
@@ -67,6 +68,7 @@ pub(in crate::upstream) fn are_visible(
     if meta.hide.is_empty() {
         return Ok(true);
     }
+
     for id in devices {
         let row: Option<DeviceRow> = tables.row(Table::Devices, id.as_bytes())?;
         if row.is_some_and(|row| is_hidden_device(meta, &row)) {
@@ -90,6 +92,7 @@ pub(in crate::upstream) fn visible_devices_of_decision(
         // A split may name a face itself.
         faces.push(key.to_owned());
     }
+
     let mut devices = BTreeSet::new();
     for key in faces {
         let Some(face) = tables.row::<FaceRow>(Table::Faces, key.as_bytes())? else { continue };
@@ -98,6 +101,7 @@ pub(in crate::upstream) fn visible_devices_of_decision(
         }
         devices.insert(face.device);
     }
+
     let devices = Vec::from_iter(devices);
     Ok(are_visible(tables, meta, &devices)?.then_some(devices))
 }
@@ -107,14 +111,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_lies_inside_hide_is_withheld() {
+    fn only_addresses_inside_a_hidden_prefix_are_matched_and_redacted() {
         let hidden = HiddenAddresses::of(&Meta { hide: vec!["10.1.0.0/24".into()], ..Meta::default() });
+
         for text in ["10.1.0.0/25", "10.1.0.7", "hq:10.1.0.0/24", "device.address == \"10.1.0.7\""] {
             assert!(hidden.is_named_in(text), "{text}");
         }
         for text in ["10.1.0.0/16", "10.1.1.7", "public"] {
             assert!(!hidden.is_named_in(text), "{text}");
         }
+
         assert_eq!(hidden.redact("at 10.1.0.7:161 and 10.1.1.7"), "at …:161 and 10.1.1.7");
         let [clear, redacted] = ["10.1.0.7:161", "…:161"].map(|at| message::device_silent("d1", at));
         assert_eq!(hidden.redact_message(clear.text, clear.coded), (redacted.text, redacted.coded));

@@ -3,7 +3,7 @@
 //! This file decides when a report is built, and sends only what changed. `content` builds it, `settings`
 //! prepares the settings for it, and `hidden` keeps hidden devices out.
 //!
-//! Invariant: a Web Admin whose welcome does not accept reports is sent none.
+//! Invariant: no report is sent to a Web Admin whose welcome does not accept reports.
 
 mod comments;
 mod content;
@@ -19,10 +19,10 @@ use prost::Message as _;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
 use quire_proto::store::Meta;
-use quire_proto::upstream::{JobSupport, ReportedLinks, ReportedUpdate, StatusUpdate, Welcome};
+use quire_proto::upstream::{JobSupport, ReportedLinks, ReportedUpdate, SiteReport, StatusUpdate, Welcome};
 
 use super::{UpstreamContext, jobs};
-use crate::cluster::{ChangeSubscriber, Cluster};
+use crate::cluster::{ChangeSubscriber, Cluster, SettingsError};
 use crate::doctor::{DoctorFinding, FindingState};
 use crate::{clock, tls};
 
@@ -31,18 +31,20 @@ pub(super) use content::case_alias;
 pub(super) use hidden::{HiddenAddresses, are_visible, is_hidden_device, visible_devices_of_decision};
 pub(super) use settings::restore_withheld;
 
-/// Interval between checks for a change, and so between reports during a sweep.
+/// Interval between checks for a change, and so also between reports during a sweep.
 pub(super) const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The age at which a report is built again after readings, which may have opened a review case.
 const MAX_AGE_AFTER_READINGS: Duration = Duration::from_secs(3);
-/// The age at which it is built again in any case: a sweep becomes due without a change of the tables.
+/// The age at which a report is always built again, because a sweep becomes due without a change of the tables.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// The pause after a build is at least this many times its duration, which bounds the load at a large site.
 const PAUSE_PER_BUILD: u32 = 20;
 
-/// The ages at which the checks run again: after the cluster changed, while there is a problem, and otherwise.
+/// The age at which `doctor`'s checks run again if the cluster's shape has changed.
 const CHECKS_AGE_AFTER_CHANGE: Duration = Duration::from_secs(10);
+/// The age at which they run again while there is a problem.
 const CHECKS_AGE_WITH_PROBLEMS: Duration = Duration::from_secs(60);
+/// The age at which they always run again.
 const CHECKS_MAX_AGE: Duration = Duration::from_secs(15 * 60);
 /// How long a check-in waits for the checks.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,7 +55,7 @@ const UPDATE_CHECK_IN_INTERVAL: Duration = Duration::from_secs(300);
 /// Runs the checks of `quire doctor`.
 pub(crate) type RunChecks = Arc<dyn Fn() -> BoxFuture<'static, Vec<DoctorFinding>> + Send + Sync>;
 
-/// What both the checks and the report depend on, among the fields of `Meta`.
+/// The fields of `Meta` that both the checks and the report depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ClusterShape {
     alive: Vec<u64>,
@@ -83,9 +85,28 @@ pub(crate) struct FindingsCache {
 #[derive(Default)]
 struct CachedFindings {
     findings: Option<Arc<[DoctorFinding]>>,
-    /// When the checks last started, and for which cluster.
-    started: Option<(Instant, ClusterShape)>,
+    last_run: Option<CheckRun>,
     is_running: bool,
+}
+
+/// When the checks started, and the cluster's shape at that time.
+struct CheckRun {
+    started_at: Instant,
+    shape: ClusterShape,
+}
+
+impl CachedFindings {
+    fn is_stale(&self, shape: &ClusterShape, now: Instant) -> bool {
+        let Some(last_run) = &self.last_run else { return true };
+
+        let is_problem = |finding: &DoctorFinding| finding.state == FindingState::Problem;
+        let max_age = match &self.findings {
+            _ if last_run.shape != *shape => CHECKS_AGE_AFTER_CHANGE,
+            Some(findings) if !findings.iter().any(is_problem) => CHECKS_MAX_AGE,
+            _ => CHECKS_AGE_WITH_PROBLEMS,
+        };
+        now.duration_since(last_run.started_at) >= max_age
+    }
 }
 
 impl FindingsCache {
@@ -99,18 +120,12 @@ impl FindingsCache {
 
     /// The latest findings, and whether the checks are running. Starts them if the findings are stale.
     fn poll(&self, shape: &ClusterShape) -> (Option<Arc<[DoctorFinding]>>, bool) {
-        let (mut state, now) = (self.lock(), clock::monotonic());
-        let is_problem = |finding: &DoctorFinding| finding.state == FindingState::Problem;
-        let is_stale = state.started.as_ref().is_none_or(|(at, before)| {
-            let max_age = match &state.findings {
-                _ if before != shape => CHECKS_AGE_AFTER_CHANGE,
-                Some(findings) if !findings.iter().any(is_problem) => CHECKS_MAX_AGE,
-                _ => CHECKS_AGE_WITH_PROBLEMS,
-            };
-            now.duration_since(*at) >= max_age
-        });
-        if is_stale && !state.is_running {
-            (state.started, state.is_running) = (Some((now, shape.clone())), true);
+        let mut state = self.lock();
+        let now = clock::monotonic();
+        if state.is_stale(shape, now) && !state.is_running {
+            state.last_run = Some(CheckRun { started_at: now, shape: shape.clone() });
+            state.is_running = true;
+
             let cache = self.clone();
             tokio::spawn(async move {
                 let findings = tokio::time::timeout(CHECKS_TIMEOUT, (cache.run)()).await;
@@ -121,47 +136,59 @@ impl FindingsCache {
                 }
             });
         }
+
         (state.findings.clone(), state.is_running)
     }
 }
 
-/// The reports of one stream.
-pub(super) struct SiteReporter {
-    cluster: Cluster,
-    checks: FindingsCache,
-    changes: ChangeSubscriber,
-    is_accepted: bool,
-    /// What the Web Admin has.
-    support: JobSupport,
-    report_sha256: Bytes,
-    /// The inputs of the last build.
+/// The inputs of a report that are compared to detect a change.
+#[derive(Default, PartialEq)]
+struct ReportInputs {
     shape: ClusterShape,
     /// Each member's role and links, which change without a change of the tables.
     topology: Vec<(&'static str, ReportedLinks)>,
     update: Option<ReportedUpdate>,
     findings: Option<Arc<[DoctorFinding]>>,
-    /// When the last build ended, and the pause that it needs.
-    built: Option<(Instant, Duration)>,
-    /// The age at which the changes since then call for another build.
+}
+
+#[derive(Clone, Copy)]
+struct LastBuild {
+    ended_at: Instant,
+    /// The minimum pause before the next build.
+    pause: Duration,
+}
+
+/// Builds the site reports of one stream.
+pub(super) struct SiteReporter {
+    cluster: Cluster,
+    checks: FindingsCache,
+    changes: ChangeSubscriber,
+    /// Whether the Web Admin accepts reports.
+    is_accepted: bool,
+    /// The job support that the Web Admin was sent last.
+    support: JobSupport,
+    /// The hash of the report that the Web Admin has.
+    report_sha256: Bytes,
+    /// The inputs of the last build.
+    inputs: ReportInputs,
+    last_build: Option<LastBuild>,
+    /// The age at which the last build is repeated. Changes since that build lower it.
     max_age: Duration,
     awaits_checks: bool,
 }
 
 impl SiteReporter {
     /// `support` is that of the stream's hello.
-    pub(super) fn new(tools: &UpstreamContext, welcome: &Welcome, support: JobSupport) -> Self {
+    pub(super) fn new(context: &UpstreamContext, welcome: &Welcome, support: JobSupport) -> Self {
         SiteReporter {
-            cluster: tools.cluster.clone(),
-            checks: tools.checks.clone(),
-            changes: tools.cluster.changes(),
+            cluster: context.cluster.clone(),
+            checks: context.checks.clone(),
+            changes: context.cluster.changes(),
             is_accepted: welcome.accepts_reports,
             support,
             report_sha256: welcome.report_sha256.clone(),
-            shape: ClusterShape::default(),
-            topology: Vec::new(),
-            update: None,
-            findings: None,
-            built: None,
+            inputs: ReportInputs::default(),
+            last_build: None,
             max_age: Duration::ZERO,
             awaits_checks: false,
         }
@@ -169,18 +196,25 @@ impl SiteReporter {
 
     /// Whether a check-in may end: a report was built, no checks are running, and no node downloads or installs.
     pub(super) fn is_idle(&self) -> bool {
-        let is_updating = self.update.as_ref().is_some_and(|update| {
+        if !self.is_accepted {
+            return true;
+        }
+
+        let is_updating = self.inputs.update.as_ref().is_some_and(|update| {
             matches!(&*update.state, "downloading" | "installing")
                 || update.nodes.iter().any(|node| matches!(&*node.state, "installing" | "trial"))
         });
-        // Only a change after the check-in causes another one, so an earlier change must be reported now.
-        let is_reported = || crate::update::status(&self.cluster).is_ok_and(|now| now == self.update);
-        !self.is_accepted || (self.built.is_some() && !self.awaits_checks && !is_updating && is_reported())
+        if self.last_build.is_none() || self.awaits_checks || is_updating {
+            return false;
+        }
+
+        // Only a change of the update after this check-in causes another one, so an earlier change must be reported now.
+        crate::update::status(&self.cluster).is_ok_and(|current| current == self.inputs.update)
     }
 
     /// The limit that the reported update puts on the pause after a check-in.
     pub(super) fn max_check_in_interval(&self) -> Duration {
-        match &self.update {
+        match &self.inputs.update {
             Some(update) if update.state == "waiting" => UPDATE_CHECK_IN_INTERVAL,
             _ => Duration::MAX,
         }
@@ -192,66 +226,82 @@ impl SiteReporter {
         Ok(roles.zip(self.cluster.links(meta, &members)).collect())
     }
 
-    /// What the Web Admin should be told now, if anything. `after_job` builds a report regardless of the pause.
+    /// Returns what has changed for the Web Admin, if anything. `after_job` builds a report regardless of the pause.
     pub(super) async fn poll(&mut self, after_job: bool) -> anyhow::Result<Option<StatusUpdate>> {
         if !self.is_accepted {
             return Ok(None);
         }
+
         let changed = self.changes.take();
         let meta = rows::meta(&self.cluster.view())?;
-        let (shape, topology) = (ClusterShape::of(&meta), self.current_topology(&meta)?);
+        let shape = ClusterShape::of(&meta);
+        let topology = self.current_topology(&meta)?;
         let (findings, is_checking) = self.checks.poll(&shape);
-        let is_reported = |table: Table| !matches!(table, Table::Devices | Table::Alerts);
-        let has_news = changed.everything || changed.rows.iter().any(|(table, _)| is_reported(*table));
         let update = crate::update::status(&self.cluster)?;
-        if has_news
-            || shape != self.shape
-            || topology != self.topology
-            || findings != self.findings
-            || update != self.update
-        {
+        let inputs = ReportInputs { shape, topology, update, findings };
+
+        let is_reported = |table: Table| !matches!(table, Table::Devices | Table::Alerts);
+        let has_new_rows = changed.everything || changed.rows.iter().any(|(table, _)| is_reported(*table));
+        if has_new_rows || inputs != self.inputs {
             self.max_age = Duration::ZERO;
         } else if !changed.rows.is_empty() {
             self.max_age = self.max_age.min(MAX_AGE_AFTER_READINGS);
         }
-        self.awaits_checks = is_checking || findings != self.findings;
-        let started = clock::monotonic();
-        let is_due =
-            self.built.is_none_or(|(at, pause)| started.duration_since(at) >= pause.max(self.max_age));
+        self.awaits_checks = is_checking || inputs.findings != self.inputs.findings;
+
+        let started_at = clock::monotonic();
+        let is_due = self
+            .last_build
+            .is_none_or(|last| started_at.duration_since(last.ended_at) >= last.pause.max(self.max_age));
         if !is_due && !after_job {
             return Ok(None);
         }
+
         // The cluster version may have risen since the hello.
         if let Err(error) = self.cluster.ensure_job_key().await {
             tracing::debug!(%error, "no job key yet");
         }
-        let (cluster, checked) = (self.cluster.clone(), findings.clone());
+        let cluster = self.cluster.clone();
+        let findings = inputs.findings.clone();
         let report =
-            tokio::task::spawn_blocking(move || content::build(&cluster, checked.as_deref())).await?;
-        let ended = clock::monotonic();
-        self.built = Some((ended, (ended.duration_since(started) * PAUSE_PER_BUILD).min(MAX_AGE)));
-        (self.update, self.topology) = (update, topology);
-        (self.shape, self.findings, self.max_age, self.awaits_checks) =
-            (shape, findings, MAX_AGE, is_checking);
+            tokio::task::spawn_blocking(move || content::build(&cluster, findings.as_deref())).await?;
 
+        let ended_at = clock::monotonic();
+        let pause = (ended_at.duration_since(started_at) * PAUSE_PER_BUILD).min(MAX_AGE);
+        self.last_build = Some(LastBuild { ended_at, pause });
+        self.inputs = inputs;
+        self.max_age = MAX_AGE;
+        self.awaits_checks = is_checking;
+        self.take_status_update(report)
+    }
+
+    /// Returns the report and the job support, each only if it differs from the Web Admin's copy, and counts them as sent.
+    fn take_status_update(
+        &mut self,
+        report: Result<SiteReport, SettingsError>,
+    ) -> anyhow::Result<Option<StatusUpdate>> {
         let mut update = StatusUpdate::default();
         match report {
             Ok(report) => {
                 let sha256 = Bytes::copy_from_slice(&tls::pin(&report.encode_to_vec()));
-                if std::mem::replace(&mut self.report_sha256, sha256) != self.report_sha256 {
+                if sha256 != self.report_sha256 {
+                    self.report_sha256 = sha256;
                     update.report = Some(report);
                 }
             }
-            // Readings matter more than the report, so the stream goes on.
+            // Readings matter more than the report, so the stream continues.
             Err(error) => {
                 tracing::debug!(%error, "no site report");
                 self.max_age = MAX_AGE_AFTER_READINGS;
             }
         }
+
         let support = jobs::support(&self.cluster)?;
-        if std::mem::replace(&mut self.support, support) != self.support {
-            update.jobs = Some(self.support.clone());
+        if support != self.support {
+            update.jobs = Some(support.clone());
+            self.support = support;
         }
-        Ok((update != StatusUpdate::default()).then_some(update))
+
+        Ok(if update == StatusUpdate::default() { None } else { Some(update) })
     }
 }

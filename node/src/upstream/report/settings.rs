@@ -1,9 +1,9 @@
-//! The settings as the Web Admin sees them, and the way back for those that it sends.
+//! The settings as the Web Admin sees them, and the restoration of withheld values in settings that it sends back.
 //!
-//! Comments are dropped, because they may hold old passwords. Secrets are masked as in `settings show`. A value
-//! that names a hidden address or describes a hidden network, or a URL with a password, is replaced with an alias: a keyed hash of the value
-//! and its key. The alias is resolved only under that key, so a job cannot move the value to a place from which
-//! it would be sent upstream.
+//! Comments are dropped, because they may hold old passwords. Secrets are masked as in `settings show`. A value that
+//! names a hidden address or describes a hidden network, or a URL with a password, is replaced with an alias: a keyed
+//! hash of the value and its key. The alias is resolved only under that key, so a job cannot move the value to a place
+//! from which it would be sent upstream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const ALIAS_PREFIX: &str = "masked:";
 /// The bytes of the hash that an alias shows.
 const ALIAS_BYTES: usize = 6;
 
-/// A code for `value` that says nothing about it.
+/// A keyed hash of `key` and `value`, which reveals nothing about the value.
 pub(super) fn alias(secret: &hmac::Key, key: &str, value: &str) -> String {
     HEXLOWER.encode(&hmac::sign(secret, format!("{key}\0{value}").as_bytes()).as_ref()[..ALIAS_BYTES])
 }
@@ -32,16 +32,18 @@ pub(super) fn alias(secret: &hmac::Key, key: &str, value: &str) -> String {
 /// The withheld values by key and alias.
 type Withheld = BTreeMap<(String, String), String>;
 
-/// The settings in force for the report, and the values that they leave out.
+/// Returns the settings text for the report, and the values that it replaces with aliases.
 pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) {
     let settings_toml = without_comments(&meta.settings_toml);
     let shown = settings::show(&Meta { settings_toml, ..meta.clone() });
-    let (hidden, mut withheld) = (HiddenAddresses::of(meta), Withheld::new());
+
+    let hidden = HiddenAddresses::of(meta);
     let labels = settings::written_labels(&shown);
     let hidden_labels = labels.iter().filter(|label| hidden.is_named_in(&label.network));
     let hidden_labels: BTreeSet<(&str, &str)> =
         hidden_labels.flat_map(|label| [("name", &*label.name), ("location", &*label.location)]).collect();
 
+    let mut withheld = Withheld::new();
     let text = rewrite_strings(&shown, &mut |key, value| {
         let is_secret = key == "hide" || hidden_labels.contains(&(key, value));
         if !is_secret && !hidden.is_named_in(value) && !has_user_info(value) {
@@ -56,7 +58,8 @@ pub(super) fn for_report(meta: &Meta, secret: &hmac::Key) -> (String, Withheld) 
 
 /// The text without its comments, and without the lines that had nothing else.
 fn without_comments(text: &str) -> String {
-    let (mut kept, mut drops_line) = (String::with_capacity(text.len()), false);
+    let mut kept = String::with_capacity(text.len());
+    let mut drops_line = false;
     for token in Source::new(text).lex() {
         match token.kind() {
             TokenKind::Comment => {
@@ -76,7 +79,7 @@ fn has_user_info(text: &str) -> bool {
     authority.is_some_and(|authority| authority.contains('@'))
 }
 
-/// The settings of a job with each alias resolved, or a message about one that cannot be.
+/// Resolves each alias in the settings of a job. The inner error names an alias that cannot be resolved.
 pub(in crate::upstream) fn restore_withheld(
     cluster: &Cluster,
     text: &str,
@@ -84,6 +87,7 @@ pub(in crate::upstream) fn restore_withheld(
     if !text.contains(ALIAS_PREFIX) {
         return Ok(Ok(text.to_owned()));
     }
+
     let (_, withheld) = for_report(&rows::meta(&cluster.view())?, &cluster.alias_key()?);
     Ok(restore(text, &withheld))
 }
@@ -101,8 +105,12 @@ fn restore(text: &str, withheld: &Withheld) -> Result<String, String> {
         }
         known
     });
-    // The settings parser reports a syntax error with its line.
-    unknown.map_or_else(|| Ok(restored.unwrap_or_else(|| text.to_owned())), Err)
+    if let Some(error) = unknown {
+        return Err(error);
+    }
+
+    // A text that is not TOML stays as it is, so that the settings parser reports the error with its line.
+    Ok(restored.unwrap_or_else(|| text.to_owned()))
 }
 
 /// Gets a string's key and value, and returns the new value, if any.
@@ -129,6 +137,7 @@ fn rewrite_strings(text: &str, rewrite: &mut StringRewrite<'_>) -> Option<String
             }
         }
     }
+
     let mut document: DocumentMut = text.parse().ok()?;
     Visitor { key: String::new(), rewrite }.visit_document_mut(&mut document);
     Some(document.to_string())
@@ -139,12 +148,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_comments_are_dropped() {
+    fn without_comments_drops_comments_but_keeps_a_hash_sign_in_a_string() {
         assert_eq!(without_comments("# a\nb = 'c # d' # e\n  # f\n\na = 1 # g"), "b = 'c # d'\n\na = 1");
     }
 
     #[test]
-    fn reported_settings_have_no_secret_and_no_hidden_address_and_can_be_sent_back() {
+    fn reported_settings_withhold_secrets_and_hidden_addresses_and_restore_only_under_the_same_key() {
         let settings_toml = "# was secret-1\n[discovery]\nsegments = [\"10.1.0.0/16\", # secret-2\n \"10.9.0.0/24\"]\n\
             hide = [\"10.9.0.0/24\"]\n[[snmp]]\nversion = \"2c\"\ncommunity = \"secret-3\"\n[[alert]]\nname = \"low\"\n\
             notify = [\"webhook:https://u:secret-4@hooks.example/secret-5?t=secret-6\"]\n";
@@ -154,11 +163,13 @@ mod tests {
             hide: vec!["10.9.0.0/24".into()],
             ..Meta::default()
         };
+
         let (shown, withheld) = for_report(&meta, &hmac::Key::new(hmac::HMAC_SHA256, b"key"));
         assert!(
             !shown.contains("secret-") && !shown.contains("10.9.") && shown.contains("10.1.0.0/16"),
             "{shown}"
         );
+
         assert_eq!(restore(&shown, &withheld).unwrap().matches("\"10.9.0.0/24\"").count(), 2);
         let moved = restore(&shown.replace("hide =", "name ="), &withheld).unwrap_err();
         assert!(moved.contains("no value of `name`"), "{moved}");
