@@ -13,7 +13,7 @@ use quire_proto::upstream::{ReportedActivity, ReportedLinks, ReportedSweep};
 use super::Cluster;
 use crate::clock;
 
-/// A node's further networks are only counted.
+/// How many of a node's networks are named. Further ones are only counted.
 const MAX_NAMED_NETWORKS: usize = 3;
 
 impl Cluster {
@@ -41,14 +41,25 @@ impl Cluster {
         hide: &[IpNet],
     ) -> Vec<ReportedActivity> {
         let mut work = work_by_node(units, discovery, hide, clock::now());
-        let linked = members.iter().zip(self.links(meta, members));
-        linked
+        let links = self.links(meta, members);
+
+        members
+            .iter()
+            .zip(links)
             .map(|(member, links)| ReportedActivity {
                 links: Some(links),
                 ..work.remove(&member.id).unwrap_or_default()
             })
             .collect()
     }
+}
+
+/// The address ranges that one node owns.
+#[derive(Default)]
+struct OwnedRanges<'a> {
+    units: Vec<&'a UnitRow>,
+    /// For each unit, the position of its network among the searched networks.
+    network_positions: Vec<usize>,
 }
 
 fn work_by_node(
@@ -58,30 +69,30 @@ fn work_by_node(
     now: Millis,
 ) -> BTreeMap<u64, ReportedActivity> {
     let is_hidden = |unit: &UnitRow| {
-        unit.prefix.parse().is_ok_and(|prefix: IpNet| hide.iter().any(|it| it.contains(&prefix)))
+        unit.prefix.parse().is_ok_and(|prefix: IpNet| hide.iter().any(|hidden| hidden.contains(&prefix)))
     };
     let searched = networks::searched(units, discovery, hide);
-    // Each node's networks, as positions in `searched`, and its units.
-    let mut owned: BTreeMap<u64, (Vec<usize>, Vec<&UnitRow>)> = BTreeMap::new();
+
+    let mut ranges_by_node: BTreeMap<u64, OwnedRanges<'_>> = BTreeMap::new();
     for (position, network) in searched.iter().enumerate() {
         for unit in network.units.iter().copied().filter(|unit| !is_hidden(unit)) {
-            let (positions, units) = owned.entry(unit.node).or_default();
-            positions.push(position);
-            units.push(unit);
+            let owned = ranges_by_node.entry(unit.node).or_default();
+            owned.network_positions.push(position);
+            owned.units.push(unit);
         }
     }
-    let summed = owned.into_iter().map(|(node, (mut positions, units))| {
-        positions.dedup();
+
+    let mut work = BTreeMap::new();
+    for (node, OwnedRanges { units, mut network_positions }) in ranges_by_node {
+        network_positions.dedup();
+        let named = network_positions.iter().take(MAX_NAMED_NETWORKS);
         let due = units.iter().copied().filter(|unit| progress::is_due(unit, &discovery.schedule, now));
         let sweep = progress::summarize(due, discovery);
+
         let activity = ReportedActivity {
             links: None,
-            networks: positions
-                .iter()
-                .take(MAX_NAMED_NETWORKS)
-                .map(|at| searched[*at].name.clone())
-                .collect(),
-            network_count: positions.len() as u64,
+            networks: named.map(|position| searched[*position].name.clone()).collect(),
+            network_count: network_positions.len() as u64,
             ranges: units.len() as u64,
             sweep: (sweep.units > 0).then_some(ReportedSweep {
                 addresses: sweep.addresses,
@@ -89,9 +100,9 @@ fn work_by_node(
                 seconds_left: sweep.seconds_left,
             }),
         };
-        (node, activity)
-    });
-    summed.collect()
+        work.insert(node, activity);
+    }
+    work
 }
 
 #[cfg(test)]
@@ -101,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_networks_are_bounded_and_leave_out_hidden_ones() {
+    fn activity_names_a_limited_number_of_networks_and_omits_hidden_ones() {
         let unit = |(node, network, range): (u64, u8, u8)| UnitRow {
             unit: format!("any:10.{network}.{range}.0/24"),
             prefix: format!("10.{network}.{range}.0/24"),
@@ -111,8 +122,11 @@ mod tests {
             ..UnitRow::default()
         };
         let units = [(1, 1, 1), (1, 2, 1), (1, 2, 2), (1, 3, 1), (1, 4, 1), (1, 5, 1), (2, 1, 2)].map(unit);
-        let (discovery, hide) = (Settings::default().discovery, ["10.1.0.0/16".parse().unwrap()]);
+        let discovery = Settings::default().discovery;
+        let hide = ["10.1.0.0/16".parse().unwrap()];
+
         let work = work_by_node(&units, &discovery, &hide, Millis(1_700_000_000_000));
+
         assert_eq!(work[&1].networks, ["10.2.0.0/16", "10.3.0.0/16", "10.4.0.0/16"]);
         assert_eq!((work[&1].network_count, work[&1].ranges, work.len()), (4, 5, 1));
         assert_eq!(work[&1].sweep.map(|sweep| sweep.addresses), Some(5 * 256));

@@ -17,7 +17,7 @@ use super::Cluster;
 pub(crate) struct AlertTargets {
     by_rule: BTreeMap<String, Vec<String>>,
     by_name: BTreeMap<String, NotifyTarget>,
-    /// Those that get masked text and nothing of hidden devices.
+    /// The names of the targets that get masked text, and no alerts about hidden devices.
     masked: BTreeSet<String>,
     /// Whether the settings name a mail relay.
     has_relay: bool,
@@ -26,23 +26,25 @@ pub(crate) struct AlertTargets {
 impl AlertTargets {
     pub(crate) fn from_settings(settings: &Settings) -> AlertTargets {
         let mut targets = AlertTargets { has_relay: settings.mail.is_some(), ..AlertTargets::default() };
+
         for rule in &settings.alerts {
             let named: Vec<(String, &NotifyTarget)> =
-                rule.notify.iter().filter_map(|notify| Some((name(notify)?, notify))).collect();
+                rule.notify.iter().filter_map(|notify| Some((target_name(notify)?, notify))).collect();
             targets.by_name.extend(named.iter().map(|(name, notify)| (name.clone(), (*notify).clone())));
             targets.by_rule.insert(rule.name.clone(), named.into_iter().map(|(name, _)| name).collect());
         }
+
         let masked = targets.by_name.iter().filter(|(_, target)| settings.masks_for(target));
         targets.masked = masked.map(|(name, _)| name.clone()).collect();
         targets
     }
 
-    /// Of the settings in force; none where they cannot be read.
+    /// The targets of the current settings; none if those cannot be read.
     pub(crate) fn in_force(cluster: &Cluster) -> AlertTargets {
         AlertTargets::from_settings(&cluster.settings().ok().flatten().unwrap_or_default())
     }
 
-    /// The names of those that a rule tells.
+    /// The names of the targets that a rule notifies.
     pub(crate) fn of_rule(&self, rule: &str) -> &[String] {
         self.by_rule.get(rule).map_or(&[], Vec::as_slice)
     }
@@ -50,18 +52,18 @@ impl AlertTargets {
     /// The targets of an alert: those of its rule and, once it is cleared, all that were notified of it, even
     /// if the rule has been removed or renamed.
     fn recipients<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = &'a str> {
-        let rule = self.of_rule(&row.rule);
-        let heard = row.deliveries.iter().filter(move |told| !row.open && told.serial > 0);
-        let others = heard.map(|told| &told.target).filter(move |name| !rule.contains(name));
-        rule.iter().chain(others).map(String::as_str)
+        let of_rule = self.of_rule(&row.rule);
+        let notified = row.deliveries.iter().filter(move |delivery| !row.open && delivery.serial > 0);
+        let others = notified.map(|delivery| &delivery.target).filter(move |name| !of_rule.contains(name));
+        of_rule.iter().chain(others).map(String::as_str)
     }
 
     /// The targets that have not received the alert's current state, each with its due time.
     pub(crate) fn pending<'a>(&'a self, row: &'a AlertRow) -> impl Iterator<Item = (&'a str, Millis)> {
-        let known = self
+        let eligible = self
             .recipients(row)
             .filter(move |name| self.get(name).is_some() && !(row.hidden && self.masked.contains(*name)));
-        known.filter_map(move |name| Some((name, alert::notification_due_at(row, name)?)))
+        eligible.filter_map(move |name| Some((name, alert::notification_due_at(row, name)?)))
     }
 
     /// Why no delivery to this target is attempted. `None` if it is.
@@ -75,13 +77,12 @@ impl AlertTargets {
         self.by_name.iter().filter(|(name, _)| self.undeliverable_reason(name).is_none())
     }
 
-    /// Who is behind a name.
     pub(crate) fn get(&self, name: &str) -> Option<&NotifyTarget> {
         self.by_name.get(name)
     }
 }
 
-fn name(notify: &NotifyTarget) -> Option<String> {
+fn target_name(notify: &NotifyTarget) -> Option<String> {
     match notify {
         NotifyTarget::Upstream => None,
         NotifyTarget::Webhook { host, url } => {
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_webhooks_apart_and_no_secret() {
+    fn target_names_distinguish_webhooks_without_revealing_their_secrets() {
         let rule = |name: &str, path: &str| {
             format!(
                 "[[alert]]\nname = \"{name}\"\nwhen = 'supply.percent < 15'\n\
@@ -105,8 +106,10 @@ mod tests {
             )
         };
         let text = [rule("a", "secret1"), rule("b", "secret2"), rule("c", "secret1")].concat();
+
         let targets = AlertTargets::from_settings(&Settings::parse(&text).unwrap());
-        let (a, b, c) = (targets.of_rule("a"), targets.of_rule("b"), targets.of_rule("c"));
+
+        let [a, b, c] = ["a", "b", "c"].map(|rule| targets.of_rule(rule));
         assert_eq!((a.len(), a), (2, c));
         assert!(a[0] != b[0] && a[1] == b[1] && a[0].starts_with("webhook:hooks.example#"), "{a:?} {b:?}");
         assert!(!format!("{targets:?}").contains("secret"), "{targets:?}");

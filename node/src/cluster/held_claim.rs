@@ -8,13 +8,13 @@ use tokio_util::sync::CancellationToken;
 /// Runs `work` under each claim that this node holds, until `stop` is cancelled. Losing the claim drops the
 /// work in progress, and the next leader repeats it.
 pub(crate) async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
-    mut held: watch::Receiver<Option<Epoch>>,
+    mut claims: watch::Receiver<Option<Epoch>>,
     stop: &CancellationToken,
     work: impl Fn(Epoch) -> F,
 ) -> anyhow::Result<()> {
     loop {
-        let claim = *held.borrow_and_update();
-        let leading = async {
+        let claim = *claims.borrow_and_update();
+        let work_under_claim = async {
             match claim {
                 Some(epoch) => work(epoch).await,
                 None => std::future::pending().await,
@@ -22,8 +22,8 @@ pub(crate) async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
         };
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = held.changed() => changed.context("follow the claim")?,
-            ended = leading => ended?,
+            changed = claims.changed() => changed.context("follow the claim")?,
+            result = work_under_claim => result?,
         }
     }
 }

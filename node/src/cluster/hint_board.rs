@@ -15,8 +15,9 @@ pub(crate) struct HintBoard {
     queue: Mutex<HintQueue>,
     outbox: Mutex<HintOutbox>,
     sought: Mutex<SoughtMacs>,
+    /// Notified when `queue` has got hints.
     pub(crate) queued: Notify,
-    /// By [`HintLane`].
+    /// Notified when `outbox` has got a hint; one for each [`HintLane`].
     pub(crate) learned: [Notify; 3],
 }
 
@@ -36,15 +37,15 @@ impl HintBoard {
         self.sought.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a hint on its way to the owner of its address. Returns false if there is no room.
+    /// Queues a hint for the owner of its address. Returns false if the outbox is full.
     pub(crate) fn learn(&self, hint: Hint, may_propose: bool) -> bool {
-        let is_taken = self.outbox().push(hint, may_propose, clock::monotonic_millis());
-        count_hint(&hint, if is_taken { "learned" } else { "dropped" });
+        let is_queued = self.outbox().push(hint, may_propose, clock::monotonic_millis());
+        count_hint(&hint, if is_queued { "learned" } else { "dropped" });
         self.learned[HintLane::of(hint.source) as usize].notify_one();
-        is_taken
+        is_queued
     }
 
-    /// Takes the hints of any node for this one's addresses.
+    /// Accepts hints for this node's addresses from any node. The reply has the positions of the refused ones.
     pub(crate) fn receive(&self, request: &HintRequest) -> HintReply {
         let now = clock::monotonic_millis();
         for lost in request.sought.iter().filter_map(Hint::decode) {
@@ -52,16 +53,21 @@ impl HintBoard {
         }
 
         let mut queue = self.queue();
-        let hints =
-            (0..).zip(&request.hints).filter_map(|(position, sent)| Some((position, Hint::decode(sent)?)));
-        let refused =
-            hints.filter(|(_, hint)| !queue.offer(*hint, now)).map(|(position, _)| position).collect();
+        let mut refused = Vec::new();
+        for (position, encoded) in (0..).zip(&request.hints) {
+            if let Some(hint) = Hint::decode(encoded)
+                && !queue.offer(hint, now)
+            {
+                refused.push(position);
+            }
+        }
+
         self.queued.notify_one();
         HintReply { refused }
     }
 }
 
-/// Counts what became of a hint, for the metrics.
+/// Counts a hint's outcome in the metrics.
 pub(crate) fn count_hint(hint: &Hint, outcome: &'static str) {
     let source = source_name(hint.source);
     metrics::counter!("quire_hints_total", "source" => source, "outcome" => outcome).increment(1);

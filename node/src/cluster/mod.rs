@@ -106,17 +106,16 @@ use raft::{RaftPeer, TypeConfig};
 /// The command line's options for a start. On later starts, given values replace the stored ones.
 #[derive(Clone, Debug, Default)]
 pub struct StartOptions {
-    /// Where everything of this node lives.
     pub data_dir: PathBuf,
-    /// Default: the host's name.
+    /// Default: the host name.
     pub name: Option<String>,
     /// Default: `default`.
     pub zone: Option<String>,
-    /// Where other nodes are listened for. Default: all addresses, port 7440.
+    /// Where this node listens for other nodes. Default: all addresses, port 7440.
     pub listen: Option<SocketAddr>,
-    /// `host:port` that other nodes dial. Default: what is listened on.
+    /// The `host:port` that other nodes dial. Default: the listen address.
     pub advertise: Option<String>,
-    /// Votes and keeps the log, collects nothing.
+    /// A witness votes and keeps the log, but collects nothing.
     pub witness: bool,
     /// Default: the cluster decides.
     pub vote: Option<VoteOption>,
@@ -127,38 +126,31 @@ pub struct StartOptions {
 /// This node's identity and addresses.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
-    /// Log index of the entry that admitted it; 1 for the first.
+    /// The log index of this node's join entry; 1 for the first node.
     pub id: NodeId,
-    /// Its label.
     pub name: String,
-    /// The zone it stands in.
     pub zone: String,
-    /// `host:port` that other nodes dial.
+    /// The `host:port` that other nodes dial.
     pub address: String,
-    /// Where it listens.
     pub listen: SocketAddr,
-    /// Votes and keeps the log, collects nothing.
+    /// A witness votes and keeps the log, but collects nothing.
     pub witness: bool,
-    /// Whether it should vote.
     pub vote: VoteOption,
-    /// 16 octets, for ever the cluster's name to machines.
+    /// 16 bytes that identify the cluster and never change.
     pub cluster_id: Bytes,
-    /// The cluster's name to humans.
     pub cluster_name: String,
-    /// 16 octets of this data directory.
+    /// 16 bytes that identify this data directory.
     pub incarnation: Bytes,
 }
 
 /// Why the membership or the leader did not change.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipChangeError {
-    /// Only the leader changes it.
     #[error("this node does not lead{}", .0.map(|id| format!(", node {id} does")).unwrap_or_default())]
     NotLeader(Option<NodeId>),
-    /// Refused by the rules of Raft; try again later or ask for something else.
+    /// Raft's rules forbid the change. Retry later, or ask for another one.
     #[error("{0}")]
     Refused(String),
-    /// This node has stopped.
     #[error("this node has stopped: {0}")]
     Stopped(String),
 }
@@ -177,10 +169,7 @@ impl fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Makes a new cluster with this node as its first and only voter.
-    ///
-    /// # Errors
-    /// When the directory holds a node already, or something of this machine fails.
+    /// Creates a cluster with this node as its first and only voter.
     pub async fn init(start: StartOptions, cluster_name: &str) -> Result<Cluster, OpenError> {
         lifecycle::start::init(start, cluster_name, raft::RaftTuning::default())
             .await
@@ -189,36 +178,27 @@ impl Cluster {
 
     /// Joins the cluster that `token` names through the member at `seed` (`host:port`). The leader adds
     /// this node to the membership afterwards.
-    ///
-    /// # Errors
-    /// When the directory holds a node already, the token is bad, or nobody lets it in.
     pub async fn join(start: StartOptions, seed: &str, token: &str) -> Result<Cluster, OpenError> {
         lifecycle::start::join(start, seed, token, raft::RaftTuning::default())
             .await
             .map(Cluster::from_running)
     }
 
-    /// Starts the node that lives in the data directory.
-    ///
-    /// # Errors
-    /// When there is none, it is in use, or its files are damaged.
+    /// Starts the node in an existing data directory.
     pub async fn open(start: StartOptions) -> Result<Cluster, OpenError> {
         lifecycle::start::open(start, raft::RaftTuning::default()).await.map(Cluster::from_running)
     }
 
-    /// Makes the stopped node in `data_dir` the only member of its cluster, whose other nodes are lost for
-    /// good, and returns its name. `sure` means that `check_quorum_lost` has already probed the others.
+    /// Makes the stopped node in `data_dir` the only member of its cluster, whose other nodes are lost for good, and
+    /// returns its name. `is_checked` means that `check_quorum_lost` has already probed the others.
     ///
     /// # Errors
-    /// When a process runs on it, there is no node, its files are damaged, or the others are not lost.
-    pub async fn recover(data_dir: &Path, sure: bool) -> Result<String, OpenError> {
-        lifecycle::recover::recover(data_dir, &raft::RaftTuning::default(), sure).await
+    /// When the directory is in use, holds no node or is damaged, or the other nodes are not lost.
+    pub async fn recover(data_dir: &Path, is_checked: bool) -> Result<String, OpenError> {
+        lifecycle::recover::recover(data_dir, &raft::RaftTuning::default(), is_checked).await
     }
 
-    /// Makes a node, the only member, of the cluster that was backed up to `file`; answers the cluster's name.
-    ///
-    /// # Errors
-    /// When the directory holds a node already, or the backup is damaged or needs its passphrase.
+    /// Restores the cluster from the backup in `file`, with this node as its only member. Returns the cluster's name.
     pub async fn restore(
         start: StartOptions,
         file: &Path,
@@ -228,9 +208,6 @@ impl Cluster {
     }
 
     /// Writes a backup of the tables as they are now. Blocks on the disk, and on `out`.
-    ///
-    /// # Errors
-    /// When the tables cannot be read or `out` not be written.
     pub fn backup(&self, passphrase: Option<&str>, out: impl io::Write) -> io::Result<()> {
         storage::backup::write(self.view(), &self.keys(), passphrase, out)
     }
@@ -239,7 +216,6 @@ impl Cluster {
         Cluster { inner: Arc::new(running), settings: Arc::default() }
     }
 
-    /// Who this node is.
     pub fn me(&self) -> &LocalNode {
         &self.inner.me
     }
@@ -260,7 +236,7 @@ impl Cluster {
         self.inner.spool.clone()
     }
 
-    /// The certificate that other members know this node by.
+    /// The certificate that this node presents to other members.
     pub(crate) fn certificate(&self) -> Vec<u8> {
         self.inner.node_keys.certificate()
     }
@@ -275,9 +251,6 @@ impl Cluster {
     }
 
     /// Sends a command to the leader and waits until it is applied there.
-    ///
-    /// # Errors
-    /// When `timeout` expires first, or the state machine rejects the command.
     pub async fn propose(&self, kind: command::Kind, timeout: Duration) -> Result<Outcome, ProposeError> {
         self.proposer().propose(kind, timeout).await
     }
@@ -297,9 +270,6 @@ impl Cluster {
 
     /// Like [`Cluster::propose_as_leader`], for a job of the Web Admin. The job runs once however often it is
     /// proposed, and repeats return the same outcome.
-    ///
-    /// # Errors
-    /// As [`Cluster::propose_as_leader`].
     pub async fn propose_job(
         &self,
         id: &str,
@@ -309,17 +279,17 @@ impl Cluster {
         self.proposer().propose_job(id, kind, timeout).await
     }
 
-    /// Whether a member is there, as far as this node knows: itself always, others by the leader's last renewal, which
-    /// nobody makes without quorum.
+    /// Whether a member is alive, as far as this node knows. This node always is. For the others, the leader's last
+    /// claim renewal tells, and only while there is a quorum, because nobody renews a claim without one.
     pub fn is_alive(&self, meta: &Meta, member: NodeId) -> bool {
-        let heard = || rows::node_liveness(meta, member.0).is_some();
-        member == self.me().id || (self.watch_status().borrow().quorum && heard())
+        let is_in_last_renewal = || rows::node_liveness(meta, member.0).is_some();
+        member == self.me().id || (self.watch_status().borrow().quorum && is_in_last_renewal())
     }
 
-    /// The tables of this node at this moment.
+    /// A consistent view of this node's tables.
     ///
     /// # Panics
-    /// When this node's database is gone, which nothing survives.
+    /// When the database cannot be read. The node cannot continue without it.
     pub fn view(&self) -> DbView {
         match self.proposer().store.view() {
             Ok(view) => view,
@@ -333,7 +303,7 @@ impl Cluster {
         self.inner.startup.wait_caught_up(&self.proposer().store, self.watch_status()).await;
     }
 
-    /// Follows what applied entries change in the tables of this node.
+    /// Subscribes to the changes that applied entries make in this node's tables.
     pub fn changes(&self) -> ChangeSubscriber {
         self.inner.feed.subscribe()
     }
@@ -362,8 +332,8 @@ impl Cluster {
     /// The nodes whose process is known to be down, each with the time since that was noticed.
     pub fn down_nodes(&self) -> BTreeMap<NodeId, Duration> {
         let now = crate::clock::monotonic();
-        let gone = self.inner.down_nodes.borrow();
-        gone.iter().map(|(id, since)| (*id, now.saturating_duration_since(*since))).collect()
+        let down = self.inner.down_nodes.borrow();
+        down.iter().map(|(id, since)| (*id, now.saturating_duration_since(*since))).collect()
     }
 
     /// The last committed entry that each node acknowledged, this one included; empty unless this node leads.
@@ -382,9 +352,6 @@ impl Cluster {
     }
 
     /// Asks another member to render a device's web page.
-    ///
-    /// # Errors
-    /// When the member does not answer, or cannot render now.
     pub(crate) async fn render_on_peer(
         &self,
         node: NodeId,
@@ -393,12 +360,11 @@ impl Cluster {
         self.proposer().net.render_page(node.0, page).await
     }
 
-    /// This node's hints.
     pub(crate) fn hints(&self) -> &HintBoard {
         self.proposer().net.hints()
     }
 
-    /// Hands hints to a member, which may be this node. An earlier release answers `Unimplemented`.
+    /// Sends hints to a member, which may be this node. An earlier release answers `Unimplemented`.
     pub(crate) async fn send_hints(
         &self,
         node: NodeId,
@@ -424,7 +390,7 @@ impl Cluster {
         self.proposer().net.release_part(node.0, part).await
     }
 
-    /// Lets a member receive the log. Returns when that is committed, not when it has caught up.
+    /// Starts replication to a member. Returns once the change is committed, before the member has caught up.
     ///
     /// # Errors
     /// When this node does not lead or a change is under way.
@@ -433,7 +399,7 @@ impl Cluster {
         map_change_result(self.proposer().raft.add_learner(member.id, peer, false).await)
     }
 
-    /// Makes exactly these learners and voters the voters; who loses the vote stays as a learner.
+    /// Replaces the set of voters. A node that loses its vote stays as a learner.
     ///
     /// # Errors
     /// When this node does not lead, a change is under way, or one of them is not a learner yet.
@@ -442,22 +408,23 @@ impl Cluster {
         map_change_result(self.proposer().raft.change_membership(voters, true).await)
     }
 
-    /// Takes a node out of Raft's membership, voter or learner. Its row in the members table is
-    /// another matter (`RemoveMember`), and is what shuts it out.
+    /// Removes a voter or learner from Raft's membership. Only the removal of its row in the members table
+    /// (`RemoveMember`) makes the other nodes refuse it.
     ///
     /// # Errors
     /// When this node does not lead or a change is under way.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         let voters = self.inner.status.borrow().voters.clone();
         if voters.contains(&node) {
-            let rest: BTreeSet<u64> = voters.iter().map(|id| id.0).filter(|id| *id != node.0).collect();
-            return map_change_result(self.proposer().raft.change_membership(rest, false).await);
+            let remaining: BTreeSet<u64> = voters.iter().map(|id| id.0).filter(|id| *id != node.0).collect();
+            return map_change_result(self.proposer().raft.change_membership(remaining, false).await);
         }
-        let gone = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
-        map_change_result(self.proposer().raft.change_membership(gone, false).await)
+
+        let removal = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
+        map_change_result(self.proposer().raft.change_membership(removal, false).await)
     }
 
-    /// Asks `node`, a voter, to lead instead of this one. Returns before it does.
+    /// Asks the voter `node` to take over the leadership. Returns before it has.
     ///
     /// # Errors
     /// When this node does not lead or the other is no voter.
@@ -466,15 +433,12 @@ impl Cluster {
     }
 
     /// Like [`Cluster::transfer_leader`], but forwards the request if another node leads.
-    ///
-    /// # Errors
-    /// When there is no leader, or the leader refuses.
     pub(crate) async fn request_leader_transfer(&self, node: NodeId) -> Result<(), MembershipChangeError> {
         match self.transfer_leader(node).await {
             Err(MembershipChangeError::NotLeader(Some(leader))) => {
                 raft::transfer_leader::forward_to_leader(&self.proposer().net, leader.0, node.0).await
             }
-            done => done,
+            result => result,
         }
     }
 
@@ -495,6 +459,7 @@ impl Cluster {
     /// When it may not. The message names those members and says what to do.
     pub(crate) async fn check_quorum_lost(&self) -> Result<(), OpenError> {
         const FIX: &str = "`quire doctor` says what keeps this node from them";
+
         admission::refusal::check_recoverable(self.inner.node_keys.path())?;
         let members = rows::members(&self.view()).map_err(OpenError::during("read the members"))?;
         lifecycle::recover::check_quorum_lost(&self.proposer().net, members, self.me().id.0, &[], FIX).await
@@ -505,8 +470,8 @@ impl Cluster {
         self.inner.startup.wait_fenced().await
     }
 
-    /// Waits until this host has another address in place of the detected one, and returns it. The next start advertises it.
-    /// Never ends if an option has fixed the address.
+    /// Waits until another address of this host has replaced the detected one, and returns it. The next start
+    /// advertises it. Never returns if an option has fixed the address.
     pub(crate) async fn wait_for_new_address(&self) -> String {
         if !self.inner.is_address_detected {
             return std::future::pending().await;
@@ -514,14 +479,13 @@ impl Cluster {
         lifecycle::addresses::wait_for_replacement(&self.me().address).await
     }
 
-    /// Commits a join token that works once within `ttl` and returns its text, which nothing keeps.
-    ///
-    /// # Errors
-    /// As [`Cluster::propose`].
+    /// Commits a join token that works once within `ttl`, and returns its text, which is stored nowhere.
     pub async fn create_token(&self, ttl: Duration, by: &str) -> Result<String, ProposeError> {
-        // Of the CA that this node shows: while another one comes, the others show it, too, or soon.
+        // The token pins the CA of this node's certificate. During a CA rotation the other nodes present that CA too,
+        // or soon will.
         let token = JoinToken::generate(self.inner.node_keys.ca_pin())
             .map_err(|error| ProposeError::Stopped(error.to_string()))?;
+
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let create = CreateToken {
             id: token.id.clone(),
@@ -530,12 +494,13 @@ impl Cluster {
             by: by.to_owned(),
             ca_sha256: Bytes::copy_from_slice(&token.ca_pin),
         };
+
         self.propose(command::Kind::CreateToken(create), Duration::from_secs(10)).await?;
         Ok(token.text().to_string())
     }
 
-    /// Stops Raft and the listener and closes the database. Other clones are then of no use, and
-    /// while any is alive the directory stays locked.
+    /// Stops Raft and the listener, and closes the database. Other clones are useless afterwards, and the directory
+    /// stays locked until the last one is dropped.
     pub async fn shutdown(self) {
         self.inner.stop().await;
         if let Some(running) = Arc::into_inner(self.inner) {

@@ -34,7 +34,7 @@ fn open_proxy(meta: &Meta, keys: &ClusterKeys) -> anyhow::Result<Option<HttpProx
     Ok(Some(proxy))
 }
 
-/// Tests this node's way to the Web Admin, without a client certificate. It passes if the site is not enrolled.
+/// Tests this node's route to the Web Admin, without a client certificate. It passes if the site is not enrolled.
 pub(super) async fn test_web_admin(meta: &Meta, keys: &ClusterKeys) -> anyhow::Result<()> {
     let Some(enroll) = &meta.upstream else { return Ok(()) };
     let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
@@ -50,11 +50,13 @@ impl Cluster {
     /// Stores the proxy for the whole cluster, or removes it.
     pub(crate) async fn set_upstream_proxy(&self, proxy: Option<&HttpProxy>, by: &str) -> anyhow::Result<()> {
         check_supported(&rows::meta(&self.view())?).map_err(anyhow::Error::msg)?;
+
         let key_generation = rotation::current_generation(&rotation::row(&self.view())?);
         let credentials_sealed = match proxy.and_then(|proxy| proxy.credentials.as_ref()) {
             Some(credentials) => self.keys().seal(key_generation, credentials, PROXY_PURPOSE)?.into(),
             None => Bytes::new(),
         };
+
         let proxy = proxy.map(|proxy| UpstreamProxy { url: proxy.to_string(), credentials_sealed, index: 0 });
         let command = SetUpstreamProxy { proxy, key_generation, by: by.to_owned() };
         self.propose(Kind::SetUpstreamProxy(command), COMMIT_TIMEOUT).await?;
@@ -82,15 +84,18 @@ impl Cluster {
         let members = rows::members(&view).unwrap_or_default();
         let mut hosts: Vec<String> =
             members.iter().map(|member| host_of(&member.address).to_owned()).collect();
+
         let meta = rows::meta(&view).unwrap_or_default();
         if let Some(enroll) = meta.upstream {
-            let proxy =
+            let proxy_url =
                 meta.upstream_proxy.map(|stored| stored.url).or_else(|| proxy::from_environment(&enroll.url));
-            hosts.extend(match proxy.and_then(|url| HttpProxy::parse(&url).ok()) {
+            let first_hop = match proxy_url.and_then(|url| HttpProxy::parse(&url).ok()) {
                 Some(proxy) => Some(proxy.host().to_owned()),
                 None => route::authority_of(&enroll.url).map(|authority| host_of(&authority).to_owned()),
-            });
+            };
+            hosts.extend(first_hop);
         }
+
         if let Ok(Some(settings)) = self.settings() {
             hosts.extend(settings.mail.as_ref().map(|mail| mail.host.clone()));
             for target in settings.alerts.iter().flat_map(|rule| &rule.notify) {
@@ -99,6 +104,7 @@ impl Cluster {
                 }
             }
         }
+
         // `.invalid` never resolves (RFC 6761, section 6.4).
         hosts.into_iter().filter(|host| dns::literal(host).is_none() && !host.ends_with(".invalid")).collect()
     }

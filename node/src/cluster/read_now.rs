@@ -55,15 +55,16 @@ impl ReadResult {
     }
 }
 
-/// The result of the read, if the row shows one. `asked` is the row as it was first seen after the request.
-fn outcome(asked: &DeviceRow, row: DeviceRow) -> Option<ReadResult> {
+/// The result of the read, if the row shows one. `at_request` is the row as it was first seen after the request.
+fn read_result(at_request: &DeviceRow, row: DeviceRow) -> Option<ReadResult> {
     // The reading node's clock may be behind the leader's, which stamped the request.
-    let is_new = row.metered_at_ms > asked.metered_at_ms
-        && row.metered_at_ms.saturating_add(CLOCK_TOLERANCE_MS) >= asked.asked_at_ms;
-    if is_new || (row.metered_at_ms >= asked.asked_at_ms && row.misses == 0) {
+    let is_new = row.metered_at_ms > at_request.metered_at_ms
+        && row.metered_at_ms.saturating_add(CLOCK_TOLERANCE_MS) >= at_request.asked_at_ms;
+    if is_new || (row.metered_at_ms >= at_request.asked_at_ms && row.misses == 0) {
         return Some(ReadResult::Read(Box::new(row)));
     }
-    (row.misses > asked.misses).then(|| ReadResult::Silent(Box::new(row)))
+
+    (row.misses > at_request.misses).then(|| ReadResult::Silent(Box::new(row)))
 }
 
 impl Cluster {
@@ -85,9 +86,6 @@ impl Cluster {
     }
 
     /// Waits for the result of the read that the log entry at `ask_index` requested.
-    ///
-    /// # Errors
-    /// When the device's row cannot be read.
     pub async fn wait_for_read(
         &self,
         device: &str,
@@ -98,28 +96,44 @@ impl Cluster {
             if self.watch_status().wait_for(|status| status.applied >= ask_index).await.is_err() {
                 return Ok(ReadResult::TimedOut);
             }
-            let (mut changes, mut asked) = (self.changes(), None);
+
+            let mut changes = self.changes();
+            let mut at_request = None;
             loop {
                 let changed = changes.take();
                 let is_device =
                     |(table, key): &super::ChangedRow| *table == Table::Devices && key == device.as_bytes();
-                if changed.everything || changed.rows.iter().any(is_device) {
-                    let tables = self.view();
-                    let Some(row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())? else {
-                        return Ok(ReadResult::Gone);
-                    };
-                    if row.address.is_empty() {
-                        let message = lookup::explain_displaced(&tables, &row)?;
-                        return Ok(ReadResult::Displaced(Box::new(row), message));
-                    }
-                    if let Some(outcome) = outcome(asked.get_or_insert_with(|| row.clone()), row) {
-                        return Ok(outcome);
-                    }
+                if (changed.everything || changed.rows.iter().any(is_device))
+                    && let Some(result) = self.check_read(device, &mut at_request)?
+                {
+                    return Ok(result);
                 }
+
                 changes.changed().await;
             }
         };
+
         tokio::time::timeout(timeout, wait).await.unwrap_or(Ok(ReadResult::TimedOut))
+    }
+
+    /// The result of a requested read, if the device's row shows one. The first call stores the row in `at_request`, and
+    /// later calls compare with it.
+    fn check_read(
+        &self,
+        device: &str,
+        at_request: &mut Option<DeviceRow>,
+    ) -> Result<Option<ReadResult>, TableError> {
+        let tables = self.view();
+        let Some(row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())? else {
+            return Ok(Some(ReadResult::Gone));
+        };
+        if row.address.is_empty() {
+            let message = lookup::explain_displaced(&tables, &row)?;
+            return Ok(Some(ReadResult::Displaced(Box::new(row), message)));
+        }
+
+        let at_request = at_request.get_or_insert_with(|| row.clone());
+        Ok(read_result(at_request, row))
     }
 }
 
@@ -135,7 +149,8 @@ mod tests {
             misses,
             ..DeviceRow::default()
         };
-        let after = |now| outcome(&row(100_000, 2), now).map(|outcome| outcome.into_result().is_ok());
+        let after = |now| read_result(&row(100_000, 2), now).map(|result| result.into_result().is_ok());
+
         assert_eq!(after(row(100_000, 2)), None);
         assert_eq!(after(row(200_000, 0)), None, "an old reading from a spool");
         assert_eq!(after(row(500_020, 0)), Some(true));

@@ -24,16 +24,15 @@ const SEALED: &str = "sealed:";
 /// Why there are no settings to work with.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// The text is not what settings look like.
+    /// The text is not valid settings.
     #[error(transparent)]
     Bad(#[from] BadSettings),
-    /// The store below failed.
+    /// The tables cannot be read.
     #[error(transparent)]
     Fault(#[from] TableError),
-    /// The key could not be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The change is probably a slip, or not possible now.
+    /// The change is probably a mistake, or is not possible now.
     #[error("{0}")]
     Refused(String),
     /// The Web Admin may not make this change.
@@ -71,10 +70,8 @@ impl SettingsError {
 /// Why settings were not put in force.
 #[derive(Debug, thiserror::Error)]
 pub enum PutSettingsError {
-    /// They cannot be.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The cluster did not take them.
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
@@ -85,27 +82,26 @@ pub(super) struct SettingsCache(Mutex<Option<(u64, Arc<Settings>)>>);
 
 impl Cluster {
     /// The settings in force; `None` before the first were applied.
-    ///
-    /// # Errors
-    /// When they cannot be opened.
     pub fn settings(&self) -> Result<Option<Arc<Settings>>, SettingsError> {
         self.settings_of(&rows::meta(&self.view())?)
     }
 
-    /// The same of these tables.
+    /// Like [`Cluster::settings`], for a `meta` row that the caller has already read.
     pub(crate) fn settings_of(&self, meta: &Meta) -> Result<Option<Arc<Settings>>, SettingsError> {
         if meta.settings_index == 0 {
             return Ok(None);
         }
-        let mut latest = self.settings.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((index, settings)) = &*latest
+
+        let mut cached = self.settings.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((index, settings)) = &*cached
             && *index == meta.settings_index
         {
             return Ok(Some(Arc::clone(settings)));
         }
+
         let stored = history::version_in_force(&self.view(), meta)?.unwrap_or_default();
         let settings = Arc::new(self.parse_version(meta, &stored)?);
-        *latest = Some((meta.settings_index, Arc::clone(&settings)));
+        *cached = Some((meta.settings_index, Arc::clone(&settings)));
         Ok(Some(settings))
     }
 
@@ -114,14 +110,15 @@ impl Cluster {
         let parse = |row: &SettingsVersion| {
             Ok::<_, SettingsError>(parse_stored(&open_text(&self.keys(), &row.toml)?, row)?)
         };
+
         let settings = parse(stored)?;
         if !settings.lacks_target_origins() {
             return Ok(settings);
         }
+
         let mut previous = Settings::default();
-        for row in
-            history::earlier_versions(&self.view(), meta)?.iter().filter(|row| row.version < stored.version)
-        {
+        let earlier = history::earlier_versions(&self.view(), meta)?;
+        for row in earlier.iter().filter(|row| row.version < stored.version) {
             if let Ok(next) = parse(row) {
                 previous = next.with_target_origins(&previous, &row.by);
             }
@@ -148,6 +145,7 @@ fn open_text(keys: &ClusterKeys, toml: &str) -> Result<Zeroizing<String>, Settin
         }
         Err(_) => None,
     });
+
     match missing {
         Some(missing) => Err(missing.into()),
         None => Ok(Zeroizing::new(clear?)),
@@ -156,21 +154,22 @@ fn open_text(keys: &ClusterKeys, toml: &str) -> Result<Zeroizing<String>, Settin
 
 /// Seals all secrets of a text.
 fn seal_text(keys: &ClusterKeys, generation: u64, text: &str) -> Result<String, SettingsError> {
-    let mut failed = None;
+    let mut failure = None;
     let toml = settings::seal_secrets(text, &mut |path, clear| {
         seal(keys, generation, path, clear).unwrap_or_else(|error| {
-            failed = Some(error);
+            failure = Some(error);
             SEALED.to_owned()
         })
     })?;
-    failed.map_or(Ok(toml), |error| Err(error.into()))
+
+    failure.map_or(Ok(toml), |error| Err(error.into()))
 }
 
 /// All secrets of sealed settings, in clear, so that they can be masked in output. Those that cannot be
 /// decrypted are skipped.
 pub(crate) fn settings_secrets(keys: &ClusterKeys, toml: &str) -> Vec<Zeroizing<String>> {
     let mut found = Vec::new();
-    // Left as it is: only what passes by is of interest.
+    // The callback collects the secrets, and the returned text is not needed.
     let _ = settings::open_secrets(toml, &mut |path, sealed| {
         let clear = open(keys, path, sealed).ok()?;
         found.push(Zeroizing::new(clear));
@@ -179,29 +178,31 @@ pub(crate) fn settings_secrets(keys: &ClusterKeys, toml: &str) -> Vec<Zeroizing<
     found
 }
 
-/// Settings as a node keeps them, opened; `None` where they cannot be.
+/// Decrypts and parses stored settings. `None` if either step fails.
 pub(crate) fn open_settings(keys: &ClusterKeys, toml: &str) -> Option<Settings> {
     let clear = settings::open_secrets(toml, &mut |path, sealed| open(keys, path, sealed).ok()).ok()?;
     Settings::parse(&clear).ok()
 }
 
-/// A secret is bound to its kind, not to its place: entries may move up and down in the file.
+/// A secret is bound to its kind, not to its position, because entries may be reordered in the file.
 fn seal_purpose(path: &str) -> Vec<u8> {
     let kind = path.rsplit('.').next().unwrap_or(path);
     let kind = kind.split('[').next().unwrap_or(kind);
     format!("settings {kind}").into_bytes()
 }
 
-/// The settings' secrets sealed with another generation. Those that nobody can open stay as they are.
+/// Seals the settings' secrets with another generation. Those that cannot be decrypted stay as they are.
 pub(super) fn reseal(keys: &ClusterKeys, generation: u64, toml: &str) -> Result<String, SettingsError> {
     // Without any key, every secret would count as unreadable.
     keys.key(generation).ok_or(KeyError::Missing(generation))?;
-    let mut failed = None;
+
+    let mut failure = None;
     let resealed = settings::open_secrets(toml, &mut |path, sealed| {
         let Ok(clear) = open(keys, path, sealed).map(Zeroizing::new) else { return Some(sealed.to_owned()) };
-        seal(keys, generation, path, &clear).map_err(|error| failed = Some(error)).ok()
+        seal(keys, generation, path, &clear).map_err(|error| failure = Some(error)).ok()
     });
-    match failed {
+
+    match failure {
         Some(error) => Err(error.into()),
         None => Ok(resealed?),
     }
@@ -227,9 +228,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_survive_sealing_and_open_with_the_right_key_alone() {
+    fn sealed_secret_opens_only_with_the_same_key_and_kind() {
         let keys = ClusterKeys::generate().unwrap();
         let sealed = seal(&keys, 1, "snmp[1].community", "hidden").unwrap();
+
         assert!(!sealed.contains("hidden"));
         assert_eq!(open(&keys, "snmp[0].community", &sealed).as_deref(), Ok("hidden"));
         assert_eq!(open(&keys, "snmp[0].auth_pass", &sealed), Err(KeyError::Closed));
@@ -240,38 +242,44 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_only_looks_sealed_is_refused_and_settings_that_nobody_can_read_are_replaced() {
+    async fn fake_sealed_secret_is_refused_and_unreadable_settings_can_be_replaced() {
         const TIMEOUT: Duration = Duration::from_secs(20);
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = |secret: &str| format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{secret}\"\n");
+
         let refused = cluster.seal_settings(&text("sealed:with a kiss"), "test").unwrap_err().to_string();
         assert!(refused.starts_with("line 3: snmp[1].community: ") && !refused.contains("kiss"), "{refused}");
+
         let (ours, _) = cluster.seal_settings(&text("public"), "test").unwrap();
         assert!(cluster.seal_settings(&ours.toml, "test").is_ok(), "this cluster has sealed it");
 
-        let lost = PutSettings { toml: text("sealed:with a kiss"), ..ours };
-        cluster.propose(command::Kind::PutSettings(lost), TIMEOUT).await.unwrap();
+        let unreadable = PutSettings { toml: text("sealed:with a kiss"), ..ours };
+        cluster.propose(command::Kind::PutSettings(unreadable), TIMEOUT).await.unwrap();
         assert!(cluster.settings().is_err());
-        let said = cluster.put_settings(&text("public"), "test", "", TIMEOUT).await.unwrap();
-        assert!(said.iter().any(|line| line.contains("cannot be read")), "{said:?}");
+
+        let changes = cluster.put_settings(&text("public"), "test", "", TIMEOUT).await.unwrap();
+        assert!(changes.iter().any(|line| line.contains("cannot be read")), "{changes:?}");
         assert!(cluster.settings().unwrap().is_some());
         cluster.shutdown().await;
     }
 
     #[test]
-    fn resealed_settings_open_with_the_new_key_alone() {
+    fn resealed_settings_need_only_the_new_key_and_keep_foreign_secrets() {
         let keys = ClusterKeys::generate().unwrap();
         let foreign = seal(&ClusterKeys::generate().unwrap(), 1, "snmp[2].community", "theirs").unwrap();
         let ours = seal(&keys, 1, "snmp[1].community", "ours").unwrap();
         let toml = format!(
             "[[snmp]]\nversion = \"2c\"\ncommunity = \"{ours}\" # kept\n[[snmp]]\nversion = \"2c\"\ncommunity = \"{foreign}\"\n"
         );
+
         assert!(reseal(&keys, 2, &toml).is_err(), "without the key nothing is lost");
         assert!(reseal(&ClusterKeys::default(), 2, &toml).is_err());
+
         keys.add(2, crate::cluster::pki::cluster_key::random().unwrap());
         let resealed = reseal(&keys, 2, &toml).unwrap();
         assert!(resealed.contains(&foreign) && !resealed.contains(&ours) && resealed.contains("# kept"));
+
         let old = ClusterKeys::from_bytes(&keys.to_bytes()).unwrap();
         keys.forget_before(2);
         assert_eq!(

@@ -28,15 +28,14 @@ use super::storage::db::{LOG, NodeDb, key};
 /// The contents of a stopped node's database.
 #[derive(Clone, Debug, Default)]
 pub struct StoppedNodeDump {
-    /// The entry of the log that its tables have come to.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// Its tables.
     pub tables: MemoryTables,
-    /// Its log as far as it is kept: encoded commands by index, nothing where Raft itself spoke.
+    /// The retained log: the encoded command at each index, or `None` for Raft's blank and membership entries.
     pub log: BTreeMap<u64, Option<Bytes>>,
 }
 
-/// Reads the database in data directory `dir`; changes and locks nothing. All of it goes into memory.
+/// Reads the whole database in the data directory `dir` into memory, without changing or locking it.
 ///
 /// # Errors
 /// When it cannot be opened, or holds what this version does not understand.
@@ -44,31 +43,35 @@ pub fn dump_stopped_node(dir: &Path) -> io::Result<StoppedNodeDump> {
     let store = NodeDb::open_read_only(&dir.join(DB))?;
     let applied =
         wire::decode_log_id("the applied mark", store.meta(key::APPLIED)?)?.map_or(0, |id| id.index);
+
     let rows = store.view()?.raw_rows(&[], usize::MAX, usize::MAX)?;
     let mut tables = MemoryTables::default();
-    for (mut stored, value) in rows {
-        let number = stored.split_to(1);
+    for (mut row_key, value) in rows {
+        let number = row_key.split_to(1);
         let table = Table::ALL.into_iter().find(|table| number[..] == [*table as u8]);
         let table = table.ok_or_else(|| wire::damaged("a table", format!("{number:?} is none")))?;
-        tables.commit(std::iter::once((table, stored, Some(value))));
+        tables.commit(std::iter::once((table, row_key, Some(value))));
     }
+
     let mut log = BTreeMap::new();
-    let mut walk = store.db().raw_iterator_cf(store.family(LOG)?);
-    walk.seek_to_first();
-    while let Some(stored) = walk.value() {
+    let mut cursor = store.db().raw_iterator_cf(store.family(LOG)?);
+    cursor.seek_to_first();
+    while let Some(stored) = cursor.value() {
         let entry = wire::decode_entry(stored)?;
         let command = match entry.payload {
             EntryPayload::Normal(proposal) => Some(proposal.0),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
         log.insert(entry.log_id.index, command);
-        walk.next();
+        cursor.next();
     }
-    walk.status().map_err(io::Error::other)?;
+    cursor.status().map_err(io::Error::other)?;
+
     Ok(StoppedNodeDump { applied, tables, log })
 }
 
-/// Gives the stopped node in `dir` a random cluster key, as a leader has that died between storing a key and committing it.
+/// Gives the stopped node in `dir` a random cluster key, as if it had died as the leader between storing a key and
+/// committing it.
 ///
 /// # Errors
 /// When the directory is in use, or cannot be read or written.
@@ -78,7 +81,7 @@ pub fn store_uncommitted_key(dir: &Path, generation: u64) -> anyhow::Result<()> 
     Ok(keys.add_cluster_key(generation, cluster_key::random()?)?)
 }
 
-/// Raft's timing and sizes as a node has them, but for how many entries lie between two snapshots and behind the last.
+/// A real node's Raft configuration, except for the entries between two snapshots and the entries kept in the log.
 ///
 /// # Panics
 /// When openraft refuses the node's own configuration.

@@ -39,15 +39,15 @@ fn ids_diverge(ours: &LogId, theirs: &LogId) -> bool {
     ours.index.cmp(&theirs.index) != ours.cmp(theirs)
 }
 
-fn command(entry: &Entry) -> Option<&Proposal> {
+fn proposal_of(entry: &Entry) -> Option<&Proposal> {
     match &entry.payload {
         EntryPayload::Normal(proposal) => Some(proposal),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     }
 }
 
-/// Whether the leader's log, of which `entries` and the entry `before` them are a part, differs from the log
-/// in `store`, which is committed through `applied`.
+/// Whether the leader's log differs from the log in `store`, which is committed through `applied`. `entries` are a
+/// part of the leader's log, and `before` is the entry that precedes them.
 fn log_diverges(
     store: &NodeDb,
     applied: &LogId,
@@ -58,11 +58,13 @@ fn log_diverges(
     if ids.any(|id| ids_diverge(applied, id)) {
         return Ok(true);
     }
-    // Both logs may have had the same leader in the same term since. Its commands differ all the same, by their times.
-    let mut both = entries.iter().filter(|entry| entry.log_id.index <= applied.index);
-    let Some(theirs) = both.rfind(|entry| command(entry).is_some()) else { return Ok(false) };
+
+    // Both histories may have had the same leader in the same term, and so the same log ids. Their commands still
+    // differ, because of their timestamps.
+    let mut overlapping = entries.iter().filter(|entry| entry.log_id.index <= applied.index);
+    let Some(theirs) = overlapping.rfind(|entry| proposal_of(entry).is_some()) else { return Ok(false) };
     let ours = entry_at(store, theirs.log_id.index)?;
-    Ok(ours.is_some_and(|ours| ours.log_id == theirs.log_id && command(&ours) != command(theirs)))
+    Ok(ours.is_some_and(|ours| ours.log_id == theirs.log_id && proposal_of(&ours) != proposal_of(theirs)))
 }
 
 /// Whether a snapshot through `last`, staged in the state family `active`, has another history than the
@@ -70,12 +72,16 @@ fn log_diverges(
 fn snapshot_diverges(store: &NodeDb, last: Option<LogId>, active: usize) -> io::Result<bool> {
     let ours = store.view()?;
     let applied = wire::decode_log_id("the applied mark", ours.meta(key::APPLIED)?)?;
-    let (Some(applied), Some(last)) = (applied, last) else { return Ok(false) };
+    let Some(applied) = applied else { return Ok(false) };
+    let Some(last) = last else { return Ok(false) };
+
+    // A snapshot that is not ahead is not installed, but must be checked too: Raft acknowledges it, and the leader then
+    // sends the entries that follow it.
     let theirs = LiveTables { store, active };
-    // One that is not ahead is not installed. But Raft acknowledges it, and the leader then sends the entries that follow it.
-    let diverged = match last.index > applied.index {
-        true => divergence::have_diverged(&ours, applied.index, &theirs),
-        false => divergence::have_diverged(&theirs, last.index, &ours),
+    let diverged = if last.index > applied.index {
+        divergence::have_diverged(&ours, applied.index, &theirs)
+    } else {
+        divergence::have_diverged(&theirs, last.index, &ours)
     };
     diverged.map_err(io::Error::other)
 }
@@ -85,7 +91,8 @@ impl RaftService {
     /// was applied here. This process then stops.
     pub(crate) async fn check_log_divergence(
         &self,
-        (from, vote): (u64, Vote),
+        from: u64,
+        vote: Vote,
         before: Option<&LogId>,
         entries: &[Entry],
     ) -> Result<(), Status> {
@@ -93,35 +100,37 @@ impl RaftService {
         if !log_diverges(&self.store, &applied, before, entries).map_err(unavailable)? {
             return Ok(());
         }
+
         self.refuse_divergent_leader(from, vote).await
     }
 
-    /// Like [`RaftService::check_log_divergence`], for a snapshot staged in the state family `number`. None
-    /// of the entries through `last` may be left to compare.
+    /// Like [`RaftService::check_log_divergence`], for a snapshot that is staged in the state family `family`. This
+    /// check is needed because the log may have no entries left to compare.
     pub(crate) async fn check_snapshot_divergence(
         &self,
-        (from, vote): (u64, Vote),
+        from: u64,
+        vote: Vote,
         last: Option<LogId>,
-        number: u8,
+        family: u8,
     ) -> Result<(), Status> {
         let store = self.store.clone();
-        if !run_blocking(move || snapshot_diverges(&store, last, usize::from(number)))
-            .await
-            .map_err(unavailable)?
-        {
+        let diverges = run_blocking(move || snapshot_diverges(&store, last, usize::from(family))).await;
+        if !diverges.map_err(unavailable)? {
             return Ok(());
         }
+
         self.refuse_divergent_leader(from, vote).await
     }
 
     /// Handles a node `from` that sends another history than the one applied here.
     async fn refuse_divergent_leader(&self, from: u64, vote: Vote) -> Result<(), Status> {
-        let voted = with_raft_state(&self.raft, |state| *state.vote_ref()).await.map_err(unavailable)?;
-        if vote < voted {
-            // It does not lead any more, and what it has more than others never counted. Raft tells it so.
+        let own_vote = with_raft_state(&self.raft, |state| *state.vote_ref()).await.map_err(unavailable)?;
+        if vote < own_vote {
+            // The sender no longer leads, so its extra entries were never committed. Raft's reply tells it that.
             return Ok(());
         }
-        // Whoever is not admitted here ends itself: one of the two has to stay.
+
+        // A leader that this node has not admitted stops itself. This node must not stop as well.
         if self.incarnations.is_connected(from) {
             self.fence_self(DIVERGED_MESSAGE);
         }
@@ -134,18 +143,22 @@ impl RaftService {
     pub(crate) fn check_own_rollback(&self, node: u64) -> Result<(), Status> {
         let view = self.store.view().map_err(unavailable)?;
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let alone = metrics.membership_config.membership().voter_ids().eq([self.me]);
-        let last = metrics.last_log_index.unwrap_or(0);
-        if !alone || rows::member(&view, NodeId(node)).map_err(unavailable)?.is_some() {
+        let is_sole_voter = metrics.membership_config.membership().voter_ids().eq([self.me]);
+        let last_index = metrics.last_log_index.unwrap_or(0);
+
+        if !is_sole_voter || rows::member(&view, NodeId(node)).map_err(unavailable)?.is_some() {
             return Ok(());
         }
-        if node > last {
+
+        if node > last_index {
             self.fence_self(ROLLED_BACK_MESSAGE);
         }
-        // Nor is anybody told that it was removed whom this directory never saw, unless its numbers go on behind a backup's.
-        let knows =
-            self.incarnations.was_ever_admitted(node).map_err(unavailable)? || last >= recover::next_base(0);
-        if node > last || !knows {
+
+        // A node that this directory has never admitted must not be told that it was removed, unless the log's numbers
+        // were raised by a recovery or a restored backup.
+        let may_judge = self.incarnations.was_ever_admitted(node).map_err(unavailable)?
+            || last_index >= recover::next_base(0);
+        if node > last_index || !may_judge {
             return Err(Status::unavailable(format!("node {node} is not known here")));
         }
         Ok(())
@@ -177,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_of_another_history_is_told_from_one_that_says_things_twice() {
+    fn log_of_another_history_diverges_but_repeated_entries_do_not() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let log =
@@ -188,68 +201,72 @@ mod tests {
             batch.put_cf(store.family(LOG).unwrap(), index_key(entry.log_id.index), stored);
         }
         store.write(batch).unwrap();
-        let differs = |sent: &[Entry]| {
+
+        let diverges = |sent: &[Entry]| {
             let (before, entries) = sent.split_first().unwrap();
             log_diverges(&store, &log[3].log_id, Some(&before.log_id), entries).unwrap()
         };
-        assert!(!differs(&log) && !differs(&log[..2]) && !differs(&log[4..]));
-        assert!(!differs(&[log[3].clone(), entry(3, 5, "x")]), "what was not committed may be another");
-        assert!(differs(&[log[1].clone(), entry(3, 3, "x")]), "of a later leader, and before what is here");
-        assert!(differs(&[entry(1, 4, "x")]), "in the place of what is here");
-        assert!(differs(&[entry(1, 5, "x")]), "of an earlier leader, and behind what is here");
-        let alike = [log[2].clone(), entry(2, 4, "x"), entry(2, 5, "y")];
-        assert!(differs(&alike), "the same node led in the same term");
+
+        assert!(!diverges(&log) && !diverges(&log[..2]) && !diverges(&log[4..]));
+        assert!(!diverges(&[log[3].clone(), entry(3, 5, "x")]), "an uncommitted entry may be replaced");
+        assert!(diverges(&[log[1].clone(), entry(3, 3, "x")]), "a later term at an earlier index");
+        assert!(diverges(&[entry(1, 4, "x")]), "another term at the applied index");
+        assert!(diverges(&[entry(1, 5, "x")]), "an earlier term at a later index");
+
+        let same_ids = [log[2].clone(), entry(2, 4, "x"), entry(2, 5, "y")];
+        assert!(diverges(&same_ids), "the same node led in the same term");
     }
 
     #[test]
-    fn a_snapshot_of_another_history_is_known_by_its_claims() {
+    fn snapshot_diverges_if_it_has_a_claim_that_the_applied_log_lacks() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
-        let claimed = |family: usize, index: u64| {
+        let store_claim = |family: usize, index: u64| {
             let mut batch = WriteBatch::default();
             let key = state_key(Table::Past, &index.to_be_bytes());
             batch.put_cf(store.family(STATE[family]).unwrap(), key, [7; 8]);
             store.write(batch).unwrap();
         };
-        let replaces = |through| snapshot_diverges(&store, Some(entry(2, through, "").log_id), 1).unwrap();
-        claimed(1, 3);
-        assert!(!replaces(9), "nothing was applied here");
+        let diverges = |through| snapshot_diverges(&store, Some(entry(2, through, "").log_id), 1).unwrap();
+
+        store_claim(1, 3);
+        assert!(!diverges(9), "nothing was applied here");
+
         let mut batch = WriteBatch::default();
         let applied = wire::log_id(&entry(1, 5, "").log_id).encode_to_vec();
         batch.put_cf(store.family(META).unwrap(), key::APPLIED, applied);
         store.write(batch).unwrap();
-        assert!(replaces(9) && !replaces(5));
-        claimed(0, 3);
-        claimed(1, 6);
-        assert!(!replaces(9), "it goes on from here");
+        assert!(diverges(9) && !diverges(5));
+
+        store_claim(0, 3);
+        store_claim(1, 6);
+        assert!(!diverges(9), "the snapshot continues the local history");
     }
 
     #[test]
     fn a_snapshot_of_another_history_diverges_wherever_it_ends() {
-        use prost::Message as _;
-        use quire_coordinator::store::tables::Table;
-
-        use crate::cluster::storage::db::{META, STATE, state_key};
-
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
-        let at = |index| LogId { leader_id: crate::cluster::raft::LeaderId { term: 3, node_id: 1 }, index };
-        let claim = |family: usize, index: u64, at_ms: u64| {
+        let log_id = |index| LogId { leader_id: LeaderId { term: 3, node_id: 1 }, index };
+        let store_claim = |family: usize, index: u64, at_ms: u64| {
             let key = state_key(Table::Past, &index.to_be_bytes());
             store.db().put_cf(store.family(STATE[family]).unwrap(), key, at_ms.to_be_bytes()).unwrap();
         };
-        let diverges = |last| snapshot_diverges(&store, Some(at(last)), 1).unwrap();
+        let diverges = |last| snapshot_diverges(&store, Some(log_id(last)), 1).unwrap();
         store
             .db()
-            .put_cf(store.family(META).unwrap(), key::APPLIED, wire::log_id(&at(20)).encode_to_vec())
+            .put_cf(store.family(META).unwrap(), key::APPLIED, wire::log_id(&log_id(20)).encode_to_vec())
             .unwrap();
-        claim(0, 10, 1_000);
-        claim(1, 10, 1_000);
-        claim(0, 18, 2_000);
+
+        store_claim(0, 10, 1_000);
+        store_claim(1, 10, 1_000);
+        store_claim(0, 18, 2_000);
         assert!(!diverges(15), "it ends before the second claim");
-        claim(1, 18, 2_000);
+
+        store_claim(1, 18, 2_000);
         assert_eq!([19, 20, 21].map(diverges), [false; 3]);
-        claim(1, 18, 3_000);
+
+        store_claim(1, 18, 3_000);
         assert_eq!([19, 20, 21].map(diverges), [true; 3]);
     }
 }

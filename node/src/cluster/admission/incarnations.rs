@@ -29,10 +29,15 @@ use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 #[derive(Clone)]
 pub(crate) struct IncarnationTable {
     store: NodeDb,
-    /// Processes with an open stream: the introduction of each, and its number of streams.
-    connected: Arc<Mutex<BTreeMap<u64, (AttendRequest, usize)>>>,
-    /// Names each node of which a second process has asked for admission.
+    connected: Arc<Mutex<BTreeMap<u64, ConnectedProcess>>>,
+    /// Announces each node of which a second process has asked for admission.
     duplicates: broadcast::Sender<u64>,
+}
+
+/// A peer's process that has at least one stream open.
+struct ConnectedProcess {
+    introduction: AttendRequest,
+    streams: usize,
 }
 
 /// Held for an admitted stream. While it exists, no other process of that node is admitted.
@@ -52,11 +57,11 @@ impl AdmittedStreamGuard {
 
 impl Drop for AdmittedStreamGuard {
     fn drop(&mut self) {
-        let mut present = self.table.connected.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, streams)) = present.get_mut(&self.node) {
-            *streams = streams.saturating_sub(1);
-            if *streams == 0 {
-                present.remove(&self.node);
+        let mut connected = self.table.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(process) = connected.get_mut(&self.node) {
+            process.streams = process.streams.saturating_sub(1);
+            if process.streams == 0 {
+                connected.remove(&self.node);
             }
         }
     }
@@ -66,40 +71,52 @@ fn key_of(node: u64) -> Vec<u8> {
     [key::SEEN, node.to_be_bytes().as_slice()].concat()
 }
 
-/// Whether a log that ends with `last` lacks the committed entry `acked`, both as term and index. By Raft's
-/// rule a log with that entry ends at no lower index and in no earlier term. The term matters because an
-/// isolated leader may have written a long tail that was never committed.
-fn lacks_acked_entry(last: (u64, u64), acked: (u64, u64)) -> bool {
-    last.1 < acked.1 || (last.0 > 0 && last.0 < acked.0)
+/// The term and index of a log entry. The term is 0 if it is unknown.
+#[derive(Clone, Copy)]
+struct LogPosition {
+    term: u64,
+    index: u64,
 }
 
-/// Checks an introduction against the stored record `seen` and the session of the node's connected process,
-/// `present`. On success returns the new record, if it changed.
+/// Whether a log that ends with `last` lacks the committed entry `acked`. By Raft's rule a log with that entry
+/// ends at no lower index and in no earlier term. The term matters because an isolated leader may have written
+/// a long tail that was never committed.
+fn lacks_acked_entry(last: LogPosition, acked: LogPosition) -> bool {
+    last.index < acked.index || (last.term > 0 && last.term < acked.term)
+}
+
+/// Checks an introduction against the stored record `seen`, and against the session of the node's connected
+/// process, if it has one. On success returns the new record, if it changed.
 ///
 /// # Errors
 /// The refusal to send.
 pub fn check_introduction(
-    present: Option<&Bytes>,
+    connected_session: Option<&Bytes>,
     seen: &Seen,
-    asks: &AttendRequest,
+    request: &AttendRequest,
 ) -> Result<Option<Seen>, Box<AttendReply>> {
-    let refuse = |verdict: Verdict, (term, acked)| {
+    let refuse = |verdict: Verdict, LogPosition { term, index: acked }| {
         Err(Box::new(AttendReply { verdict: verdict.into(), acked, term, ..AttendReply::default() }))
     };
-    if present.is_some_and(|session| *session != asks.session) {
-        return refuse(Verdict::Duplicate, (0, 0));
+
+    if connected_session.is_some_and(|session| *session != request.session) {
+        return refuse(Verdict::Duplicate, LogPosition { term: 0, index: 0 });
     }
-    let is_new = seen.session != asks.session;
-    // The same count in another process: two histories of one directory.
-    if is_new && asks.boot <= seen.boot {
-        return refuse(Verdict::Older, (0, u64::MAX));
+
+    // If a new process has no higher start count, the directory has two histories.
+    let is_new = seen.session != request.session;
+    if is_new && request.boot <= seen.boot {
+        return refuse(Verdict::Older, LogPosition { term: 0, index: u64::MAX });
     }
-    // Also of a process that is known: a virtual machine can be put back with its memory.
-    let acked = (seen.term, seen.acked);
-    if lacks_acked_entry((asks.term, asks.last), acked) {
+
+    // A known process is checked too, because a virtual machine can be rolled back with its memory.
+    let last = LogPosition { term: request.term, index: request.last };
+    let acked = LogPosition { term: seen.term, index: seen.acked };
+    if lacks_acked_entry(last, acked) {
         return refuse(Verdict::Older, acked);
     }
-    Ok(is_new.then(|| Seen { boot: asks.boot, session: asks.session.clone(), ..seen.clone() }))
+
+    Ok(is_new.then(|| Seen { boot: request.boot, session: request.session.clone(), ..seen.clone() }))
 }
 
 /// Whether `me` should store an introduction of `node`. Every process is connected to all voters, and a sole
@@ -115,10 +132,15 @@ pub fn should_remember(me: u64, node: u64, voters: &BTreeSet<u64>) -> bool {
 /// it once acknowledged, because that node was itself rolled back.
 pub fn reply_counts(reply: &AttendReply, last: (u64, u64), seen: &Seen) -> bool {
     match reply.verdict() {
-        Verdict::Older => lacks_acked_entry(last, (reply.term, reply.acked)),
+        Verdict::Older => {
+            let (term, index) = last;
+            let acked = LogPosition { term: reply.term, index: reply.acked };
+            lacks_acked_entry(LogPosition { term, index }, acked)
+        }
         Verdict::Welcome => {
-            let acked = (seen.term, seen.acked);
-            reply.last.is_none_or(|theirs| !lacks_acked_entry((theirs.term, theirs.index), acked))
+            let Some(theirs) = reply.last else { return true };
+            let acked = LogPosition { term: seen.term, index: seen.acked };
+            !lacks_acked_entry(LogPosition { term: theirs.term, index: theirs.index }, acked)
         }
         Verdict::Duplicate | Verdict::Leaving | Verdict::Removed => true,
     }
@@ -144,12 +166,12 @@ impl IncarnationTable {
 
     /// The nodes with an open stream, at the addresses that they reported.
     pub(crate) fn connected_peers(&self) -> BTreeMap<u64, RaftPeer> {
-        let peer = |said: &AttendRequest| RaftPeer {
-            address: said.address.clone(),
-            incarnation: said.incarnation.clone(),
+        let peer = |introduction: &AttendRequest| RaftPeer {
+            address: introduction.address.clone(),
+            incarnation: introduction.incarnation.clone(),
         };
-        let present = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
-        present.iter().map(|(node, (said, _))| (*node, peer(said))).collect()
+        let connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        connected.iter().map(|(node, process)| (*node, peer(&process.introduction))).collect()
     }
 
     /// Whether a process of that node was ever admitted here.
@@ -167,15 +189,13 @@ impl IncarnationTable {
     pub(crate) fn admit(
         &self,
         node: u64,
-        asks: &AttendRequest,
+        request: &AttendRequest,
         remember: bool,
     ) -> std::io::Result<Result<AdmittedStreamGuard, Box<AttendReply>>> {
-        let mut present = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
-        match check_introduction(
-            present.get(&node).map(|(said, _)| &said.session),
-            &self.last_seen(node)?,
-            asks,
-        ) {
+        let mut connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        let connected_session = connected.get(&node).map(|process| &process.introduction.session);
+
+        match check_introduction(connected_session, &self.last_seen(node)?, request) {
             Err(refusal) => {
                 if refusal.verdict() == Verdict::Duplicate {
                     let _ = self.duplicates.send(node);
@@ -189,23 +209,30 @@ impl IncarnationTable {
             }
             Ok(_) => {}
         }
-        present.entry(node).or_insert_with(|| (asks.clone(), 0)).1 += 1;
+
+        let process = connected
+            .entry(node)
+            .or_insert_with(|| ConnectedProcess { introduction: request.clone(), streams: 0 });
+        process.streams += 1;
         Ok(Ok(AdmittedStreamGuard { table: self.clone(), node }))
     }
 
     /// Records the committed index that each node has acknowledged.
     pub(crate) fn record_acked(&self, acked: impl IntoIterator<Item = (u64, u64)>) -> std::io::Result<()> {
         let _one_writer = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+
         let mut batch = WriteBatch::default();
         for (node, acked) in acked {
             let mut seen = self.last_seen(node)?;
             if seen.acked < acked {
-                // This log may not have the entry yet, and then the term of an earlier one has to do.
+                // If the local log lacks the entry so far, the stored term of an earlier entry stays.
                 let term = entry_at(&self.store, acked)?.map_or(0, |entry| entry.log_id.leader_id.term);
-                (seen.acked, seen.term) = (acked, seen.term.max(term));
+                seen.acked = acked;
+                seen.term = seen.term.max(term);
                 self.put(&mut batch, node, &seen)?;
             }
         }
+
         if !batch.is_empty() {
             self.store.write(batch)?;
         }
@@ -222,36 +249,51 @@ mod tests {
     use crate::cluster::raft::index_key;
     use crate::cluster::storage::db::LOG;
 
-    fn asks(session: u8, boot: u64, last: u64) -> AttendRequest {
+    fn introduction(session: u8, boot: u64, last: u64) -> AttendRequest {
         AttendRequest { session: vec![session; 16].into(), boot, last, ..AttendRequest::default() }
     }
 
     #[test]
-    fn only_the_newest_history_of_a_node_is_admitted_and_only_once() {
+    fn only_the_newest_state_of_a_node_is_admitted_and_only_one_process_at_a_time() {
         let dir = tempfile::TempDir::new().unwrap();
-        let register = IncarnationTable::new(NodeDb::open(dir.path()).unwrap());
-        let verdict = |asked: AttendRequest| {
-            register.admit(2, &asked, true).unwrap().err().map(|refusal| (refusal.verdict(), refusal.acked))
+        let table = IncarnationTable::new(NodeDb::open(dir.path()).unwrap());
+        let verdict = |request: AttendRequest| {
+            table.admit(2, &request, true).unwrap().err().map(|refusal| (refusal.verdict(), refusal.acked))
         };
-        let place = register.admit(2, &asks(1, 5, 100), true).unwrap().unwrap_or_else(|_| panic!("refused"));
-        let again = register.admit(2, &asks(1, 5, 100), true).unwrap().unwrap_or_else(|_| panic!("refused"));
-        register.record_acked([(2, 180), (3, 7)]).unwrap();
-        register.record_acked([(2, 170)]).unwrap();
-        drop(place);
-        assert_eq!(verdict(asks(2, 6, 200)), Some((Verdict::Duplicate, 0)), "one stream is still open");
-        drop(again);
-        assert_eq!(verdict(asks(2, 6, 179)), Some((Verdict::Older, 180)), "it acknowledged 180");
-        let for_good = Some((Verdict::Older, u64::MAX));
-        assert_eq!(verdict(asks(2, 5, 200)), for_good, "another process had that start");
-        assert_eq!(verdict(asks(2, 6, 180)), None);
-        assert_eq!(verdict(asks(2, 6, 180)), None, "the same process once more");
-        assert_eq!(verdict(asks(2, 6, 170)), Some((Verdict::Older, 180)), "put back with its memory");
-        assert_eq!(verdict(asks(1, 5, 200)), for_good, "the first came back after the second");
-        assert!(register.admit(4, &asks(1, 1, 0), true).unwrap().is_ok(), "an unknown node is new");
+
+        let first_stream =
+            table.admit(2, &introduction(1, 5, 100), true).unwrap().unwrap_or_else(|_| panic!("refused"));
+        let second_stream =
+            table.admit(2, &introduction(1, 5, 100), true).unwrap().unwrap_or_else(|_| panic!("refused"));
+        table.record_acked([(2, 180), (3, 7)]).unwrap();
+        table.record_acked([(2, 170)]).unwrap();
+
+        drop(first_stream);
+        assert_eq!(
+            verdict(introduction(2, 6, 200)),
+            Some((Verdict::Duplicate, 0)),
+            "one stream is still open"
+        );
+
+        drop(second_stream);
+        assert_eq!(verdict(introduction(2, 6, 179)), Some((Verdict::Older, 180)), "it acknowledged 180");
+        let stale_start = Some((Verdict::Older, u64::MAX));
+        assert_eq!(verdict(introduction(2, 5, 200)), stale_start, "another process had that start");
+
+        assert_eq!(verdict(introduction(2, 6, 180)), None);
+        assert_eq!(verdict(introduction(2, 6, 180)), None, "the same process once more");
+        assert_eq!(
+            verdict(introduction(2, 6, 170)),
+            Some((Verdict::Older, 180)),
+            "rolled back with its memory"
+        );
+        assert_eq!(verdict(introduction(1, 5, 200)), stale_start, "the first came back after the second");
+
+        assert!(table.admit(4, &introduction(1, 1, 0), true).unwrap().is_ok(), "an unknown node is new");
     }
 
     #[test]
-    fn a_growing_log_is_no_older_one_and_an_older_one_welcomes_nobody() {
+    fn outdated_refusal_and_welcome_from_a_rolled_back_node_do_not_count() {
         let seen = Seen { acked: 100, ..Seen::default() };
         let reply = |verdict: Verdict, acked, last: Option<u64>| AttendReply {
             verdict: verdict.into(),
@@ -259,18 +301,20 @@ mod tests {
             last: last.map(|index| LogId { index, ..LogId::default() }),
             ..AttendReply::default()
         };
+
         assert!(reply_counts(&reply(Verdict::Older, 180, None), (1, 179), &seen));
         assert!(!reply_counts(&reply(Verdict::Older, 180, None), (1, 180), &seen), "it grew since it asked");
+
         assert!(reply_counts(&reply(Verdict::Welcome, 0, Some(100)), (0, 0), &seen));
         assert!(!reply_counts(&reply(Verdict::Welcome, 0, Some(99)), (0, 0), &seen));
         assert!(
             reply_counts(&reply(Verdict::Welcome, 0, None), (0, 0), &seen),
-            "said again, as somebody moved"
+            "a repeated welcome, sent because a member moved"
         );
     }
 
     #[test]
-    fn a_longer_log_of_an_earlier_leader_is_an_older_one() {
+    fn longer_log_that_ends_in_an_earlier_term_counts_as_rolled_back() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let id = LogId { term: 3, node: 1, index: 100 };
@@ -278,18 +322,23 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.put_cf(store.family(LOG).unwrap(), index_key(100), entry.encode_to_vec());
         store.write(batch).unwrap();
-        let register = IncarnationTable::new(store);
-        register.record_acked([(2, 100)]).unwrap();
-        let seen = register.last_seen(2).unwrap();
-        // Cut off, the leader of term 2 went on alone through 200. That was taken back, and its directory was not.
-        let judged =
-            |term, last| check_introduction(None, &seen, &AttendRequest { term, ..asks(1, 1, last) });
-        let refusal = judged(2, 200).unwrap_err();
+
+        let table = IncarnationTable::new(store);
+        table.record_acked([(2, 100)]).unwrap();
+        let seen = table.last_seen(2).unwrap();
+
+        // The leader of term 2 was cut off and wrote entries through 200. The cluster discarded them, but this copy of
+        // its directory still has them.
+        let check =
+            |term, last| check_introduction(None, &seen, &AttendRequest { term, ..introduction(1, 1, last) });
+        let refusal = check(2, 200).unwrap_err();
         assert_eq!((refusal.verdict(), refusal.acked, refusal.term), (Verdict::Older, 100, 3));
         assert!(reply_counts(&refusal, (2, 200), &seen) && !reply_counts(&refusal, (3, 100), &seen));
+
         for (term, last) in [(3, 100), (4, 101), (0, 100)] {
-            assert!(judged(term, last).is_ok(), "{term}, {last}");
+            assert!(check(term, last).is_ok(), "{term}, {last}");
         }
+
         let welcome = |term| AttendReply { last: Some(LogId { term, ..id }), ..AttendReply::default() };
         assert!(reply_counts(&welcome(3), (0, 0), &seen) && !reply_counts(&welcome(2), (0, 0), &seen));
     }

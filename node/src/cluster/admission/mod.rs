@@ -39,9 +39,9 @@ const DUPLICATE_GRACE: Duration = Duration::from_secs(8);
 pub(super) const REFUSAL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A duplicate report expires after this many failed requests and this much time. Both are needed: requests
 /// may fail instantly, and this process may have been suspended.
-const DUPLICATE_EXPIRY: (u32, Duration) = (6, Duration::from_secs(15));
+const DUPLICATE_EXPIRY_FAILURES: u32 = 6;
+const DUPLICATE_EXPIRY_TIME: Duration = Duration::from_secs(15);
 
-/// The message for a removed node.
 pub(super) const REMOVED_MESSAGE: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
     this machine join anew with an empty directory and a new token";
 pub(super) const DUPLICATE_MESSAGE: &str = "duplicate node id: the other members are in touch with another process of this node. This directory \
@@ -57,90 +57,93 @@ pub(super) const DIVERGED_MESSAGE: &str = "most other nodes were put back to an 
 /// Whether this process may take part in Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdmissionState {
-    /// Nothing yet.
+    /// Too few members have replied yet.
     Waiting,
-    /// Take part.
+    /// The process is admitted.
     Open,
-    /// Nothing ever again, and why.
+    /// The process is refused for good, for this reason.
     Shut(String),
 }
 
 /// The replies of other members to this process's introduction.
 #[derive(Default)]
 pub struct AdmissionReplies {
-    welcome: BTreeSet<u64>,
+    welcomed_by: BTreeSet<u64>,
     unreachable: BTreeSet<u64>,
-    duplicate: BTreeMap<u64, DuplicateReport>,
-    older: Option<u64>,
-    removed: bool,
-    /// Who votes, by the last word of a leader.
+    duplicate_reports: BTreeMap<u64, DuplicateReport>,
+    /// A member that knows a later state of this node than its directory holds.
+    rollback_reported_by: Option<u64>,
+    is_removed: bool,
+    /// The voters that a leader last reported.
     voters: Option<BTreeSet<u64>>,
 }
 
 /// A member's report of a second process of this node, which it has not withdrawn since.
 struct DuplicateReport {
-    /// When it said so last.
-    at: Instant,
-    /// For how long it has been saying so.
-    lasted: Duration,
-    /// How often it was asked in vain since.
-    unanswered: u32,
+    last_reported_at: Instant,
+    /// How long the member has kept reporting it.
+    duration: Duration,
+    /// Requests to the member that have failed since.
+    failed_requests: u32,
 }
 
 impl AdmissionReplies {
-    /// A node's word.
+    /// Records a member's reply.
     pub fn handle(&mut self, node: u64, verdict: Verdict, now: Instant) {
         self.unreachable.remove(&node);
         match verdict {
             Verdict::Welcome => {
-                self.duplicate.remove(&node);
-                self.welcome.insert(node);
+                self.duplicate_reports.remove(&node);
+                self.welcomed_by.insert(node);
             }
             Verdict::Older => {
-                self.duplicate.remove(&node);
-                self.older = Some(node);
+                self.duplicate_reports.remove(&node);
+                self.rollback_reported_by = Some(node);
             }
             Verdict::Duplicate => {
-                let more = |doubt: &DuplicateReport| {
-                    doubt.lasted + now.saturating_duration_since(doubt.at).min(REFUSAL_RETRY_INTERVAL)
-                };
-                let lasted = self.duplicate.get(&node).map_or(Duration::ZERO, more);
-                self.duplicate.insert(node, DuplicateReport { at: now, lasted, unanswered: 0 });
+                let duration = self.duplicate_reports.get(&node).map_or(Duration::ZERO, |previous| {
+                    let elapsed = now.saturating_duration_since(previous.last_reported_at);
+                    previous.duration + elapsed.min(REFUSAL_RETRY_INTERVAL)
+                });
+                let report = DuplicateReport { last_reported_at: now, duration, failed_requests: 0 };
+                self.duplicate_reports.insert(node, report);
             }
-            Verdict::Removed => self.removed = true,
+            Verdict::Removed => self.is_removed = true,
             Verdict::Leaving => self.handle_unreachable(node),
         }
     }
 
-    /// Who votes, as a welcome says; nobody where no leader says it.
+    /// Records the voters that a welcome names. The list is empty unless it comes from a leader.
     pub fn handle_voters(&mut self, voters: &[u64]) {
         if !voters.is_empty() {
             self.voters = Some(voters.iter().copied().collect());
         }
     }
 
-    /// A node that can't be asked now.
+    /// Records that a member's process is down.
     pub fn handle_unreachable(&mut self, node: u64) {
         self.unreachable.insert(node);
-        // Whoever is gone has no other process of ours in sight either.
-        self.duplicate.remove(&node);
+        // A member that is down sees no second process of this node either.
+        self.duplicate_reports.remove(&node);
     }
 
-    /// A node was asked in vain. One whose host has gone since it saw the predecessor would keep this process out for ever, so
-    /// in the end it is as any other that never answered.
+    /// Records a request to a member that got no answer. The member's host may have died after it reported this
+    /// process's predecessor as a duplicate. That report would keep this process out forever, so it expires, and the
+    /// member counts as unreachable.
     pub fn handle_silence(&mut self, node: u64, now: Instant) {
-        let Some(doubt) = self.duplicate.get_mut(&node) else { return };
-        doubt.unanswered += 1;
-        if doubt.unanswered >= DUPLICATE_EXPIRY.0
-            && now.saturating_duration_since(doubt.at) >= DUPLICATE_EXPIRY.1
-        {
+        let Some(report) = self.duplicate_reports.get_mut(&node) else { return };
+        report.failed_requests += 1;
+
+        let has_expired = report.failed_requests >= DUPLICATE_EXPIRY_FAILURES
+            && now.saturating_duration_since(report.last_reported_at) >= DUPLICATE_EXPIRY_TIME;
+        if has_expired {
             self.handle_unreachable(node);
         }
     }
 
     /// Whether any member sees a second process of this node.
     pub fn has_duplicate_report(&self) -> bool {
-        !self.duplicate.is_empty()
+        !self.duplicate_reports.is_empty()
     }
 
     /// The admission state of a process that has waited for `others` since `since`. `voters` includes `me` if
@@ -153,36 +156,52 @@ impl AdmissionReplies {
         since: Instant,
         now: Instant,
     ) -> AdmissionState {
-        if self.removed {
+        if self.is_removed {
             return AdmissionState::Shut(REMOVED_MESSAGE.to_owned());
         }
-        let asked = |node: &u64| {
-            let refused = self.older == Some(*node) || self.duplicate.contains_key(node);
-            refused || self.welcome.contains(node) || self.unreachable.contains(node)
+
+        let has_timed_out = now.saturating_duration_since(since) >= REPLY_TIMEOUT;
+        let is_rolled_back = self.rollback_reported_by.is_some();
+        // A predecessor cannot explain that one member reports a rollback while another keeps reporting a duplicate.
+        let proves_clone = |report: &DuplicateReport| {
+            (is_rolled_back && has_timed_out) || report.duration >= DUPLICATE_GRACE
         };
-        let waited = now.saturating_duration_since(since) >= REPLY_TIMEOUT;
-        let patient = !waited && (self.has_duplicate_report() || !others.iter().all(asked));
-        let twin = self.duplicate.values().any(|doubt| {
-            // Old to one, and to another twice there for long: no predecessor is both.
-            (self.older.is_some() && waited) || doubt.lasted >= DUPLICATE_GRACE
-        });
-        let known = self.voters.iter().chain([voters]).any(|voters| self.enough_welcomes(me, voters));
-        match (self.older, twin) {
-            (_, true) => AdmissionState::Shut(DUPLICATE_MESSAGE.to_owned()),
-            (Some(_), false) if !patient => AdmissionState::Shut(ROLLED_BACK_MESSAGE.to_owned()),
-            (None, false) if !patient && !self.has_duplicate_report() && known => AdmissionState::Open,
-            _ => AdmissionState::Waiting,
+        if self.duplicate_reports.values().any(proves_clone) {
+            return AdmissionState::Shut(DUPLICATE_MESSAGE.to_owned());
         }
+
+        let expects_replies =
+            self.has_duplicate_report() || !others.iter().all(|node| self.has_result(*node));
+        if expects_replies && !has_timed_out {
+            return AdmissionState::Waiting;
+        }
+        if is_rolled_back {
+            return AdmissionState::Shut(ROLLED_BACK_MESSAGE.to_owned());
+        }
+
+        let is_confirmed = self.voters.iter().chain([voters]).any(|voters| self.enough_welcomes(me, voters));
+        if is_confirmed && !self.has_duplicate_report() {
+            AdmissionState::Open
+        } else {
+            AdmissionState::Waiting
+        }
+    }
+
+    /// Whether `node` has replied, or is known to be down.
+    fn has_result(&self, node: u64) -> bool {
+        let has_refused =
+            self.rollback_reported_by == Some(node) || self.duplicate_reports.contains_key(&node);
+        has_refused || self.welcomed_by.contains(&node) || self.unreachable.contains(&node)
     }
 
     /// Whether a majority of the voters, this process included, has welcomed it. A learner needs one voter.
     fn enough_welcomes(&self, me: u64, voters: &BTreeSet<u64>) -> bool {
-        let known = voters.iter().filter(|node| **node == me || self.welcome.contains(node)).count();
-        match (voters.is_empty(), voters.contains(&me)) {
-            (true, _) => true,
-            (false, true) => known * 2 > voters.len(),
-            (false, false) => known > 0,
+        if voters.is_empty() {
+            return true;
         }
+
+        let confirmed = voters.iter().filter(|node| **node == me || self.welcomed_by.contains(node)).count();
+        if voters.contains(&me) { confirmed * 2 > voters.len() } else { confirmed > 0 }
     }
 }
 
@@ -190,118 +209,147 @@ impl AdmissionReplies {
 mod tests {
     use super::*;
 
-    fn three() -> BTreeSet<u64> {
+    fn three_voters() -> BTreeSet<u64> {
         BTreeSet::from([1, 2, 3])
     }
 
     #[test]
-    fn a_majority_that_knows_the_process_opens_the_gate() {
-        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = AdmissionReplies::default();
-        let gate = |answers: &AdmissionReplies, ms| {
-            answers.decide(1, &three(), &others, start, start + Duration::from_millis(ms))
+    fn welcome_by_a_majority_admits_the_process_unless_a_member_reports_a_rollback() {
+        let start = Instant::now();
+        let others = BTreeSet::from([2, 3]);
+        let mut replies = AdmissionReplies::default();
+        let state_after = |replies: &AdmissionReplies, ms| {
+            replies.decide(1, &three_voters(), &others, start, start + Duration::from_millis(ms))
         };
-        assert_eq!(gate(&answers, 0), AdmissionState::Waiting);
-        answers.handle(2, Verdict::Welcome, start);
-        assert_eq!(gate(&answers, 10), AdmissionState::Waiting, "node 3 may know better");
-        assert_eq!(gate(&answers, 1_000), AdmissionState::Open, "but not for ever");
-        answers.handle_unreachable(3);
-        assert_eq!(gate(&answers, 10), AdmissionState::Open);
-        answers.handle(3, Verdict::Older, start);
+        assert_eq!(state_after(&replies, 0), AdmissionState::Waiting);
+
+        replies.handle(2, Verdict::Welcome, start);
+        assert_eq!(state_after(&replies, 10), AdmissionState::Waiting, "node 3 may still report a rollback");
+        assert_eq!(state_after(&replies, 1_000), AdmissionState::Open, "the wait for node 3 has timed out");
+
+        replies.handle_unreachable(3);
+        assert_eq!(state_after(&replies, 10), AdmissionState::Open);
+
+        replies.handle(3, Verdict::Older, start);
         assert!(
-            matches!(gate(&answers, 10), AdmissionState::Shut(why) if why.contains("older than acknowledged"))
+            matches!(state_after(&replies, 10), AdmissionState::Shut(why) if why.contains("older than acknowledged"))
         );
     }
 
     #[test]
-    fn a_removed_node_is_shut_whatever_else_is_said() {
+    fn removed_node_is_refused_despite_other_replies() {
         let start = Instant::now();
-        let mut answers = AdmissionReplies::default();
-        answers.handle(2, Verdict::Welcome, start);
-        answers.handle(3, Verdict::Removed, start);
-        answers.handle(3, Verdict::Leaving, start);
-        let admission = answers.decide(1, &three(), &BTreeSet::from([2, 3]), start, start);
+        let mut replies = AdmissionReplies::default();
+        replies.handle(2, Verdict::Welcome, start);
+        replies.handle(3, Verdict::Removed, start);
+        replies.handle(3, Verdict::Leaving, start);
+
+        let admission = replies.decide(1, &three_voters(), &BTreeSet::from([2, 3]), start, start);
         assert!(
             matches!(admission, AdmissionState::Shut(why) if why.contains("was removed from the cluster"))
         );
     }
 
     #[test]
-    fn alone_among_the_dead_it_waits_and_a_lone_voter_does_not() {
+    fn process_waits_while_the_other_voters_are_down_unless_it_is_the_sole_voter() {
         let start = Instant::now();
-        let mut answers = AdmissionReplies::default();
-        answers.handle_unreachable(2);
-        answers.handle_unreachable(3);
+        let mut replies = AdmissionReplies::default();
+        replies.handle_unreachable(2);
+        replies.handle_unreachable(3);
         let late = start + Duration::from_secs(60);
+
         assert_eq!(
-            answers.decide(1, &three(), &BTreeSet::from([2, 3]), start, late),
+            replies.decide(1, &three_voters(), &BTreeSet::from([2, 3]), start, late),
             AdmissionState::Waiting
         );
+
         let sole = BTreeSet::from([1]);
-        assert_eq!(answers.decide(1, &sole, &BTreeSet::from([2, 3]), start, start), AdmissionState::Open);
+        assert_eq!(replies.decide(1, &sole, &BTreeSet::from([2, 3]), start, start), AdmissionState::Open);
         assert_eq!(
-            answers.decide(4, &sole, &BTreeSet::from([1]), start, late),
+            replies.decide(4, &sole, &BTreeSet::from([1]), start, late),
             AdmissionState::Waiting,
             "a learner"
         );
         assert_eq!(
-            answers.decide(4, &BTreeSet::new(), &BTreeSet::new(), start, start),
+            replies.decide(4, &BTreeSet::new(), &BTreeSet::new(), start, start),
             AdmissionState::Open,
-            "a new one"
+            "a node that has just joined"
         );
     }
 
     #[test]
-    fn a_predecessor_is_waited_out_and_a_twin_is_not() {
-        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = AdmissionReplies::default();
-        let gate = |answers: &AdmissionReplies, s| {
-            answers.decide(1, &three(), &others, start, start + Duration::from_secs(s))
+    fn duplicate_report_refuses_the_process_only_if_it_outlasts_a_predecessor() {
+        let start = Instant::now();
+        let others = BTreeSet::from([2, 3]);
+        let mut replies = AdmissionReplies::default();
+        let state_after = |replies: &AdmissionReplies, s| {
+            replies.decide(1, &three_voters(), &others, start, start + Duration::from_secs(s))
         };
-        answers.handle(2, Verdict::Duplicate, start);
-        answers.handle(3, Verdict::Welcome, start);
-        assert_eq!(gate(&answers, 7), AdmissionState::Waiting);
-        assert_eq!(gate(&answers, 60), AdmissionState::Waiting, "this process may have stood still");
-        (1..16).for_each(|time| answers.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * time));
-        assert_eq!(gate(&answers, 15), AdmissionState::Waiting);
-        answers.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * 16);
-        assert!(matches!(gate(&answers, 8), AdmissionState::Shut(why) if why.contains("duplicate node id")));
-        answers.handle(2, Verdict::Welcome, start);
-        assert_eq!(gate(&answers, 8), AdmissionState::Open);
-        answers.handle(2, Verdict::Duplicate, start);
-        answers.handle(3, Verdict::Older, start);
-        assert_eq!(gate(&answers, 0), AdmissionState::Waiting, "its predecessor may be going");
-        assert!(matches!(gate(&answers, 1), AdmissionState::Shut(why) if why.contains("duplicate node id")));
+
+        replies.handle(2, Verdict::Duplicate, start);
+        replies.handle(3, Verdict::Welcome, start);
+        assert_eq!(state_after(&replies, 7), AdmissionState::Waiting);
+        assert_eq!(
+            state_after(&replies, 60),
+            AdmissionState::Waiting,
+            "this process may have been suspended"
+        );
+
+        (1..16).for_each(|time| replies.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * time));
+        assert_eq!(state_after(&replies, 15), AdmissionState::Waiting);
+        replies.handle(2, Verdict::Duplicate, start + REFUSAL_RETRY_INTERVAL * 16);
+        assert!(
+            matches!(state_after(&replies, 8), AdmissionState::Shut(why) if why.contains("duplicate node id"))
+        );
+
+        replies.handle(2, Verdict::Welcome, start);
+        assert_eq!(state_after(&replies, 8), AdmissionState::Open);
+
+        replies.handle(2, Verdict::Duplicate, start);
+        replies.handle(3, Verdict::Older, start);
+        assert_eq!(state_after(&replies, 0), AdmissionState::Waiting, "its predecessor may be stopping");
+        assert!(
+            matches!(state_after(&replies, 1), AdmissionState::Shut(why) if why.contains("duplicate node id"))
+        );
     }
 
     #[test]
-    fn a_member_whose_host_went_after_it_saw_the_predecessor_keeps_nobody_out() {
-        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = AdmissionReplies::default();
-        let gate =
-            |answers: &AdmissionReplies| answers.decide(1, &three(), &others, start, start + DUPLICATE_GRACE);
-        answers.handle(3, Verdict::Welcome, start);
-        let (times, late) = (DUPLICATE_EXPIRY.0, start + DUPLICATE_EXPIRY.1);
-        for (times, at) in [(10 * times, start), (times - 1, late)] {
-            answers.handle(2, Verdict::Duplicate, start);
-            (0..times).for_each(|_| answers.handle_silence(2, at));
-            assert_eq!(gate(&answers), AdmissionState::Waiting);
+    fn duplicate_report_expires_when_its_member_stops_answering() {
+        let start = Instant::now();
+        let others = BTreeSet::from([2, 3]);
+        let mut replies = AdmissionReplies::default();
+        let state = |replies: &AdmissionReplies| {
+            replies.decide(1, &three_voters(), &others, start, start + DUPLICATE_GRACE)
+        };
+        replies.handle(3, Verdict::Welcome, start);
+        let late = start + DUPLICATE_EXPIRY_TIME;
+
+        // Neither the failures nor the time alone are enough.
+        for (failures, at) in [(10 * DUPLICATE_EXPIRY_FAILURES, start), (DUPLICATE_EXPIRY_FAILURES - 1, late)]
+        {
+            replies.handle(2, Verdict::Duplicate, start);
+            (0..failures).for_each(|_| replies.handle_silence(2, at));
+            assert_eq!(state(&replies), AdmissionState::Waiting);
         }
-        answers.handle_silence(2, late);
-        assert_eq!(gate(&answers), AdmissionState::Open);
+
+        replies.handle_silence(2, late);
+        assert_eq!(state(&replies), AdmissionState::Open);
     }
 
     #[test]
-    fn a_member_that_stood_still_has_not_seen_a_twin_meanwhile() {
-        let (start, others) = (Instant::now(), BTreeSet::from([2, 3]));
-        let mut answers = AdmissionReplies::default();
-        answers.handle(3, Verdict::Welcome, start);
-        // For six seconds of its own it holds the predecessor's connection.
-        let back = start + Duration::from_secs(25);
-        let words = (0..3).map(|time| start + REFUSAL_RETRY_INTERVAL * time);
-        for at in words.chain((0..10).map(|time| back + REFUSAL_RETRY_INTERVAL * time)) {
-            answers.handle(2, Verdict::Duplicate, at);
-            assert_eq!(answers.decide(1, &three(), &others, start, at), AdmissionState::Waiting);
+    fn time_that_a_member_was_suspended_does_not_count_toward_its_duplicate_report() {
+        let start = Instant::now();
+        let others = BTreeSet::from([2, 3]);
+        let mut replies = AdmissionReplies::default();
+        replies.handle(3, Verdict::Welcome, start);
+
+        // Member 2 holds the predecessor's connection for six seconds of its own running time, with a suspension in
+        // between.
+        let resumed = start + Duration::from_secs(25);
+        let before_suspension = (0..3).map(|time| start + REFUSAL_RETRY_INTERVAL * time);
+        for at in before_suspension.chain((0..10).map(|time| resumed + REFUSAL_RETRY_INTERVAL * time)) {
+            replies.handle(2, Verdict::Duplicate, at);
+            assert_eq!(replies.decide(1, &three_voters(), &others, start, at), AdmissionState::Waiting);
         }
     }
 }

@@ -41,8 +41,8 @@ pub(crate) fn clear_all(data_dir: &Path) -> io::Result<()> {
     remove(data_dir, DAMAGED_FILE)
 }
 
-fn remove(data_dir: &Path, mark: &str) -> io::Result<()> {
-    match fs::remove_file(data_dir.join(mark)) {
+fn remove(data_dir: &Path, marker: &str) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(marker)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -52,9 +52,9 @@ fn read(data_dir: &Path) -> Option<String> {
     fs::read_to_string(data_dir.join(REFUSED_FILE)).ok()
 }
 
-/// Why the node may not even start, unless it was refused only as a clone, whose other process may have
-/// ended. Among peers that were rolled back with it, it would be admitted and write entries that conflict
-/// with the cluster's.
+/// Why the node must not start at all. `None` if it was refused only as a clone, whose other process may have ended.
+/// Any other refused node could be admitted by peers that were rolled back with it, and would then write entries that
+/// conflict with the cluster's.
 pub(crate) fn permanent_reason(data_dir: &Path) -> Option<String> {
     read(data_dir).filter(|why| !why.starts_with(DUPLICATE_PREFIX))
 }
@@ -64,6 +64,7 @@ pub(crate) fn explain(data_dir: &Path) -> Option<(String, String)> {
     let why = read(data_dir)?;
     let (what, fix) =
         why.rsplit_once(". ").unwrap_or((&why, "Let this machine join anew with an empty directory"));
+
     if why.starts_with(DUPLICATE_PREFIX) {
         let what = format!("and the last one was refused: {what}");
         return Some((what, format!("{fix}. If the other process has ended for good, start this one")));
@@ -74,19 +75,22 @@ pub(crate) fn explain(data_dir: &Path) -> Option<(String, String)> {
 /// Refuses to recover a node that the others refused, until the operator confirms that none of them is left.
 pub(crate) fn check_recoverable(data_dir: &Path) -> Result<(), OpenError> {
     let Some(why) = read(data_dir) else { return Ok(()) };
-    let mark = data_dir.join(REFUSED_FILE);
+
+    let marker = data_dir.join(REFUSED_FILE);
     Err(OpenError::Needless(format!(
         "{why}. Only if all other nodes are lost for good: delete {}, and recover this one",
-        mark.display()
+        marker.display()
     )))
 }
 
 /// Records a RocksDB corruption, if that is `why` the node stops. RocksDB finds damage only when it reads it,
 /// so without the marker the node would vote after every start until it reads that block again.
 pub(crate) fn record_damage(data_dir: &Path, why: &str) {
-    let Some((_, found)) = why.split_once("Corruption: ").filter(|_| !newer_format::is_cause_of(why)) else {
+    let Some((_, found)) = why.split_once("Corruption: ") else { return };
+    if newer_format::is_cause_of(why) {
         return;
-    };
+    }
+
     if let Err(error) = write_file_atomically(data_dir, DAMAGED_FILE, found.as_bytes()) {
         tracing::warn!(%error, "keep what is damaged");
     }
@@ -94,16 +98,18 @@ pub(crate) fn record_damage(data_dir: &Path, why: &str) {
 
 /// Refuses a directory whose database was found damaged.
 pub(crate) fn check_damage(data_dir: &Path) -> Result<(), OpenError> {
-    let mark = data_dir.join(DAMAGED_FILE);
-    if !mark.exists() {
+    let marker = data_dir.join(DAMAGED_FILE);
+    if !marker.exists() {
         return Ok(());
     }
-    let found = fs::read_to_string(&mark).unwrap_or_default();
-    // Release 0.1.0 also recorded formats that it did not know.
+
+    let found = fs::read_to_string(&marker).unwrap_or_default();
+    // Release 0.1.0 also recorded a format that it did not know as damage.
     if newer_format::is_cause_of(&found) {
         return Ok(());
     }
-    let reason = format!("{found} (if you have mended that, delete {})", mark.display());
+
+    let reason = format!("{found} (if you have mended that, delete {})", marker.display());
     Err(OpenError::Damaged { file: data_dir.join(DB), reason })
 }
 
@@ -114,10 +120,11 @@ mod tests {
     use crate::cluster::storage::data_dir::DataDir;
 
     #[test]
-    fn only_what_rocksdb_found_damaged_keeps_a_node_from_starting() {
+    fn only_rocksdb_corruption_keeps_a_node_from_starting() {
         let dir = tempfile::TempDir::new().unwrap();
         record_damage(dir.path(), "this node has stopped: IO error: No space left on device");
         check_damage(dir.path()).unwrap();
+
         record_damage(
             dir.path(),
             "the leader task failed: read table Units: Corruption: bad block in 000007.sst",
@@ -127,9 +134,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_copy_may_start_again() {
+    fn only_a_node_refused_as_a_clone_may_start_again() {
         let dir = tempfile::TempDir::new().unwrap();
         assert_eq!(permanent_reason(dir.path()), None);
+
         record(dir.path(), DUPLICATE_MESSAGE);
         assert_eq!(permanent_reason(dir.path()), None);
         let (what, fix) = explain(dir.path()).unwrap();
@@ -137,21 +145,24 @@ mod tests {
             what.starts_with("and the last one was refused: dup") && fix.ends_with("start this one"),
             "{fix}"
         );
-        for last_word in [ROLLED_BACK_MESSAGE, DIVERGED_MESSAGE, REMOVED_MESSAGE] {
-            record(dir.path(), last_word);
-            assert_eq!(permanent_reason(dir.path()).as_deref(), Some(last_word));
+
+        for message in [ROLLED_BACK_MESSAGE, DIVERGED_MESSAGE, REMOVED_MESSAGE] {
+            record(dir.path(), message);
+            assert_eq!(permanent_reason(dir.path()).as_deref(), Some(message));
             let (what, fix) = explain(dir.path()).unwrap();
             assert!(what.starts_with("and none may: ") && fix.contains("join anew"), "{what}. {fix}");
         }
     }
 
     #[test]
-    fn a_refusal_is_told_until_the_node_is_admitted() {
+    fn refusal_blocks_recovery_until_it_is_cleared() {
         let dir = tempfile::TempDir::new().unwrap();
         assert_eq!(explain(dir.path()), None);
+
         record(dir.path(), "it was removed: all is out of use. Join anew");
         let refused = check_recoverable(dir.path()).unwrap_err().to_string();
         assert!(refused.contains("Join anew. Only if all other nodes are lost"), "{refused}");
+
         clear_refusal(dir.path());
         clear_refusal(dir.path());
         assert_eq!(explain(dir.path()), None);
@@ -159,11 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn another_node_in_the_directory_is_neither_refused_nor_damaged() {
+    fn preparing_a_directory_for_a_new_node_removes_both_markers() {
         let dir = tempfile::TempDir::new().unwrap();
         record(dir.path(), ROLLED_BACK_MESSAGE);
         record_damage(dir.path(), "Corruption: 000007.sst");
+
         DataDir::lock(dir.path(), true).unwrap().prepare_for_new_node().unwrap();
+
         assert_eq!(permanent_reason(dir.path()), None);
         check_damage(dir.path()).unwrap();
     }

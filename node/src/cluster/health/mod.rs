@@ -30,7 +30,7 @@ const SHUTDOWN_TEST_TIMEOUT_MS: u64 = 700;
 const SHUTDOWN_NOTICE_DELAY: Duration = Duration::from_millis(500);
 
 impl Cluster {
-    /// Probes the other members and reacts to partial faults, until told to stop.
+    /// Probes the other members and reacts to partial faults, until `stop` is cancelled.
     pub(crate) async fn watch_health(
         self,
         claim: watch::Receiver<Option<Epoch>>,
@@ -55,25 +55,24 @@ impl Cluster {
         if node == self.me().id {
             return health_server::test_network(&proposer.net, &proposer.store, &self.keys(), tests).await;
         }
+
         let reply =
             tokio::time::timeout(NETWORK_TEST_TIMEOUT, proposer.net.request_network_test(node, tests)).await;
         reply.map_err(|_| Status::deadline_exceeded("no answer"))?
     }
 
-    /// Lets a member, which may be this node, test its way to the Web Admin.
+    /// Makes a member, which may be this node, test its route to the Web Admin.
     pub(crate) async fn test_web_admin(&self, node: NodeId) -> RouteVerdict {
-        match self
-            .test_network(node, TestNetworkRequest { web_admin: true, ..TestNetworkRequest::default() })
-            .await
-        {
+        let tests = TestNetworkRequest { web_admin: true, ..TestNetworkRequest::default() };
+        match self.test_network(node, tests).await {
             Ok(reply) if reply.web_admin_error.is_empty() => RouteVerdict::Works,
             Err(status) if status.code() == Code::Unimplemented => RouteVerdict::Unknown,
             Ok(_) | Err(_) => RouteVerdict::Fails,
         }
     }
 
-    /// Gives the only vote, and so the leadership, to another node before this one stops. Without that the others would have no
-    /// quorum. Waits up to `timeout`, and needs the leader's task running.
+    /// Gives the only vote, and so the leadership, to another node before this one stops. Otherwise the other nodes
+    /// would have no quorum. Waits up to `timeout`, plus time for slow disks. The leader task must still be running.
     pub(crate) async fn hand_over_only_vote(&self, timeout: Duration) {
         let host = NodeHost { cluster: self, claim: None };
         let view = host.view();
@@ -81,7 +80,7 @@ impl Cluster {
             return;
         }
 
-        let moved = async {
+        let handover = async {
             tokio::time::sleep(SHUTDOWN_NOTICE_DELAY).await;
             let view = host.view();
             let plan = self.health().plan_handover(&view, HandoverReason::Unfit, host.now())?;
@@ -92,8 +91,9 @@ impl Cluster {
             task::hand_over_to(&host, &view, successor, plan.reason).await;
             Some(())
         };
-        let for_disks = Duration::from_millis(4 * view.commit_delay_ms);
-        if tokio::time::timeout(timeout + for_disks, moved).await.is_err() {
+
+        let disk_allowance = Duration::from_millis(4 * view.commit_delay_ms);
+        if tokio::time::timeout(timeout + disk_allowance, handover).await.is_err() {
             tracing::warn!(
                 "the vote was not handed over in time: the other nodes may have no quorum until this one is back"
             );
@@ -103,21 +103,26 @@ impl Cluster {
     /// Hands the leadership to the best other voter before this node stops, and waits up to `timeout` for that. Returns true if
     /// this node no longer leads.
     pub async fn hand_over(&self, timeout: Duration) -> bool {
-        let (host, mut status) = (NodeHost { cluster: self, claim: None }, self.watch_status());
-        let moved = async {
+        let host = NodeHost { cluster: self, claim: None };
+        let mut status = self.watch_status();
+
+        let handover = async {
             while status.borrow_and_update().role == RaftRole::Leader {
                 let view = host.view();
                 let mut plan = self.health().plan_handover(&view, HandoverReason::Unfit, host.now())?;
                 plan.candidates.retain(|node| view.voters.contains(node));
                 let verdicts =
                     task::test_candidates(&host, &view, &plan.candidates, SHUTDOWN_TEST_TIMEOUT_MS).await;
-                host.transfer_leader(plan.choose(RouteVerdict::Fails, &verdicts)?, plan.reason).await;
-                let moving = status.wait_for(|now| now.role != RaftRole::Leader);
-                let _ = tokio::time::timeout(self.timing().transfer_timeout(), moving).await;
+                let successor = plan.choose(RouteVerdict::Fails, &verdicts)?;
+
+                host.transfer_leader(successor, plan.reason).await;
+                let stepped_down = status.wait_for(|status| status.role != RaftRole::Leader);
+                let _ = tokio::time::timeout(self.timing().transfer_timeout(), stepped_down).await;
             }
             Some(())
         };
-        matches!(tokio::time::timeout(timeout, moved).await, Ok(Some(())))
+
+        matches!(tokio::time::timeout(timeout, handover).await, Ok(Some(())))
     }
 }
 
@@ -142,13 +147,18 @@ impl HealthHost for NodeHost<'_> {
 
     fn view(&self) -> HealthView {
         let cluster = self.cluster;
-        let (status, tables) = (cluster.watch_status().borrow().clone(), cluster.view());
-        let (contact_ages, mut lags) = (cluster.contact_ages(), cluster.lag());
+        let status = cluster.watch_status().borrow().clone();
+        let tables = cluster.view();
+
+        // Only peers that are up and have acknowledged recently are listed.
+        let contact_ages = cluster.contact_ages();
+        let mut lags = cluster.lag();
         lags.retain(|node, _| {
             !status.down_nodes.contains(node)
                 && contact_ages.get(node).is_some_and(|age| *age < cluster.timing().transfer_timeout())
         });
-        // A table that cannot be read stops the node elsewhere.
+
+        // Errors are ignored here, because other code stops the node if a table cannot be read.
         let meta = rows::meta(&tables).unwrap_or_default();
         HealthView {
             me: cluster.me().id,
@@ -196,10 +206,13 @@ impl HealthHost for NodeHost<'_> {
     }
 
     async fn pull_results(&self, node: NodeId) -> Option<()> {
-        let (proposer, through) =
-            (self.cluster.proposer(), rows::recorded_through(&self.cluster.view(), node).ok()?);
-        let command =
-            proposer.net.pull_results(node, through).await.ok().filter(|command| !command.is_empty())?;
+        let proposer = self.cluster.proposer();
+        let recorded_through = rows::recorded_through(&self.cluster.view(), node).ok()?;
+        let command = proposer.net.pull_results(node, recorded_through).await.ok()?;
+        if command.is_empty() {
+            return None;
+        }
+
         proposer.propose_encoded(&command, COMMIT_TIMEOUT).await.ok().map(drop)
     }
 
@@ -216,14 +229,21 @@ impl HealthHost for NodeHost<'_> {
     }
 
     fn leader_silence(&self) -> Option<(NodeId, u64)> {
-        let (leader, silent) = self.cluster.inner.leader_contact.silence()?;
-        Some((leader, silent.as_millis().try_into().ok()?))
+        let (leader, silence) = self.cluster.inner.leader_contact.silence()?;
+        Some((leader, silence.as_millis().try_into().ok()?))
     }
 
     fn set_gone(&self, node: NodeId, is_gone: bool) -> bool {
-        self.cluster.inner.down_nodes.send_if_modified(|gone| match is_gone {
-            true => !gone.contains_key(&node) && gone.insert(node, clock::monotonic()).is_none(),
-            false => gone.remove(&node).is_some(),
+        self.cluster.inner.down_nodes.send_if_modified(|down| {
+            if !is_gone {
+                return down.remove(&node).is_some();
+            }
+
+            let is_new = !down.contains_key(&node);
+            if is_new {
+                down.insert(node, clock::monotonic());
+            }
+            is_new
         })
     }
 

@@ -28,35 +28,34 @@ const PULL_TIME_MS: u64 = 10_000;
 pub trait HealthHost: Sync {
     /// The monotonic time.
     fn now(&self) -> Millis;
-    /// Waits.
     fn sleep_ms(&self, ms: u64) -> impl Future<Output = ()> + Send;
     /// The state that the RPC handlers share.
     fn health(&self) -> MutexGuard<'_, NodeHealth>;
-    /// The cluster now.
+    /// The current state of the cluster.
     fn view(&self) -> HealthView;
     /// Exchanges reports on a path, and returns whether the peer answered.
     fn probe(&self, route: ProbeRoute) -> impl Future<Output = bool> + Send;
     /// Closes the connections that a probe's result has made useless.
     fn reset_connections(&self, route: ProbeRoute, change: PathChange);
-    /// Lets a node, which may be this one, test its way to the Web Admin.
+    /// Makes a node, which may be this one, test its route to the Web Admin.
     fn test_web_admin(&self, node: NodeId) -> impl Future<Output = RouteVerdict> + Send;
     /// Fetches and commits one batch of a node's results. `None` if there was none, or it failed.
     fn pull_results(&self, node: NodeId) -> impl Future<Output = Option<()>> + Send;
     /// Asks a voter to lead.
     fn transfer_leader(&self, to: NodeId, reason: HandoverReason) -> impl Future<Output = ()> + Send;
-    /// Reports that this node has resigned.
+    /// Logs that this node has resigned as the leader.
     fn log_resignation(&self);
-    /// The heartbeat interval.
     fn beat_ms(&self) -> u64;
     /// The last leader that sent this node a message, and its silence in milliseconds beyond the pause that it announced.
     fn leader_silence(&self) -> Option<(NodeId, u64)>;
-    /// Counts a node as gone, which starts a fast election if it leads, or ends that. Returns whether this is a change.
+    /// Marks a node as down or up, and returns whether that is a change. Marking the leader as down starts a fast
+    /// election.
     fn set_gone(&self, node: NodeId, is_gone: bool) -> bool;
 }
 
 /// Work of which only one instance runs at a time.
 #[derive(Clone, Copy, PartialEq)]
-enum Exclusive {
+enum ExclusiveWork {
     Handover,
     Pull(NodeId),
 }
@@ -75,48 +74,59 @@ async fn watch_leader(host: &impl HealthHost) {
             host.sleep_ms(limit_ms - silent_ms).await;
             continue;
         }
+
         let began = host.now();
-        let has_spoken =
+        let has_sent_message =
             || host.leader_silence().is_some_and(|(node, ms)| node == leader && ms <= host.now().0 - began.0);
         let route = ProbeRoute { peer: leader, via: host.health().paths.relay_to(leader) };
         let is_frozen = silent_ms < 2 * limit_ms
             && host.view().leader == Some(leader)
             && timeout(host, limit_ms, host.probe(route)).await.is_none();
-        if is_frozen && !has_spoken() && host.set_gone(leader, true) {
-            let speaks = async {
-                while !has_spoken() {
+
+        if is_frozen && !has_sent_message() && host.set_gone(leader, true) {
+            let next_message = async {
+                while !has_sent_message() {
                     host.sleep_ms(host.beat_ms() / 2).await;
                 }
             };
-            timeout(host, SUSPECT_FOR_BEATS * host.beat_ms(), speaks).await;
+            timeout(host, SUSPECT_FOR_BEATS * host.beat_ms(), next_message).await;
             host.set_gone(leader, false);
         }
+
         host.sleep_ms(limit_ms).await;
     }
 }
 
 async fn watch_results(host: &impl HealthHost) {
-    let (mut work, mut running) = (FuturesUnordered::new(), Vec::new());
+    let mut work = FuturesUnordered::new();
+    let mut running = Vec::new();
     loop {
-        let (view, now) = (host.view(), host.now());
+        let view = host.view();
+        let now = host.now();
+
         for route in host.health().tick(&view, now) {
             work.push(probe(host, route, view.beat_ms).map(|()| None).boxed());
         }
+
         if host.health().resign_if_stuck(&view, now) {
             host.log_resignation();
         }
+
         for node in host.health().nodes_to_pull(&view, now) {
-            if !running.contains(&Exclusive::Pull(node)) {
-                running.push(Exclusive::Pull(node));
-                work.push(pull(host, node).map(move |()| Some(Exclusive::Pull(node))).boxed());
+            if !running.contains(&ExclusiveWork::Pull(node)) {
+                running.push(ExclusiveWork::Pull(node));
+                work.push(pull(host, node).map(move |()| Some(ExclusiveWork::Pull(node))).boxed());
             }
         }
-        if !running.contains(&Exclusive::Handover)
+
+        if !running.contains(&ExclusiveWork::Handover)
             && let Some(plan) = host.health().handover_due(&view, now)
         {
-            running.push(Exclusive::Handover);
-            work.push(hand_over(host, view, plan).map(|()| Some(Exclusive::Handover)).boxed());
+            running.push(ExclusiveWork::Handover);
+            work.push(hand_over(host, view, plan).map(|()| Some(ExclusiveWork::Handover)).boxed());
         }
+
+        // Polls the work in progress until the next tick.
         let drive = async {
             while let Some(ended) = work.next().await {
                 running.retain(|other| Some(*other) != ended);
@@ -127,6 +137,7 @@ async fn watch_results(host: &impl HealthHost) {
     }
 }
 
+/// Runs `work` for at most `ms` of the host's time. `None` after the timeout.
 pub(crate) async fn timeout<T>(host: &impl HealthHost, ms: u64, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), pin!(host.sleep_ms(ms))).await {
         Either::Left((result, _)) => Some(result),
@@ -157,17 +168,19 @@ async fn test_route(
     }
 }
 
-/// Tests the candidates' ways to the Web Admin, until one passes or `timeout_ms` is over.
+/// Tests the candidates' routes to the Web Admin, until one passes or `timeout_ms` is over.
 pub(super) async fn test_candidates(
     host: &impl HealthHost,
     view: &HealthView,
     candidates: &[NodeId],
     timeout_ms: u64,
 ) -> BTreeMap<NodeId, RouteVerdict> {
-    let (mut tests, mut verdicts) = (FuturesUnordered::new(), BTreeMap::new());
+    let mut tests = FuturesUnordered::new();
     for &node in candidates {
         tests.push(test_route(host, view, node, timeout_ms).map(move |verdict| (node, verdict)));
     }
+
+    let mut verdicts = BTreeMap::new();
     let mut wait_ms = timeout_ms;
     while let Some(Some((node, verdict))) = timeout(host, wait_ms, tests.next()).await {
         verdicts.insert(node, verdict);
@@ -186,12 +199,15 @@ async fn choose_successor(host: &impl HealthHost, view: &HealthView, plan: &Hand
     {
         return None;
     }
+
     let began = host.now();
     let others = test_candidates(host, view, &plan.candidates, PEER_TEST_TIMEOUT_MS).await;
     let choice = plan.choose(RouteVerdict::Fails, &others);
+    // The leader's own route is tested only if the choice depends on it.
     if choice == plan.choose(RouteVerdict::Works, &others) {
         return choice;
     }
+
     // The leader tests last, and gets more time than the others took: the Web Admin may be slow, or have just returned.
     let timeout_ms = OWN_TEST_TIMEOUT_MS.max(2 * host.now().0.saturating_sub(began.0));
     plan.choose(test_route(host, view, view.me, timeout_ms).await, &others)
@@ -202,8 +218,8 @@ fn still_leads(before: &HealthView, now: &HealthView) -> bool {
 }
 
 async fn hand_over(host: &impl HealthHost, view: HealthView, plan: HandoverPlan) {
-    let successor = choose_successor(host, &view, &plan).await;
-    if let Some(successor) = successor.filter(|_| still_leads(&view, &host.view())) {
+    let Some(successor) = choose_successor(host, &view, &plan).await else { return };
+    if still_leads(&view, &host.view()) {
         hand_over_to(host, &view, successor, plan.reason).await;
     }
 }
@@ -218,14 +234,14 @@ pub(super) async fn hand_over_to(
 ) {
     host.health().begin_handover(reason, successor, host.now());
     while host.health().successor(host.now()).is_some() {
-        let now = host.view();
-        if !still_leads(view, &now) {
+        let current = host.view();
+        if !still_leads(view, &current) {
             return;
         }
 
-        if now.voters.contains(&successor) && now.lags.contains_key(&successor) {
+        if current.voters.contains(&successor) && current.lags.contains_key(&successor) {
             host.transfer_leader(successor, reason).await;
         }
-        host.sleep_ms(transfer_timeout_ms(now.beat_ms)).await;
+        host.sleep_ms(transfer_timeout_ms(current.beat_ms)).await;
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct NodeAddresses {
     pub(crate) listener: TcpListener,
     pub(crate) listen: SocketAddr,
     pub(crate) advertise: String,
-    /// Nobody said what others dial: the routing table did.
+    /// No option named an address, so `advertise` comes from the routing table.
     pub(crate) detected: bool,
 }
 
@@ -35,22 +35,24 @@ impl NodeAddresses {
         listen: Option<SocketAddr>,
         advertise: Option<String>,
     ) -> Result<Self, OpenError> {
-        let asked = listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT)));
-        let refused = |reason| OpenError::Listen(asked, reason);
-        let listener = quire_platform::tcp::listen(asked).await.map_err(refused)?;
-        let bound = listener.local_addr().map_err(refused)?;
+        let requested = listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT)));
+        let listen_error = |reason| OpenError::Listen(requested, reason);
+        let listener = quire_platform::tcp::listen(requested).await.map_err(listen_error)?;
+        let bound = listener.local_addr().map_err(listen_error)?;
+
         let detected = advertise.is_none() && listen.is_none();
         let advertise = match advertise {
             Some(advertise) => advertise,
             None if !bound.ip().is_unspecified() => bound.to_string(),
             None if listen.is_some() => {
                 return Err(OpenError::Address(format!(
-                    "--listen {asked} is every address of this host: say with --advertise HOST:PORT which one other nodes reach"
+                    "--listen {requested} is every address of this host: say with --advertise HOST:PORT which one other nodes reach"
                 )));
             }
             None => detect_address(bound.port())?,
         };
         check_address(&advertise).map_err(|why| OpenError::Address(format!("--advertise {why}")))?;
+
         Ok(NodeAddresses { listener, listen: bound, advertise, detected })
     }
 }
@@ -62,27 +64,33 @@ pub(crate) fn detect_address(port: u16) -> Result<String, OpenError> {
         socket.connect("192.0.2.1:9")?;
         socket.local_addr()
     });
+
     match route.map(|address| address.ip()) {
         Ok(ip @ IpAddr::V4(_)) if !ip.is_unspecified() => Ok(SocketAddr::new(ip, port).to_string()),
         _ => Err(OpenError::NoRoute),
     }
 }
 
-/// The address that takes the place of a detected one which this host no longer has.
+/// The new address to advertise, if this host no longer has the `detected` one.
 pub(super) fn replacement_address(detected: &str) -> Option<String> {
-    let before: SocketAddr = detected.parse().ok()?;
-    let is_gone = UdpSocket::bind((before.ip(), 0)).is_err();
-    is_gone.then(|| detect_address(before.port()).ok()).flatten().filter(|now| now != detected)
+    let previous: SocketAddr = detected.parse().ok()?;
+    let is_still_assigned = UdpSocket::bind((previous.ip(), 0)).is_ok();
+    if is_still_assigned {
+        return None;
+    }
+
+    detect_address(previous.port()).ok().filter(|current| current != detected)
 }
 
 /// Waits until another address has taken the place of a detected one, and returns it.
 pub(in crate::cluster) async fn wait_for_replacement(detected: &str) -> String {
-    let own = quire_platform::routes::addresses().into_iter().map(|address| address.network.addr());
-    let own: Vec<IpAddr> = own.collect();
+    let own_addresses: Vec<IpAddr> =
+        quire_platform::routes::addresses().into_iter().map(|address| address.network.addr()).collect();
     let polls_needed = |address: &str| match address.parse::<SocketAddr>() {
-        Ok(at) if own.contains(&at.ip()) => POLLS_FOR_OTHER_LINK,
+        Ok(address) if own_addresses.contains(&address.ip()) => POLLS_FOR_OTHER_LINK,
         _ => POLLS_FOR_NEW_ADDRESS,
     };
+
     wait_until_stable(ADDRESS_POLL_INTERVAL, polls_needed, || replacement_address(detected)).await
 }
 
@@ -92,19 +100,21 @@ async fn wait_until_stable(
     polls_needed: impl Fn(&str) -> u32,
     mut replacement: impl FnMut() -> Option<String>,
 ) -> String {
-    let (mut before, mut polls) = (None, 0);
+    let mut previous = None;
+    let mut polls: u32 = 0;
     loop {
         tokio::time::sleep(interval).await;
-        let now = replacement();
-        polls = if now == before { u32::saturating_add(polls, 1) } else { 1 };
-        match now {
+
+        let current = replacement();
+        polls = if current == previous { polls.saturating_add(1) } else { 1 };
+        match current {
             Some(address) if polls >= polls_needed(&address) => return address,
-            now => before = now,
+            current => previous = current,
         }
     }
 }
 
-/// The host's name, if it can be a node's.
+/// The short host name if it is a valid node name, or else `node`.
 pub(crate) fn default_name() -> String {
     let host = gethostname::gethostname().to_string_lossy().into_owned();
     let short = host.trim().split('.').next().unwrap_or_default();
@@ -115,6 +125,7 @@ pub(crate) fn default_name() -> String {
 pub(crate) fn name_and_zone(start: &StartOptions) -> Result<(String, String), OpenError> {
     let name = start.name.clone().unwrap_or_else(default_name);
     let zone = start.zone.clone().unwrap_or_else(|| "default".to_owned());
+
     check_name("--name", &name).map_err(OpenError::Address)?;
     check_name("--zone", &zone).map_err(OpenError::Address)?;
     Ok((name, zone))
@@ -125,11 +136,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_is_replaced_only_by_one_that_stays() {
+    async fn address_is_replaced_only_by_one_seen_in_enough_consecutive_polls() {
         assert_eq!(replacement_address("127.0.0.1:7440"), None, "this host has it");
+
         let mut seen = ["wlan", "wlan", "", "wlan", "wlan", "a", "", "a", "b", "b"].into_iter();
         let next = || seen.next().filter(|address| !address.is_empty()).map(str::to_owned);
         let polls_needed = |address: &str| if address == "wlan" { 3 } else { 2 };
+
         assert_eq!(wait_until_stable(Duration::ZERO, polls_needed, next).await, "b");
     }
 }

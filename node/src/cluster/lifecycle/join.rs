@@ -52,16 +52,16 @@ pub(crate) fn certificate_names(cluster_id: &[u8], node: u64) -> CertNames {
     }
 }
 
-/// Says what is wrong with a name or zone that listings, certificates and files will carry.
+/// Validates a node name or zone, which will appear in listings, certificates and files.
 pub(crate) fn check_name(what: &str, name: &str) -> Result<(), String> {
-    let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if name.is_empty() || name.len() > 63 || !name.chars().all(fine) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if name.is_empty() || name.len() > 63 || !name.chars().all(is_allowed) {
         return Err(format!("{what} `{name}` must be 1 to 63 letters, digits, `-`, `_` or `.`"));
     }
     Ok(())
 }
 
-/// Says what is wrong with an address that other nodes will dial.
+/// Validates an address that other nodes will dial.
 pub(crate) fn check_address(address: &str) -> Result<(), String> {
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0) => Ok(()),
@@ -73,23 +73,24 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
 pub(crate) struct JoinService {
     proposer: Proposer,
     keys: ClusterKeys,
-    /// Of the certificates that it signs.
-    life: Duration,
+    certificate_life: Duration,
     permits: Semaphore,
 }
 
 impl JoinService {
-    pub(crate) fn new(proposer: Proposer, keys: ClusterKeys, life: Duration) -> Self {
-        JoinService { proposer, keys, life, permits: Semaphore::new(MAX_CONCURRENT_JOINS) }
+    pub(crate) fn new(proposer: Proposer, keys: ClusterKeys, certificate_life: Duration) -> Self {
+        JoinService { proposer, keys, certificate_life, permits: Semaphore::new(MAX_CONCURRENT_JOINS) }
     }
 
-    fn tables(&self) -> Result<(Meta, RotationRow), Status> {
+    fn read_rows(&self) -> Result<(Meta, RotationRow), Status> {
         let view = self.proposer.store.view().map_err(|error| Status::internal(error.to_string()))?;
-        let meta = rows::meta(&view).map_err(|fault| Status::internal(fault.to_string()))?;
+        let meta = rows::meta(&view).map_err(|error| Status::internal(error.to_string()))?;
         if meta.cluster_id.is_empty() {
             return Err(Status::unavailable(CATCHING_UP));
         }
-        Ok((meta, rotation::row(&view).map_err(|fault| Status::internal(fault.to_string()))?))
+
+        let row = rotation::row(&view).map_err(|error| Status::internal(error.to_string()))?;
+        Ok((meta, row))
     }
 
     /// The member created by an earlier attempt of the same join whose reply was lost. This requires the same
@@ -98,15 +99,17 @@ impl JoinService {
         let view = self.proposer.store.view().ok()?;
         let token: TokenRow = view.row(Table::Tokens, request.token_id.as_bytes()).ok()??;
         let member = rows::member(&view, NodeId(token.used_by)).ok()??;
-        let known = tls::parse_cert(&member.certificate_der).map(|(said, _)| said.public_key);
-        let same = token.secret_sha256.as_ref() == tls::pin(&request.token_secret)
+
+        let known_key = tls::parse_cert(&member.certificate_der).map(|(info, _)| info.public_key);
+        let is_same_join = token.secret_sha256.as_ref() == tls::pin(&request.token_secret)
             && member.incarnation == request.incarnation
-            && known.is_none_or(|known| known == public_key);
-        (same && clock::now().0 < token.expires_at_ms).then_some(member.id)
+            && known_key.is_none_or(|known_key| known_key == public_key);
+        (is_same_join && clock::now().0 < token.expires_at_ms).then_some(member.id)
     }
 
     async fn commit_join(&self, request: &JoinRequest, certificate: Vec<u8>) -> Result<u64, Status> {
-        let public_key = tls::parse_cert(&certificate).map(|(said, _)| said.public_key).unwrap_or_default();
+        let public_key = tls::parse_cert(&certificate).map(|(info, _)| info.public_key).unwrap_or_default();
+        let (meta, _) = self.read_rows()?;
         let join = Join {
             token_id: request.token_id.clone(),
             token_secret_sha256: Bytes::copy_from_slice(&tls::pin(&request.token_secret)),
@@ -117,18 +120,20 @@ impl JoinService {
                 version: request.version.clone(),
                 cluster_version: request.cluster_version,
                 witness: request.witness,
-                vote: if self.tables()?.0.cluster_version >= VERSION_11 { request.vote } else { 0 },
+                vote: if meta.cluster_version >= VERSION_11 { request.vote } else { 0 },
                 incarnation: request.incarnation.clone(),
                 upstream_csr_der: request.upstream_csr_der.clone(),
-                // Members know each other by their keys from this entry on; what the certificate says besides, the member
-                // corrects itself.
+                // From this entry on, members identify the new node by the key in this certificate. Its other fields
+                // are provisional, and the new member corrects them itself.
                 certificate_der: certificate.into(),
                 ..Member::default()
             }),
         };
+
         let committed = self.proposer.commit(command::Kind::Join(join), JOIN_COMMIT_TIMEOUT).await;
         let Outcome { index, result, .. } =
             committed.map_err(|error| Status::unavailable(error.to_string()))?;
+
         match result {
             Some(outcome::Result::Node(node)) => Ok(node),
             Some(outcome::Result::Rejected(why)) => {
@@ -143,17 +148,18 @@ impl JoinService {
         }
     }
 
-    fn certify(
-        &self,
-        (meta, row): (&Meta, &RotationRow),
-        node: u64,
-        csr_der: &[u8],
-    ) -> Result<Vec<u8>, Status> {
-        let authority = signing_ca(&self.keys, meta, row);
-        let authority = authority.map_err(|error| Status::internal(format!("{error:#}")))?;
-        authority
-            .sign(csr_der, &certificate_names(&meta.cluster_id, node), certificate_expiry(meta, self.life))
-            .map_err(|error| Status::invalid_argument(error.to_string()))
+    fn certify(&self, meta: &Meta, row: &RotationRow, node: u64, csr_der: &[u8]) -> Result<Vec<u8>, Status> {
+        let ca = signing_ca(&self.keys, meta, row).map_err(|error| Status::internal(format!("{error:#}")))?;
+        let names = certificate_names(&meta.cluster_id, node);
+        let expiry = certificate_expiry(meta, self.certificate_life);
+        ca.sign(csr_der, &names, expiry).map_err(|error| Status::invalid_argument(error.to_string()))
+    }
+
+    /// This node's own address, through which the new node can reach the cluster.
+    fn own_raft_node(&self) -> Option<RaftNode> {
+        let view = self.proposer.store.view().ok()?;
+        let me = rows::member(&view, NodeId(self.proposer.me)).ok()??;
+        Some(RaftNode { id: me.id, address: me.address, incarnation: me.incarnation })
     }
 }
 
@@ -177,28 +183,27 @@ fn validate_request(request: &JoinRequest) -> Result<(), String> {
 #[tonic::async_trait]
 impl Door for JoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        let _place = self.permits.acquire().await.map_err(|_| Status::unavailable("closing"))?;
+        let _permit = self.permits.acquire().await.map_err(|_| Status::unavailable("closing"))?;
         let request = request.into_inner();
         validate_request(&request).map_err(Status::invalid_argument)?;
-        let (meta, row) = self.tables()?;
-        // Tried before the token is spent: a malformed request must not cost the operator a token.
-        let tried = self.certify((&meta, &row), 0, &request.csr_der)?;
-        let node = self.commit_join(&request, tried).await?;
+
+        // A trial certificate is signed first, because a malformed request must not use up the operator's token.
+        let (meta, row) = self.read_rows()?;
+        let trial_certificate = self.certify(&meta, &row, 0, &request.csr_der)?;
+        let node = self.commit_join(&request, trial_certificate).await?;
         tracing::info!(node, name = request.name, "a node joined");
-        // A change of the CA may have come before it, and the old one may count no longer.
-        let (meta, row) = self.tables()?;
-        let authorities = TrustRoots::from_tables(&meta, &row).unwrap_or_default();
-        let host = self.proposer.store.view().ok().and_then(|view| {
-            let me = rows::member(&view, NodeId(self.proposer.me)).ok()??;
-            Some(RaftNode { id: me.id, address: me.address, incarnation: me.incarnation })
-        });
+
+        // The rows are read again: a CA rotation may have been committed before the join, and retired the old CA.
+        let (meta, row) = self.read_rows()?;
+        let trust_roots = TrustRoots::from_tables(&meta, &row).unwrap_or_default();
+        let host = self.own_raft_node();
         Ok(Response::new(JoinReply {
             node,
             cluster_id: meta.cluster_id.clone(),
             cluster_name: meta.cluster_name.clone(),
-            certificate_der: self.certify((&meta, &row), node, &request.csr_der)?.into(),
+            certificate_der: self.certify(&meta, &row, node, &request.csr_der)?.into(),
             cluster_key: Bytes::copy_from_slice(&self.keys.verified_against(&row).to_bytes()),
-            authorities_der: authorities
+            authorities_der: trust_roots
                 .certificates()
                 .iter()
                 .map(|der| Bytes::copy_from_slice(der))
@@ -223,17 +228,18 @@ pub(crate) async fn request_join(
     check_address(seed).map_err(OpenError::Address)?;
     crate::net::dns::revalidate(crate::net::host_of(seed)).await;
     let connector = Connector::pinned(token.ca_pin);
+
     loop {
         let dialed = dial(seed, &connector, "node.quire").await;
         if dialed.as_ref().err().is_none_or(is_handshake_interrupted) {
             retry.mark_reached();
         }
+
         let is_connected = dialed.is_ok();
         let status = match dialed {
             Ok(stream) => {
-                let asked =
-                    async { DoorClient::new(channel_over(stream).await?).join(request.clone()).await };
-                match tokio::time::timeout(2 * JOIN_COMMIT_TIMEOUT, asked).await {
+                let call = async { DoorClient::new(channel_over(stream).await?).join(request.clone()).await };
+                match tokio::time::timeout(2 * JOIN_COMMIT_TIMEOUT, call).await {
                     Ok(Ok(reply)) => return Ok(reply.into_inner()),
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("no answer in time"),
@@ -244,10 +250,12 @@ pub(crate) async fn request_join(
             }
             Err(reason) => Status::unavailable(reason.to_string()),
         };
+
         let why = status.message().to_owned();
         if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) {
             return Err(OpenError::Refused(why));
         }
+
         let error = match is_connected {
             true => OpenError::MemberNotReady(seed.to_owned(), why),
             false => OpenError::NoMember(seed.to_owned(), why),
@@ -260,15 +268,17 @@ pub(crate) async fn request_join(
 
 /// Checks a join reply against the token, and returns the CAs to trust.
 pub(crate) fn verify_reply(token: &JoinToken, reply: &JoinReply) -> Result<TrustRoots, OpenError> {
-    let wrong = |what: &str| OpenError::Refused(format!("the answer to the join {what}"));
-    let authorities =
-        TrustRoots::from_certificates(&reply.authorities_der).ok_or_else(|| wrong("brings no CA"))?;
-    if !authorities.roots().iter().any(|root| tls::pin(root) == token.ca_pin) {
-        return Err(wrong("brings another CA than the token names"));
+    let bad_reply = |what: &str| OpenError::Refused(format!("the answer to the join {what}"));
+
+    let trust_roots =
+        TrustRoots::from_certificates(&reply.authorities_der).ok_or_else(|| bad_reply("brings no CA"))?;
+    if !trust_roots.roots().iter().any(|root| tls::pin(root) == token.ca_pin) {
+        return Err(bad_reply("brings another CA than the token names"));
     }
+
     let uri = tls::uri_of(&reply.certificate_der);
     if uri.as_deref() != Some(node_uri(&reply.cluster_id, reply.node).as_str()) {
-        return Err(wrong("brings a certificate for somebody else"));
+        return Err(bad_reply("brings a certificate for somebody else"));
     }
-    Ok(authorities)
+    Ok(trust_roots)
 }

@@ -19,13 +19,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct JoinRetry {
     began: Instant,
     timeout: Duration,
-    logged: Option<(Instant, String)>,
+    /// When the last reason was logged, and its text.
+    last_logged: Option<(Instant, String)>,
 }
 
 impl JoinRetry {
     pub(crate) fn new(is_unattended: bool) -> Self {
         let timeout = if is_unattended { UNATTENDED_TIMEOUT } else { UNREACHED_TIMEOUT };
-        JoinRetry { began: Instant::now(), timeout, logged: None }
+        JoinRetry { began: Instant::now(), timeout, last_logged: None }
     }
 
     /// Notes that the member's address accepted a connection.
@@ -37,10 +38,12 @@ impl JoinRetry {
     pub(crate) async fn pause(&mut self, why: &str) -> bool {
         let elapsed = self.began.elapsed();
         let Some(left) = self.timeout.checked_sub(elapsed) else { return false };
-        if self.logged.as_ref().is_none_or(|(at, last)| last != why || at.elapsed() >= LOG_INTERVAL) {
+
+        if self.last_logged.as_ref().is_none_or(|(at, last)| last != why || at.elapsed() >= LOG_INTERVAL) {
             tracing::warn!(seconds_left = left.as_secs(), "waiting to join: {why}");
-            self.logged = Some((Instant::now(), why.to_owned()));
+            self.last_logged = Some((Instant::now(), why.to_owned()));
         }
+
         tokio::time::sleep((elapsed / 10).clamp(MIN_PAUSE, MAX_PAUSE)).await;
         true
     }
@@ -51,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_unattended_join_is_retried_for_ten_minutes_and_an_attended_one_for_seconds() {
+    async fn unattended_join_is_retried_for_ten_minutes_and_an_attended_one_for_seconds() {
         for (is_unattended, is_reached, seconds) in
             [(true, false, 600), (true, true, 600), (false, false, 5), (false, true, 30)]
         {
@@ -59,7 +62,9 @@ mod tests {
             if is_reached {
                 retry.mark_reached();
             }
+
             assert_eq!(retry.timeout.as_secs(), seconds);
+
             retry.began -= Duration::from_secs(seconds + 1);
             assert!(!retry.pause("refused").await);
         }

@@ -74,9 +74,10 @@ pub(crate) struct RunningNode {
 
 #[derive(Default)]
 struct Tasks {
+    /// Tells the liveness streams and relays that this node is stopping.
     leaving: Option<watch::Sender<bool>>,
-    stop: Option<oneshot::Sender<()>>,
-    serving: Option<JoinHandle<()>>,
+    stop_listener: Option<oneshot::Sender<()>>,
+    listener: Option<JoinHandle<()>>,
     others: Vec<JoinHandle<()>>,
 }
 
@@ -91,35 +92,45 @@ pub(crate) struct RaftEngine {
 }
 
 impl RaftEngine {
-    /// Starts Raft where its log ends. With `elect` it may stand for election.
+    /// Starts Raft on the log in `store`. With `may_elect` it may stand for election.
     pub(crate) async fn start(
         me: &LocalNode,
         store: &NodeDb,
         connector: Connector,
         introduction: Introduction,
         tuning: &RaftTuning,
-        elect: bool,
+        may_elect: bool,
     ) -> Result<RaftEngine, OpenError> {
         let timing = RaftTiming::open(store).map_err(OpenError::during("read the pace"))?;
         let writer =
             LogWriter::start(store, timing.clone()).map_err(OpenError::during("start the log's threads"))?;
         let joiner = writer.joiner();
-        let (feed, shelf) = (ChangeFeed::new(), OutgoingSnapshot::default());
-        let machine = StateMachine::open(store.clone(), feed.clone(), shelf.clone(), tuning.cluster_version)
-            .map_err(OpenError::during("open the tables"))?;
-        let (cluster_id, of_net) = (me.cluster_id.clone(), timing.clone());
-        let of_store = (store.clone(), shelf.clone());
-        let net = RpcClient::new(me.id.0, cluster_id, connector, of_store, introduction, of_net);
+
+        let feed = ChangeFeed::new();
+        let outgoing_snapshot = OutgoingSnapshot::default();
+        let machine = StateMachine::open(
+            store.clone(),
+            feed.clone(),
+            outgoing_snapshot.clone(),
+            tuning.cluster_version,
+        )
+        .map_err(OpenError::during("open the tables"))?;
+        let storage = (store.clone(), outgoing_snapshot.clone());
+        let net =
+            RpcClient::new(me.id.0, me.cluster_id.clone(), connector, storage, introduction, timing.clone());
+
         let mut config = tuning.config(&me.cluster_name);
-        config.enable_elect = elect;
+        config.enable_elect = may_elect;
         let config = config.validate().map_err(OpenError::during("configure Raft"))?;
-        let volume = LogSize::new(tuning.keep_entries);
-        let log = LogStore::new(store.clone(), writer, volume.clone());
+
+        let log_size = LogSize::new(tuning.keep_entries);
+        let log = LogStore::new(store.clone(), writer, log_size.clone());
         let raft =
             timing.heartbeat.scope(Raft::new(me.id.0, Arc::new(config), net.clone(), log, machine)).await;
         let raft = raft.map_err(OpenError::during("open the log"))?;
+
         let proposer = Proposer { me: me.id.0, raft, net, store: store.clone(), admission: None };
-        Ok(RaftEngine { proposer, feed, timing, log_size: volume, outgoing_snapshot: shelf, joiner })
+        Ok(RaftEngine { proposer, feed, timing, log_size, outgoing_snapshot, joiner })
     }
 
     /// Stops Raft and waits for its threads.
@@ -127,6 +138,7 @@ impl RaftEngine {
         let RaftEngine { proposer, joiner, .. } = self;
         proposer.raft.shutdown().await.map_err(OpenError::during("stop Raft"))?;
         drop(proposer);
+
         let joined = run_blocking(move || {
             joiner.join();
             Ok(())
@@ -135,31 +147,33 @@ impl RaftEngine {
     }
 }
 
-/// Runs Raft on this node alone, without a listener, until `first` is committed. With `found` the node is the
+/// Runs Raft on this node alone, without a listener, until `command` is committed. With `founder` the node is the
 /// first member of a new cluster; otherwise log and tables must name it as the only voter.
 pub(crate) async fn commit_alone(
     me: &LocalNode,
-    authorities: &TrustRoots,
+    trust_roots: &TrustRoots,
     store: &NodeDb,
-    first: command::Kind,
-    found: Option<RaftPeer>,
+    command: command::Kind,
+    founder: Option<RaftPeer>,
     tuning: &RaftTuning,
 ) -> Result<(), OpenError> {
     let what = "commit the first entry";
-    let trust = TrustStore::new(&authorities.roots()).map_err(OpenError::during(what))?;
+    let trust = TrustStore::new(&trust_roots.roots()).map_err(OpenError::during(what))?;
     let connector = Connector::new(None, trust);
     let engine = RaftEngine::start(me, store, connector, Introduction::default(), tuning, true).await?;
-    if let Some(peer) = found {
+    if let Some(peer) = founder {
         let members = BTreeMap::from([(me.id.0, peer)]);
         engine.proposer.raft.initialize(members).await.map_err(OpenError::during(what))?;
     }
+
     let committed = loop {
-        match engine.proposer.propose(first.clone(), FIRST_COMMIT_TIMEOUT).await {
-            // Each has done a part of a recovery, of which there are only so many.
+        match engine.proposer.propose(command.clone(), FIRST_COMMIT_TIMEOUT).await {
+            // A recovery takes a finite number of entries, and `Done(false)` asks for the next.
             Ok(Outcome { result: Some(outcome::Result::Done(false)), .. }) => {}
             committed => break committed,
         }
     };
+
     engine.stop().await?;
     committed.map(|_| ()).map_err(OpenError::during(what))
 }
@@ -178,21 +192,23 @@ fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'st
 /// Limits the database's memory for compression dictionaries, and frees disk space: that of tables which a
 /// snapshot had replaced when the node last stopped, and of incomplete snapshots. Runs until aborted; the
 /// start does not wait for it.
-async fn run_db_cleanup(store: NodeDb, gate: IncomingSnapshot) {
-    for look in 0_u64.. {
-        let (store, gate) = (store.clone(), gate.clone());
-        if let Err(error) = run_blocking(move || clean_db_once(&store, &gate, look == 0)).await {
+async fn run_db_cleanup(store: NodeDb, incoming: IncomingSnapshot) {
+    for round in 0_u64.. {
+        let store = store.clone();
+        let incoming = incoming.clone();
+        if let Err(error) = run_blocking(move || clean_db_once(&store, &incoming, round == 0)).await {
             tracing::debug!(%error, "the database takes more than it needs");
         }
+
         tokio::time::sleep(CLEANUP_INTERVAL).await;
     }
 }
 
-fn clean_db_once(store: &NodeDb, gate: &IncomingSnapshot, first: bool) -> std::io::Result<()> {
-    if first {
+fn clean_db_once(store: &NodeDb, incoming: &IncomingSnapshot, is_first_round: bool) -> std::io::Result<()> {
+    if is_first_round {
         store.limit_dictionary_buffers()?;
     }
-    if gate.delete_abandoned(store, clock::monotonic())? || first {
+    if incoming.delete_abandoned(store, clock::monotonic())? || is_first_round {
         store.compact_inactive()?;
     }
     Ok(())
@@ -213,16 +229,17 @@ struct RpcContext {
 }
 
 impl RpcContext {
-    /// Starts answering other nodes; the sender ends it.
+    /// Starts the listener for other nodes. Returns the sender that stops it, and its task.
     fn serve(
         &self,
         me: &LocalNode,
         proposer: &Proposer,
-        (vault, life): (&NodeKeys, Duration),
-        entrance: LimitedListener,
+        node_keys: &NodeKeys,
+        certificate_life: Duration,
+        tcp_listener: LimitedListener,
         acceptor: Acceptor,
     ) -> (oneshot::Sender<()>, JoinHandle<()>) {
-        let members = RaftService {
+        let raft_service = RaftService {
             me: me.id.0,
             cluster_id: me.cluster_id.clone(),
             incarnation: me.incarnation.clone(),
@@ -232,126 +249,174 @@ impl RpcContext {
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
             incoming_snapshot: self.incoming_snapshot.clone(),
-            space_check: disk_space::SnapshotSpaceCheck::of(vault.path()),
-            releases: crate::cluster::ReleaseCache::of(vault.path()),
+            space_check: disk_space::SnapshotSpaceCheck::of(node_keys.path()),
+            releases: crate::cluster::ReleaseCache::of(node_keys.path()),
             leader_contact: self.leader_contact.clone(),
             leaving: self.leaving.subscribe(),
             admission: self.startup.admission.clone(),
             incarnations: self.incarnations.clone(),
             render_queue: self.render_queue.handle(),
             timing: self.timing.clone(),
-            keys: vault.keys().clone(),
-            trust: vault.trust(),
+            keys: node_keys.keys().clone(),
+            trust: node_keys.trust(),
             status: self.status.clone(),
         };
-        let doorkeeper = JoinService::new(proposer.clone(), vault.keys().clone(), life);
+        let join_service = JoinService::new(proposer.clone(), node_keys.keys().clone(), certificate_life);
+
         let (stop, stopped) = oneshot::channel();
-        let serving = listener::serve(entrance, acceptor, members, doorkeeper, stopped);
+        let serving = listener::serve(tcp_listener, acceptor, raft_service, join_service, stopped);
         (stop, spawn_critical(&self.feed, serving))
     }
 
     /// Starts the liveness streams to other nodes.
-    fn spawn_liveness_client(&self, proposer: &Proposer, gone: &watch::Sender<DownNodes>) -> JoinHandle<()> {
-        let presence = LivenessClient {
+    fn spawn_liveness_client(
+        &self,
+        proposer: &Proposer,
+        down_nodes: &watch::Sender<DownNodes>,
+    ) -> JoinHandle<()> {
+        let client = LivenessClient {
             me: proposer.me,
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
             store: proposer.store.clone(),
             leader_contact: self.leader_contact.clone(),
-            down_nodes: gone.clone(),
+            down_nodes: down_nodes.clone(),
             incarnations: self.incarnations.clone(),
             startup: Arc::clone(&self.startup),
             timing: self.timing.clone(),
         };
-        spawn_critical(&self.feed, presence.run(self.status.clone()))
+        spawn_critical(&self.feed, client.run(self.status.clone()))
+    }
+
+    /// Starts the task that publishes this node's Raft status through `sender`.
+    fn spawn_status_publisher(
+        &self,
+        proposer: &Proposer,
+        down_nodes: &watch::Sender<DownNodes>,
+        sender: watch::Sender<RaftStatus>,
+    ) -> JoinHandle<()> {
+        let publisher = status::publish_status(
+            proposer.raft.clone(),
+            self.leader_contact.clone(),
+            self.feed.clone(),
+            down_nodes.subscribe(),
+            self.timing.clone(),
+            sender,
+        );
+        spawn_critical(&self.feed, publisher)
     }
 }
 
-/// Starts Raft and the listener.
-pub(crate) async fn launch(
-    parts: NodeIdentity,
-    directory: DataDir,
-    place: NodeAddresses,
-    store: NodeDb,
-    tuning: &RaftTuning,
-    gate: AdmissionState,
-) -> Result<RunningNode, OpenError> {
-    let me = parts.local_node(place.listen)?;
-    let vault = Arc::new(NodeKeys::new(&parts, directory)?);
-    let (acceptor, connector) = vault.tls();
-    let spool =
-        Spool::open(&store, me.id, MAX_SPOOLED_OBSERVATIONS).map_err(OpenError::during("open the spool"))?;
-    let counted = store.clone();
-    let boot = run_blocking(move || Ok(counted.increment_start_count()?))
+/// Counts this start in the database, and draws the session id of this process.
+async fn new_introduction(me: &LocalNode, store: &NodeDb) -> Result<Introduction, OpenError> {
+    let store = store.clone();
+    let boot = run_blocking(move || Ok(store.increment_start_count()?))
         .await
         .map_err(OpenError::during("count the start"))?;
-    let (address, incarnation) = (me.address.clone(), me.incarnation.clone());
-    let introduction = Introduction { session: random_id()?, boot, address, incarnation };
-    let elect = gate == AdmissionState::Open;
-    let engine = RaftEngine::start(&me, &store, connector, introduction, tuning, elect).await?;
-    let RaftEngine { mut proposer, feed, timing, log_size: volume, outgoing_snapshot: shelf, joiner } =
-        engine;
-    let start =
-        StartupState::new(&proposer.raft, &store, gate).await.map_err(OpenError::during("open the log"))?;
-    proposer.admission = Some(start.admission.subscribe());
-    let (tell, standing) = watch::channel(RaftStatus::default());
-    let shared = RpcContext {
+
+    Ok(Introduction {
+        session: random_id()?,
+        boot,
+        address: me.address.clone(),
+        incarnation: me.incarnation.clone(),
+    })
+}
+
+/// Starts Raft, the listener and the background tasks.
+pub(crate) async fn launch(
+    identity: NodeIdentity,
+    directory: DataDir,
+    addresses: NodeAddresses,
+    store: NodeDb,
+    tuning: &RaftTuning,
+    admission: AdmissionState,
+) -> Result<RunningNode, OpenError> {
+    let me = identity.local_node(addresses.listen)?;
+    let node_keys = Arc::new(NodeKeys::new(&identity, directory)?);
+    let (acceptor, connector) = node_keys.tls();
+    let spool =
+        Spool::open(&store, me.id, MAX_SPOOLED_OBSERVATIONS).map_err(OpenError::during("open the spool"))?;
+
+    // Start Raft.
+    let introduction = new_introduction(&me, &store).await?;
+    let may_elect = admission == AdmissionState::Open;
+    let engine = RaftEngine::start(&me, &store, connector, introduction, tuning, may_elect).await?;
+    let RaftEngine { mut proposer, feed, timing, log_size, outgoing_snapshot, joiner } = engine;
+    let startup = StartupState::new(&proposer.raft, &store, admission)
+        .await
+        .map_err(OpenError::during("open the log"))?;
+    proposer.admission = Some(startup.admission.subscribe());
+
+    // Start the listener and the liveness streams.
+    let (status_sender, status) = watch::channel(RaftStatus::default());
+    let context = RpcContext {
         spool: spool.clone(),
         feed: feed.clone(),
         leader_contact: LeaderContact::default(),
-        status: standing.clone(),
+        status: status.clone(),
         leaving: watch::Sender::new(false),
         incarnations: IncarnationTable::new(store.clone()),
-        startup: Arc::new(start),
+        startup: Arc::new(startup),
         render_queue: PeerRenderQueue::new(),
         timing: timing.clone(),
         incoming_snapshot: IncomingSnapshot::default(),
     };
-    let life = tuning.certificate_life;
-    let entrance = LimitedListener::new(place.listener, tuning.max_unauthenticated);
-    let (stop, serving) = shared.serve(&me, &proposer, (&vault, life), entrance, acceptor);
-    let gone = watch::Sender::new(DownNodes::new());
-    let attending = shared.spawn_liveness_client(&proposer, &gone);
-    let (raft, last_word) = (proposer.raft.clone(), shared.leader_contact.clone());
-    let (tell_space, space) = watch::channel(DiskSpace::default());
-    let watching =
-        spawn_critical(&feed, disk_space::monitor(vault.path().to_owned(), proposer.clone(), tell_space));
-    let last_resort = disk_space::run_last_resort(
-        vault.path().to_owned(),
-        proposer.clone(),
-        space.clone(),
-        standing.clone(),
-    );
-    let thinning = spawn_critical(&feed, last_resort);
-    let keeper = CertRenewer { proposer: proposer.clone(), vault: vault.clone(), life };
-    let keeping = spawn_critical(&feed, keeper.run());
-    let heard = (last_word, feed.clone());
-    let observe = status::publish_status(raft, heard, gone.subscribe(), timing.clone(), tell);
-    let observing = spawn_critical(&feed, observe);
-    let purging = spawn_critical(&feed, volume.run_compaction(proposer.raft.clone(), shelf));
-    let sparing = spawn_critical(&feed, run_db_cleanup(store.clone(), shared.incoming_snapshot.clone()));
-    let pacing = spawn_critical(&feed, timing.clone().run(me.id, store, standing.clone()));
+    let certificate_life = tuning.certificate_life;
+    let tcp_listener = LimitedListener::new(addresses.listener, tuning.max_unauthenticated);
+    let (stop_listener, listener_task) =
+        context.serve(&me, &proposer, &node_keys, certificate_life, tcp_listener, acceptor);
+    let down_nodes = watch::Sender::new(DownNodes::new());
+    let liveness_task = context.spawn_liveness_client(&proposer, &down_nodes);
+
+    // Watch the disk.
+    let (space_sender, space) = watch::channel(DiskSpace::default());
+    let data_dir = node_keys.path().to_owned();
+    let disk_task =
+        spawn_critical(&feed, disk_space::monitor(data_dir.clone(), proposer.clone(), space_sender));
+    let last_resort = disk_space::run_last_resort(data_dir, proposer.clone(), space.clone(), status.clone());
+    let last_resort_task = spawn_critical(&feed, last_resort);
+
+    // Start the other background tasks.
+    let renewer = CertRenewer { proposer: proposer.clone(), node_keys: node_keys.clone(), certificate_life };
+    let renewal_task = spawn_critical(&feed, renewer.run());
+    let status_task = context.spawn_status_publisher(&proposer, &down_nodes, status_sender);
+    let compaction_task =
+        spawn_critical(&feed, log_size.run_compaction(proposer.raft.clone(), outgoing_snapshot));
+    let cleanup_task =
+        spawn_critical(&feed, run_db_cleanup(store.clone(), context.incoming_snapshot.clone()));
+    let timing_task = spawn_critical(&feed, timing.clone().run(me.id, store, status.clone()));
+
+    let tasks = Tasks {
+        leaving: Some(context.leaving),
+        stop_listener: Some(stop_listener),
+        listener: Some(listener_task),
+        others: vec![
+            status_task,
+            liveness_task,
+            disk_task,
+            last_resort_task,
+            renewal_task,
+            cleanup_task,
+            timing_task,
+            compaction_task,
+        ],
+    };
     Ok(RunningNode {
         me,
-        is_address_detected: parts.metadata.detected,
-        node_keys: vault,
-        upstream_key: parts.upstream_key,
+        is_address_detected: identity.metadata.detected,
+        node_keys,
+        upstream_key: identity.upstream_key,
         spool,
         proposer,
-        status: standing,
+        status,
         feed,
-        down_nodes: gone,
+        down_nodes,
         space,
-        leader_contact: shared.leader_contact,
-        startup: shared.startup,
-        render_queue: shared.render_queue,
+        leader_contact: context.leader_contact,
+        startup: context.startup,
+        render_queue: context.render_queue,
         timing,
-        tasks: Mutex::new(Tasks {
-            leaving: Some(shared.leaving),
-            stop: Some(stop),
-            serving: Some(serving),
-            others: vec![observing, attending, watching, thinning, keeping, sparing, pacing, purging],
-        }),
+        tasks: Mutex::new(tasks),
         joiner,
     })
 }
@@ -363,31 +428,34 @@ impl RunningNode {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).others.push(task);
     }
 
-    /// Stops Raft, the listener and every task; waits for them, but not for ever.
+    /// Stops the listener, every task and Raft, and waits for them. Open connections get one second.
     pub(crate) async fn stop(&self) {
-        let failed = self.status.borrow().failed.clone();
-        // Raft itself may not have noticed yet.
-        let failed = self.feed.fatal_error().map(str::to_owned).or(failed);
-        refusal::record_damage(self.node_keys.path(), &failed.unwrap_or_default());
+        // The feed's error comes first, because Raft may not have noticed it yet.
+        let raft_failure = self.status.borrow().failed.clone();
+        let failure = self.feed.fatal_error().map(str::to_owned).or(raft_failure);
+        refusal::record_damage(self.node_keys.path(), &failure.unwrap_or_default());
+
         let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some(leaving) = &tasks.leaving {
             leaving.send_replace(true);
         }
-        // Listener and tasks first: a question to a Raft that has stopped is an error in the log.
-        if let Some(stop) = tasks.stop {
-            let _ = stop.send(());
+
+        // The listener and the tasks stop first, because a request to a stopped Raft would log an error.
+        if let Some(stop_listener) = tasks.stop_listener {
+            let _ = stop_listener.send(());
         }
-        if let Some(mut serving) = tasks.serving {
+        if let Some(mut listener_task) = tasks.listener {
             // Peers get a moment to end their calls; then connections are cut.
-            if tokio::time::timeout(Duration::from_secs(1), &mut serving).await.is_err() {
-                serving.abort();
-                let _ = serving.await;
+            if tokio::time::timeout(Duration::from_secs(1), &mut listener_task).await.is_err() {
+                listener_task.abort();
+                let _ = listener_task.await;
             }
         }
         for task in tasks.others {
             task.abort();
             let _ = task.await;
         }
+
         if let Err(reason) = self.proposer.raft.shutdown().await {
             tracing::warn!(%reason, "stop Raft");
         }
@@ -395,15 +463,17 @@ impl RunningNode {
 
     /// Waits until the database is closed: its threads first, then its handles.
     pub(crate) async fn close(self) {
-        // The vault holds the directory's lock until all is closed.
+        // `node_keys` holds the directory's lock until everything is closed.
         let RunningNode { proposer, spool, joiner, node_keys: _locked, .. } = self;
         let store = proposer.store.clone();
         drop((proposer, spool));
+
         let _ = run_blocking(move || {
             joiner.join();
-            // A compaction that makes room would hold on to it for minutes.
+            // A compaction that frees disk space would keep the database open for minutes.
             store.db().cancel_all_background_work(false);
-            // Connection tasks of the listener let go of their handles as they end.
+
+            // The listener's connection tasks drop their handles as they end.
             for _ in 0..500 {
                 if store.handle_count() == 1 {
                     break;
@@ -424,34 +494,39 @@ mod tests {
     use super::*;
     use crate::cluster::storage::db::STATE;
 
-    /// Else a full disk, of which the node died, would stay full.
+    /// Otherwise a node that died of a full disk would find it still full.
     #[test]
-    fn tables_that_were_replaced_before_a_crash_leave_the_disk_at_the_next_start() {
+    fn first_cleanup_frees_the_space_of_tables_replaced_before_a_crash() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
-        let idle = store.family(STATE[1]).unwrap();
-        let files = || {
+        let inactive = store.family(STATE[1]).unwrap();
+        let file_bytes = || {
             let files = store.db().live_files().unwrap().into_iter();
             files.filter(|file| file.column_family_name == STATE[1]).map(|file| file.size).sum::<usize>()
         };
+
         let mut batch = WriteBatch::default();
-        (0..10_000_u32).for_each(|n| batch.put_cf(idle, n.to_be_bytes(), [7u8; 8]));
+        (0..10_000_u32).for_each(|n| batch.put_cf(inactive, n.to_be_bytes(), [7u8; 8]));
         store.write(batch).unwrap();
-        store.db().flush_cf(idle).unwrap();
-        let full = files();
+        store.db().flush_cf(inactive).unwrap();
+        let before = file_bytes();
+
         let mut batch = WriteBatch::default();
-        batch.delete_range_cf(idle, [0u8].as_slice(), [0xff].as_slice());
+        batch.delete_range_cf(inactive, [0u8].as_slice(), [0xff].as_slice());
         store.write(batch).unwrap();
+
         clean_db_once(&store, &IncomingSnapshot::default(), true).unwrap();
-        let left = files();
-        assert!(full > 10_000 && left < full / 10, "{full} octets became {left}");
+
+        let after = file_bytes();
+        assert!(before > 10_000 && after < before / 10, "{before} bytes became {after}");
     }
 
     #[tokio::test]
-    async fn a_node_does_not_outlive_a_task_that_panicked() {
+    async fn panic_in_a_critical_task_stops_the_node() {
         let feed = ChangeFeed::new();
         spawn_critical(&feed, async {}).await.unwrap();
-        assert_eq!(feed.fatal_error(), None, "some have an end");
+        assert_eq!(feed.fatal_error(), None, "a task may end normally");
+
         spawn_critical(&feed, async { panic!("on purpose") }).await.unwrap();
         assert!(feed.fatal_error().is_some_and(|why| why.contains("panicked")));
     }

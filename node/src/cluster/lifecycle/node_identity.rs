@@ -41,7 +41,7 @@ pub(crate) struct NewNodeIdentity {
 }
 
 impl NewNodeIdentity {
-    /// Draws keys and incarnation.
+    /// Generates the keys and the incarnation.
     pub(crate) fn new(
         (name, zone): (String, String),
         witness: bool,
@@ -65,19 +65,25 @@ impl NewNodeIdentity {
     }
 
     /// The `node.json` of the new node.
-    pub(crate) fn metadata(&self, id: u64, cluster: (&[u8], &str), place: &NodeAddresses) -> NodeMetadata {
+    pub(crate) fn metadata(
+        &self,
+        id: u64,
+        cluster: (&[u8], &str),
+        addresses: &NodeAddresses,
+    ) -> NodeMetadata {
+        let (cluster_id, cluster_name) = cluster;
         NodeMetadata {
             format: 0,
             id,
             name: self.name.clone(),
             zone: self.zone.clone(),
-            listen: place.listen.to_string(),
-            advertise: place.advertise.clone(),
-            detected: place.detected,
+            listen: addresses.listen.to_string(),
+            advertise: addresses.advertise.clone(),
+            detected: addresses.detected,
             witness: self.witness,
             vote: self.vote,
-            cluster_id: HEXLOWER.encode(cluster.0),
-            cluster_name: cluster.1.to_owned(),
+            cluster_id: HEXLOWER.encode(cluster_id),
+            cluster_name: cluster_name.to_owned(),
             incarnation: HEXLOWER.encode(&self.incarnation),
             files: BTreeMap::new(),
         }
@@ -93,11 +99,12 @@ pub(crate) fn random_id() -> Result<Bytes, OpenError> {
 impl NodeIdentity {
     /// This node's description when it listens at `listen`.
     pub(crate) fn local_node(&self, listen: SocketAddr) -> Result<LocalNode, OpenError> {
-        let bytes = |hex: &str| {
+        let decode_id = |hex: &str| {
             decode_hex16(hex)
                 .map(|bytes| Bytes::copy_from_slice(&bytes))
                 .ok_or_else(|| OpenError::Address("node.json holds a malformed id".into()))
         };
+
         Ok(LocalNode {
             id: quire_proto::id::NodeId(self.metadata.id),
             name: self.metadata.name.clone(),
@@ -106,13 +113,13 @@ impl NodeIdentity {
             listen,
             witness: self.metadata.witness,
             vote: self.metadata.vote,
-            cluster_id: bytes(&self.metadata.cluster_id)?,
+            cluster_id: decode_id(&self.metadata.cluster_id)?,
             cluster_name: self.metadata.cluster_name.clone(),
-            incarnation: bytes(&self.metadata.incarnation)?,
+            incarnation: decode_id(&self.metadata.incarnation)?,
         })
     }
 
-    /// What this node shows to others, and whom it trusts.
+    /// The identity that this node presents in TLS, and the CAs that it trusts.
     pub(crate) fn tls(&self) -> Result<(Arc<TlsIdentity>, Arc<TrustStore>), OpenError> {
         let during = || OpenError::during("prepare TLS");
         let chain = self.trust_roots.chain(&self.certificate);
@@ -122,12 +129,15 @@ impl NodeIdentity {
 
     /// Writes everything to the directory, which from then on holds a node.
     pub(crate) fn save(&mut self, directory: &DataDir) -> Result<(), OpenError> {
-        let (node_key, upstream_key) = (self.node_key.to_pkcs8(), self.upstream_key.to_pkcs8());
-        let (authorities, keys) = (self.trust_roots.to_bytes(), self.keys.to_bytes());
+        let node_key = self.node_key.to_pkcs8();
+        let upstream_key = self.upstream_key.to_pkcs8();
+        let trust_roots = self.trust_roots.to_bytes();
+        let keys = self.keys.to_bytes();
+
         let files: [(&str, &[u8]); 5] = [
             (NODE_KEY, &node_key),
             (NODE_CERTIFICATE, &self.certificate),
-            (CA_CERTIFICATE, &authorities),
+            (CA_CERTIFICATE, &trust_roots),
             (CLUSTER_KEY, &keys),
             (UPSTREAM_KEY, &upstream_key),
         ];
@@ -138,25 +148,27 @@ impl NodeIdentity {
 
     /// Reads everything from the directory.
     pub(crate) fn load(directory: &DataDir) -> Result<Self, OpenError> {
-        let card = directory.read_metadata()?;
+        let metadata = directory.read_metadata()?;
         refusal::check_damage(directory.path())?;
+
         let damaged =
             |name: &str, reason: String| OpenError::Damaged { file: directory.path().join(name), reason };
-        let key = |name: &str| -> Result<TlsKeyPair, OpenError> {
-            TlsKeyPair::from_pkcs8(&directory.read_file(&card, name)?)
+        let read_key = |name: &str| -> Result<TlsKeyPair, OpenError> {
+            TlsKeyPair::from_pkcs8(&directory.read_file(&metadata, name)?)
                 .map_err(|error| damaged(name, error.to_string()))
         };
-        let keys = ClusterKeys::from_bytes(&directory.read_file(&card, CLUSTER_KEY)?)
+
+        let keys = ClusterKeys::from_bytes(&directory.read_file(&metadata, CLUSTER_KEY)?)
             .ok_or_else(|| damaged(CLUSTER_KEY, "it holds no key".into()))?;
-        let authorities = TrustRoots::parse(&directory.read_file(&card, CA_CERTIFICATE)?)
+        let trust_roots = TrustRoots::parse(&directory.read_file(&metadata, CA_CERTIFICATE)?)
             .ok_or_else(|| damaged(CA_CERTIFICATE, "it holds no CA certificate".into()))?;
         Ok(NodeIdentity {
             keys,
-            node_key: key(NODE_KEY)?,
-            upstream_key: key(UPSTREAM_KEY)?,
-            certificate: directory.read_file(&card, NODE_CERTIFICATE)?.to_vec(),
-            trust_roots: authorities,
-            metadata: card,
+            node_key: read_key(NODE_KEY)?,
+            upstream_key: read_key(UPSTREAM_KEY)?,
+            certificate: directory.read_file(&metadata, NODE_CERTIFICATE)?.to_vec(),
+            trust_roots,
+            metadata,
         })
     }
 }

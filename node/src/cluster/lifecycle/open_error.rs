@@ -10,71 +10,62 @@ use quire_platform::advice::LIST_PORTS;
 use crate::cluster::pki::join_token::BadJoinToken;
 use crate::cluster::storage::newer_format;
 
-/// Why a node does not start; each says where and what to do.
+/// Why a node does not start. Each message says where the fault is and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The data directory cannot be used at all; in the system's words.
+    /// The data directory cannot be used at all, with the system's error.
     #[error("data directory {}: {}", .0.display(), .1)]
     Directory(PathBuf, io::Error),
-    /// `--init` or `--join` where a node lives already.
+    /// `--init` or `--join` was given for a directory that holds a node.
     #[error("data directory {} holds a node already: start it without --init or --join, or name an empty directory", .0.display())]
     Occupied(PathBuf),
-    /// Which directory's disk has no room for a start, how many MB are free, and with how many the node works.
+    /// The disk has no room for a start: the directory, the free MB, and the MB that the node needs.
     #[error("the disk of {} is full: {} MB are free. Make room there until {} MB are, and start again", .0.display(), .1, .2)]
     Full(PathBuf, u64, u64),
-    /// A later start where no node lives.
+    /// The directory holds no node, and neither `--init` nor `--join` was given.
     #[error("data directory {} holds no node: give --init NAME for the first node, --join ADDR:PORT --token TOKEN for any other, or --setup to choose in a browser", .0.display())]
     Empty(PathBuf),
-    /// Another process runs on it.
     #[error("data directory {} is in use by another process: stop it first", .0.display())]
     InUse(PathBuf),
-    /// A file that is not as it was written.
     #[error("{} is damaged: {reason}. This node will not run on it: remove it from the cluster, and join anew with an empty directory; if it is the only node, restore a backup", file.display())]
-    Damaged {
-        /// Which.
-        file: PathBuf,
-        /// How one sees it.
-        reason: String,
-    },
+    Damaged { file: PathBuf, reason: String },
     /// A database in a format that this build does not know, and RocksDB's error.
     #[error("{} cannot be read: {}. (RocksDB: {})", .0.display(), newer_format::ADVICE, .1)]
     NewerFormat(PathBuf, String),
-    /// Parts of two nodes or clusters in one directory: which file, and whose it is.
+    /// The directory mixes files of two nodes or clusters: the foreign file, and its owner.
     #[error("{} does not belong to the node in node.json (it belongs to {}): put back the files that belong together", .0.display(), .1)]
     Foreign(PathBuf, String),
-    /// It leads alone by its log, and the others are members still: their numbers could be used twice.
+    /// The log makes this node the only voter, but the others are still members, so their numbers could be used twice.
     #[error("a recovery of this node was interrupted: run `quire recover --i-have-lost-quorum` again")]
     HalfRecovered,
-    /// A recovery where the cluster is not lost; says who lives, and what to do.
+    /// A recovery was refused because the cluster is not lost. The text names the live members and says what to do.
     #[error("{0}")]
     Needless(String),
-    /// Other members know better who this node is; says how.
+    /// The other members have refused this process, for this reason.
     #[error("{0}")]
     Fenced(String),
-    /// A backup that nothing can be restored from, and what is wrong with it.
+    /// A backup cannot be restored: the file, and what is wrong with it.
     #[error("{}: {}", .0.display(), .1)]
     Backup(PathBuf, io::Error),
-    /// The tables are of a cluster version that this program does not understand; says what to do.
+    /// The tables have a cluster version that this program does not support. The text says what to do.
     #[error("{0}")]
     Version(String),
-    /// An address or name that cannot work.
+    /// An address or name is invalid.
     #[error("{0}")]
     Address(String),
-    /// The port cannot be listened on; in the system's words.
+    /// The listen address cannot be bound, with the system's error.
     #[error("listen on {0}: {1}: {LIST_PORTS} shows who has the port; --listen names another one")]
     Listen(SocketAddr, io::Error),
-    /// The token's text.
     #[error(transparent)]
     Token(#[from] BadJoinToken),
-    /// The cluster said no.
     #[error("the cluster refused the join: {0}")]
     Refused(String),
-    /// This address answers, but is not of the cluster that made the token.
+    /// The node at this address does not belong to the cluster that made the token.
     #[error(
         "{0} is not a node of the cluster that made this token, or its CA was changed since: check --join, and make a new token with `quire token create`"
     )]
     WrongAuthority(String),
-    /// Nobody answers at this address; what was tried last.
+    /// No member answers at this address, with the last error.
     #[error("no member answers at {0}: {1}: check --join, and that firewalls let TCP through to that port")]
     NoMember(String, String),
     /// The member at this address answers, but did not complete the join; the last reason.
@@ -83,7 +74,7 @@ pub enum OpenError {
     /// The routing table gives no address to advertise.
     #[error("this host has no address that other nodes would reach: say it with --advertise HOST:PORT")]
     NoRoute,
-    /// Something of this machine failed: which step, and in its own words.
+    /// A local step failed: the step, and its error.
     #[error("{0}: {1}")]
     Start(&'static str, String),
 }

@@ -51,51 +51,70 @@ const WHAT: &str = "recover the cluster";
 const ADVICE_START: &str = "Start this node as usual";
 const ADVICE_REJOIN: &str = "`quire remove` this node there, and let it join anew with an empty directory";
 
-/// Makes the node on `data_dir`, which does not run, its cluster's only member; answers its name. The others are asked
-/// first, unless `sure`.
-pub(crate) async fn recover(data_dir: &Path, tuning: &RaftTuning, sure: bool) -> Result<String, OpenError> {
+/// Makes the stopped node in `data_dir` the only member of its cluster, and returns its name. It probes the other
+/// members first, unless the caller has done so (`is_checked`).
+pub(crate) async fn recover(
+    data_dir: &Path,
+    tuning: &RaftTuning,
+    is_checked: bool,
+) -> Result<String, OpenError> {
     let directory = DataDir::lock(data_dir, false)?;
-    let mut parts = NodeIdentity::load(&directory)?;
-    let listen = parts.metadata.listen.parse().map_err(OpenError::during("read the node's address"))?;
-    let me = parts.local_node(listen)?;
-    if !sure {
+    let mut identity = NodeIdentity::load(&directory)?;
+    let listen = identity.metadata.listen.parse().map_err(OpenError::during("read the node's address"))?;
+    let me = identity.local_node(listen)?;
+
+    if !is_checked {
         refusal::check_recoverable(data_dir)?;
     }
-    let store = open_database(&directory.db(), &parts.metadata, false).await?;
-    if !sure {
-        check_stopped_node(&mut parts, &me, &store, tuning.certificate_life).await?;
+
+    let store = open_database(&directory.db(), &identity.metadata, false).await?;
+    if !is_checked {
+        check_stopped_node(&mut identity, &me, &store, tuning.certificate_life).await?;
     }
-    let (crowned, who) = (store.clone(), me.clone());
-    run_blocking(move || force_single_voter(&crowned, &who)).await.map_err(OpenError::during(WHAT))?;
-    let numbered = highest_number(&store).map_err(OpenError::during(WHAT))?;
-    let base = recover::next_base(numbered);
+
+    // Make this node the only voter.
+    let blocking_store = store.clone();
+    let node = me.clone();
+    run_blocking(move || force_single_voter(&blocking_store, &node))
+        .await
+        .map_err(OpenError::during(WHAT))?;
+
+    // Remove the other members, and continue above every number that they may have used.
+    let highest = highest_number(&store).map_err(OpenError::during(WHAT))?;
+    let base = recover::next_base(highest);
     let keep = own_member_row(&store, &me).map_err(OpenError::during(WHAT))?;
     let command = Recover { base, keep: Some(keep), by: "operator".into() };
-    commit_alone(&me, &parts.trust_roots, &store, command::Kind::Recover(command), None, tuning).await?;
+    commit_alone(&me, &identity.trust_roots, &store, command::Kind::Recover(command), None, tuning).await?;
     run_blocking(move || skip_log_to(&store, base)).await.map_err(OpenError::during(WHAT))?;
     Ok(me.name)
 }
 
 /// Probes the other members as this node would after a start.
 async fn check_stopped_node(
-    parts: &mut NodeIdentity,
+    identity: &mut NodeIdentity,
     me: &LocalNode,
     store: &NodeDb,
-    life: Duration,
+    certificate_life: Duration,
 ) -> Result<(), OpenError> {
     let view = store.view().map_err(OpenError::during(WHAT))?;
-    renew_expired_certificate(parts, &view, life);
-    let (identity, trust) = parts.tls()?;
-    let connector = Connector::new(Some(identity), trust);
+    renew_expired_certificate(identity, &view, certificate_life);
+
+    let (tls_identity, trust) = identity.tls()?;
+    let connector = Connector::new(Some(tls_identity), trust);
     let timing = RaftTiming::open(store).map_err(OpenError::during(WHAT))?;
-    let (cluster_id, of_store) = (me.cluster_id.clone(), (store.clone(), OutgoingSnapshot::default()));
-    let net = RpcClient::new(me.id.0, cluster_id, connector, of_store, Introduction::default(), timing);
+    let storage = (store.clone(), OutgoingSnapshot::default());
+    let net =
+        RpcClient::new(me.id.0, me.cluster_id.clone(), connector, storage, Introduction::default(), timing);
+
     let members = rows::members(&view).map_err(OpenError::during(WHAT))?;
-    // Half recovered, it cannot help the others any more.
-    let begun = view.meta(key::RECOVERING).map_err(OpenError::during(WHAT))?.is_some();
-    let voters = if begun { Vec::new() } else { voter_sets(&view).map_err(OpenError::during(WHAT))? };
+    // A half-recovered node can no longer help the others to a quorum.
+    let is_half_recovered = view.meta(key::RECOVERING).map_err(OpenError::during(WHAT))?.is_some();
+    let voters =
+        if is_half_recovered { Vec::new() } else { voter_sets(&view).map_err(OpenError::during(WHAT))? };
     drop(view);
-    check_quorum_lost(&net, members, me.id.0, &voters, if begun { ADVICE_REJOIN } else { ADVICE_START }).await
+
+    let advice = if is_half_recovered { ADVICE_REJOIN } else { ADVICE_START };
+    check_quorum_lost(&net, members, me.id.0, &voters, advice).await
 }
 
 /// The voter sets that each need a majority, as of the last applied membership.
@@ -119,42 +138,51 @@ pub(crate) async fn check_quorum_lost(
                    node, and let it join anew with an empty directory";
         return Err(OpenError::Needless(why.to_owned()));
     }
+
     members.retain(|member| member.id != me);
-    let objection = reason_to_refuse(me, &net.probe_members(members).await, voters, fix);
-    objection.map_or(Ok(()), |why| Err(OpenError::Needless(why)))
+    let probes = net.probe_members(members).await;
+    match reason_to_refuse(me, &probes, voters, fix) {
+        Some(why) => Err(OpenError::Needless(why)),
+        None => Ok(()),
+    }
 }
 
 fn reason_to_refuse(
     me: u64,
-    looked: &[MemberProbeResult],
+    probes: &[MemberProbeResult],
     voters: &[BTreeSet<u64>],
     fix: &str,
 ) -> Option<String> {
-    let those = |which: fn(&io::Result<MemberProbe>) -> bool| {
-        let some = looked.iter().filter(|(_, look)| which(look)).map(|(member, _)| member.name.as_str());
-        Some(some.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    // The names of the members whose probe matches, or `None` if there are none.
+    let names_where = |is_match: fn(&io::Result<MemberProbe>) -> bool| {
+        let matching = probes.iter().filter(|(_, probe)| is_match(probe));
+        let names = matching.map(|(member, _)| member.name.as_str()).collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then_some(names)
     };
-    if let Some(names) = those(|look| matches!(look, Ok(MemberProbe { quorum: Some(true), .. }))) {
+
+    if let Some(names) = names_where(|probe| matches!(probe, Ok(MemberProbe { quorum: Some(true), .. }))) {
         return Some(format!(
             "there is a quorum without this node ({names}): nothing is lost, and a recovery would end that cluster. {fix}"
         ));
     }
-    if let Some(names) = those(|look| look.as_ref().is_err_and(is_removed_error)) {
+    if let Some(names) = names_where(|probe| probe.as_ref().is_err_and(is_removed_error)) {
         return Some(format!(
             "this node was removed from the cluster ({names}): let this machine join anew with an empty directory"
         ));
     }
-    if let Some(names) = those(|look| matches!(look, Ok(MemberProbe { quorum: None, .. }))) {
+    if let Some(names) = names_where(|probe| matches!(probe, Ok(MemberProbe { quorum: None, .. }))) {
         return Some(format!(
             "it is unknown whether there is a quorum, because the clocks here and there ({names}) are so far apart that \
              certificates have ended: set them, and try again"
         ));
     }
-    let names = those(Result::is_ok)?;
-    let there = looked.iter().filter(|(_, look)| look.is_ok()).map(|(member, _)| member.id);
-    let there: BTreeSet<u64> = there.chain([me]).collect();
-    let enough = voters.iter().all(|set| set.intersection(&there).count() * 2 > set.len());
-    (enough && !voters.is_empty()).then(|| {
+
+    let names = names_where(Result::is_ok)?;
+    let answering = probes.iter().filter(|(_, probe)| probe.is_ok()).map(|(member, _)| member.id);
+    let available: BTreeSet<u64> = answering.chain([me]).collect();
+    let has_majority = |set: &BTreeSet<u64>| set.intersection(&available).count() * 2 > set.len();
+    let would_have_quorum = !voters.is_empty() && voters.iter().all(has_majority);
+    would_have_quorum.then(|| {
         format!(
             "with this node most voters are there again, and others wait for it ({names}): start it. If there is no quorum \
              then, recover it while it runs"
@@ -165,7 +193,7 @@ fn reason_to_refuse(
 /// This node's member row, or a new one if the log ends before the node's join.
 fn own_member_row(store: &NodeDb, me: &LocalNode) -> io::Result<Member> {
     let row = rows::member(&store.view()?, me.id).map_err(io::Error::other)?;
-    // The only node must work.
+    // The only remaining node must take work, so it stops draining.
     let row = row.map(|row| Member { draining: false, ..row });
     Ok(row.unwrap_or_else(|| Member {
         id: me.id.0,
@@ -183,8 +211,9 @@ fn own_member_row(store: &NodeDb, me: &LocalNode) -> io::Result<Member> {
 /// The highest log index or outbox number in `store`.
 pub(crate) fn highest_number(store: &NodeDb) -> io::Result<u64> {
     let meta = rows::meta(&store.view()?).map_err(io::Error::other)?;
-    let last = last_entry(store)?.map_or(0, |id| id.index);
-    Ok(last.max(meta.outbox_next).max(last_applied(store)?.map_or(0, |id| id.index)))
+    let last_index = last_entry(store)?.map_or(0, |id| id.index);
+    let applied_index = last_applied(store)?.map_or(0, |id| id.index);
+    Ok(last_index.max(meta.outbox_next).max(applied_index))
 }
 
 pub(crate) fn last_applied(store: &NodeDb) -> io::Result<Option<LogId>> {
@@ -201,12 +230,14 @@ pub(crate) fn single_voter_membership(me: &LocalNode) -> io::Result<Membership> 
 /// Appends a membership of this node alone to the log, as the leader of a new term would.
 fn force_single_voter(store: &NodeDb, me: &LocalNode) -> io::Result<()> {
     let last = last_entry(store)?.max(last_applied(store)?);
-    let voted = stored_vote(store)?.map_or(0, |vote| vote.leader_id.term);
+    let vote_term = stored_vote(store)?.map_or(0, |vote| vote.leader_id.term);
     let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
-    let leader_id = LeaderId { term: voted.max(term) + 1, node_id: me.id.0 };
+
+    let leader_id = LeaderId { term: vote_term.max(term) + 1, node_id: me.id.0 };
     let log_id = LogId { leader_id, index: index + 1 };
     let entry = Entry { log_id, payload: EntryPayload::Membership(single_voter_membership(me)?) };
     let vote = Vote { leader_id, committed: false };
+
     let mut batch = WriteBatch::default();
     batch.put_cf(store.family(LOG)?, index_key(log_id.index), wire::entry(&entry).encode_to_vec());
     batch.put_cf(store.family(META)?, key::VOTE, wire::vote(&vote).encode_to_vec());
@@ -217,11 +248,12 @@ fn force_single_voter(store: &NodeDb, me: &LocalNode) -> io::Result<()> {
 /// Makes the log continue after `base`, as if a snapshot through that index had been installed.
 fn skip_log_to(store: &NodeDb, base: u64) -> io::Result<()> {
     let last = last_applied(store)?.ok_or_else(|| NodeDbError::new(WHAT, "nothing is applied"))?;
-    let mark: wire_proto::LogId = wire::log_id(&LogId { index: base, ..last });
+    let base_id: wire_proto::LogId = wire::log_id(&LogId { index: base, ..last });
+
     let mut batch = WriteBatch::default();
     let family = store.family(META)?;
-    batch.put_cf(family, key::APPLIED, mark.encode_to_vec());
-    batch.put_cf(family, key::PURGED, mark.encode_to_vec());
+    batch.put_cf(family, key::APPLIED, base_id.encode_to_vec());
+    batch.put_cf(family, key::PURGED, base_id.encode_to_vec());
     batch.delete_cf(family, key::RECOVERING);
     batch.delete_range_cf(store.family(LOG)?, index_key(0), index_key(u64::MAX));
     Ok(store.write_synced(batch)?)
@@ -232,35 +264,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_goes_on_alone_beside_those_who_live_and_everybody_where_they_are_lost() {
-        let look =
+    fn recovery_is_refused_only_if_the_other_members_may_still_form_a_quorum() {
+        let answers =
             |quorum| Ok(MemberProbe { took: Duration::ZERO, ahead_ms: 0, version: String::new(), quorum });
-        let lost = |kind: io::ErrorKind| Err(io::Error::from(kind));
+        let fails = |kind: io::ErrorKind| Err(io::Error::from(kind));
         let three = [BTreeSet::from([1, 2, 3])];
-        let said = |one, two, voters: &[BTreeSet<u64>]| {
+        let refusal = |one, two, voters: &[BTreeSet<u64>]| {
             let member = |id: u64| Member { id, name: format!("n{id}"), ..Member::default() };
             reason_to_refuse(3, &[(member(1), one), (member(2), two)], voters, ADVICE_START)
                 .unwrap_or_default()
         };
-        let silent = || lost(io::ErrorKind::TimedOut);
-        let alive = said(look(Some(true)), look(Some(true)), &three);
+        let silent = || fails(io::ErrorKind::TimedOut);
+
+        let alive = refusal(answers(Some(true)), answers(Some(true)), &three);
         assert!(alive.contains("(n1, n2)") && alive.ends_with(ADVICE_START), "{alive}");
-        assert!(said(silent(), lost(io::ErrorKind::PermissionDenied), &three).contains("was removed"));
+        assert!(refusal(silent(), fails(io::ErrorKind::PermissionDenied), &three).contains("was removed"));
         let forbidden = Err(io::Error::from_raw_os_error(13 /* EACCES */));
-        assert_eq!(said(silent(), forbidden, &three), "", "this machine's own firewall says so");
-        assert!(said(look(None), silent(), &three).contains("clocks"));
-        assert!(said(silent(), look(Some(false)), &three).contains("start it"), "two of three");
+        assert_eq!(refusal(silent(), forbidden, &three), "", "the local firewall caused this error");
+        assert!(refusal(answers(None), silent(), &three).contains("clocks"));
+
+        assert!(refusal(silent(), answers(Some(false)), &three).contains("start it"), "two of three");
         assert_eq!(
-            said(silent(), look(Some(false)), &[]),
+            refusal(silent(), answers(Some(false)), &[]),
             "",
-            "it runs, and there is no quorum all the same"
+            "this node is running, and still there is no quorum"
         );
-        assert_eq!(said(silent(), lost(io::ErrorKind::ConnectionRefused), &three), "");
+        assert_eq!(refusal(silent(), fails(io::ErrorKind::ConnectionRefused), &three), "");
+
         let five = [BTreeSet::from([1, 2, 3, 4, 5])];
-        assert!(said(look(Some(false)), look(Some(false)), &five).contains("start it"));
-        assert_eq!(said(silent(), look(Some(false)), &five), "", "two of five");
+        assert!(refusal(answers(Some(false)), answers(Some(false)), &five).contains("start it"));
+        assert_eq!(refusal(silent(), answers(Some(false)), &five), "", "two of five");
+
         let alone = [BTreeSet::from([3])];
-        assert!(said(look(Some(false)), silent(), &alone).contains("(n1): start it"), "a learner");
-        assert_eq!(said(silent(), silent(), &alone), "");
+        assert!(refusal(answers(Some(false)), silent(), &alone).contains("(n1): start it"), "a learner");
+        assert_eq!(refusal(silent(), silent(), &alone), "");
     }
 }

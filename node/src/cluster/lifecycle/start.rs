@@ -5,6 +5,7 @@
 //!
 //! `open` refuses tables of a cluster version that this program does not support.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,47 +39,62 @@ use crate::cluster::{LocalNode, OpenError, StartOptions};
 use crate::tls::ClusterCa;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const OPEN_DATABASE: &str = "open the database";
 
 /// The text with which a database names the node that it belongs to.
-pub(crate) fn db_owner_tag(card: &NodeMetadata) -> String {
-    format!("cluster {} node {} incarnation {}", card.cluster_id, card.id, card.incarnation)
+pub(crate) fn db_owner_tag(metadata: &NodeMetadata) -> String {
+    format!("cluster {} node {} incarnation {}", metadata.cluster_id, metadata.id, metadata.incarnation)
 }
 
 /// Opens the database. A new one is tagged as this node's; an existing one must carry that tag.
-pub(crate) async fn open_database(path: &Path, card: &NodeMetadata, new: bool) -> Result<NodeDb, OpenError> {
-    let (path, owner) = (path.to_owned(), db_owner_tag(card));
-    let opened = run_blocking(move || {
-        let damaged = |reason: String| OpenError::unreadable_database(path.clone(), reason);
-        if let Err(full) = path.parent().map_or(Ok(()), disk_space::release_reserve_for_start) {
-            return Ok(Err(full));
-        }
-        if !new && !path.join("CURRENT").exists() {
-            return Ok(Err(damaged("the database is missing or was wiped".into())));
-        }
-        let store = match NodeDb::open(&path) {
-            Ok(store) => store,
-            Err(error) if is_environment_error(&error.reason) => {
-                let whole = format!("{}: its files are kept; mend this and start again", error.reason);
-                return Ok(Err(OpenError::during("open the database")(whole)));
-            }
-            Err(error) => return Ok(Err(damaged(error.to_string()))),
-        };
-        if new {
-            let mut batch = WriteBatch::default();
-            batch.put_cf(store.family(META)?, key::OWNER, owner.as_bytes());
-            store.write_synced(batch)?;
-            return Ok(Ok(store));
-        }
-        let found = store.meta(key::OWNER)?.unwrap_or_default();
-        if found != owner.as_bytes() {
-            let found = String::from_utf8_lossy(&found).into_owned();
-            return Ok(Err(OpenError::Foreign(path.clone(), found)));
-        }
-        Ok(Ok(store))
-    });
-    opened.await.map_err(OpenError::during("open the database"))?
+pub(crate) async fn open_database(
+    path: &Path,
+    metadata: &NodeMetadata,
+    is_new: bool,
+) -> Result<NodeDb, OpenError> {
+    let path = path.to_owned();
+    let owner = db_owner_tag(metadata);
+    let opened = run_blocking(move || Ok(open_database_blocking(&path, &owner, is_new)));
+    opened.await.map_err(OpenError::during(OPEN_DATABASE))?
 }
 
+fn open_database_blocking(path: &Path, owner: &str, is_new: bool) -> Result<NodeDb, OpenError> {
+    let damaged = |reason: String| OpenError::unreadable_database(path.to_owned(), reason);
+    if let Some(data_dir) = path.parent() {
+        disk_space::release_reserve_for_start(data_dir)?;
+    }
+    if !is_new && !path.join("CURRENT").exists() {
+        return Err(damaged("the database is missing or was wiped".into()));
+    }
+
+    let store = match NodeDb::open(path) {
+        Ok(store) => store,
+        Err(error) if is_environment_error(&error.reason) => {
+            let reason = format!("{}: its files are kept; mend this and start again", error.reason);
+            return Err(OpenError::Start(OPEN_DATABASE, reason));
+        }
+        Err(error) => return Err(damaged(error.to_string())),
+    };
+
+    if is_new {
+        store_owner_tag(&store, owner).map_err(OpenError::during(OPEN_DATABASE))?;
+        return Ok(store);
+    }
+
+    let found = store.meta(key::OWNER).map_err(OpenError::during(OPEN_DATABASE))?.unwrap_or_default();
+    if found != owner.as_bytes() {
+        return Err(OpenError::Foreign(path.to_owned(), String::from_utf8_lossy(&found).into_owned()));
+    }
+    Ok(store)
+}
+
+fn store_owner_tag(store: &NodeDb, owner: &str) -> Result<(), NodeDbError> {
+    let mut batch = WriteBatch::default();
+    batch.put_cf(store.family(META)?, key::OWNER, owner.as_bytes());
+    store.write_synced(batch)
+}
+
+/// Creates a cluster with this node as its only member, and launches the node.
 pub(crate) async fn init(
     start: StartOptions,
     cluster_name: &str,
@@ -87,62 +103,80 @@ pub(crate) async fn init(
     if cluster_name.is_empty() || cluster_name.len() > 100 || cluster_name.chars().any(char::is_control) {
         return Err(OpenError::Address("--init needs a name of 1 to 100 printable characters".into()));
     }
+
     let labels = name_and_zone(&start)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
-    let place = NodeAddresses::bind(start.listen, start.advertise).await?;
-    let newborn = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
+
+    let new_node = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let (mut identity, bootstrap) = generate_cluster(cluster_name, new_node, &addresses, &tuning)?;
+
+    let store = open_database(&directory.db(), &identity.metadata, true).await?;
+    let me = identity.local_node(addresses.listen)?;
+    let founder = RaftPeer { address: me.address.clone(), incarnation: me.incarnation.clone() };
+    let command = command::Kind::Bootstrap(bootstrap);
+    commit_alone(&me, &identity.trust_roots, &store, command, Some(founder), &tuning).await?;
+
+    identity.save(&directory)?;
+    launch(identity, directory, addresses, store, &tuning, AdmissionState::Open).await
+}
+
+/// Generates a new cluster's id, CA and key. Returns the identity of its first node, and its first command.
+fn generate_cluster(
+    cluster_name: &str,
+    new_node: NewNodeIdentity,
+    addresses: &NodeAddresses,
+    tuning: &RaftTuning,
+) -> Result<(NodeIdentity, Bootstrap), OpenError> {
     let cluster_id = random_id()?;
-    let authority = ClusterCa::generate(&format!("quire {cluster_name}"))
+    let ca = ClusterCa::generate(&format!("quire {cluster_name}"))
         .map_err(OpenError::during("make the cluster's CA"))?;
-    let certificate = authority
+    let certificate = ca
         .sign(
-            &newborn.csr(&newborn.node_key)?,
+            &new_node.csr(&new_node.node_key)?,
             &certificate_names(&cluster_id, 1),
             certificate_expiry(&Meta::default(), tuning.certificate_life),
         )
         .map_err(OpenError::during("sign the node's certificate"))?;
+
     let keys = ClusterKeys::generate().map_err(OpenError::during("generate the cluster key"))?;
     let sealed = keys
-        .seal(cluster_key::FIRST_GENERATION, &authority.private_key(), &ca_key_purpose(&cluster_id))
+        .seal(cluster_key::FIRST_GENERATION, &ca.private_key(), &ca_key_purpose(&cluster_id))
         .map_err(OpenError::during("seal the CA key"))?;
+
     let bootstrap = Bootstrap {
         cluster_name: cluster_name.to_owned(),
         cluster_id: cluster_id.clone(),
-        ca_certificate_der: authority.certificate().to_vec().into(),
+        ca_certificate_der: ca.certificate().to_vec().into(),
         ca_private_key_sealed: sealed.into(),
         first: Some(Member {
             id: 1,
-            name: newborn.name.clone(),
-            zone: newborn.zone.clone(),
-            address: place.advertise.clone(),
+            name: new_node.name.clone(),
+            zone: new_node.zone.clone(),
+            address: addresses.advertise.clone(),
             version: VERSION.to_owned(),
             cluster_version: tuning.cluster_version,
-            witness: newborn.witness,
-            vote: newborn.vote.stored(),
-            incarnation: newborn.incarnation.clone(),
-            upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
+            witness: new_node.witness,
+            vote: new_node.vote.stored(),
+            incarnation: new_node.incarnation.clone(),
+            upstream_csr_der: new_node.csr(&new_node.upstream_key)?.into(),
             certificate_der: certificate.clone().into(),
             ..Member::default()
         }),
     };
-    let mut parts = NodeIdentity {
-        metadata: newborn.metadata(1, (&cluster_id, cluster_name), &place),
+    let identity = NodeIdentity {
+        metadata: new_node.metadata(1, (&cluster_id, cluster_name), addresses),
         keys,
-        node_key: newborn.node_key,
-        upstream_key: newborn.upstream_key,
+        node_key: new_node.node_key,
+        upstream_key: new_node.upstream_key,
         certificate,
-        trust_roots: TrustRoots::from_certificates(&[authority.certificate()]).unwrap_or_default(),
+        trust_roots: TrustRoots::from_certificates(&[ca.certificate()]).unwrap_or_default(),
     };
-    let store = open_database(&directory.db(), &parts.metadata, true).await?;
-    let me = parts.local_node(place.listen)?;
-    let first = command::Kind::Bootstrap(bootstrap);
-    let peer = RaftPeer { address: me.address.clone(), incarnation: me.incarnation.clone() };
-    commit_alone(&me, &parts.trust_roots, &store, first, Some(peer), &tuning).await?;
-    parts.save(&directory)?;
-    launch(parts, directory, place, store, &tuning, AdmissionState::Open).await
+    Ok((identity, bootstrap))
 }
 
+/// Joins a cluster through the member at `seed`, and launches the node.
 pub(crate) async fn join(
     start: StartOptions,
     seed: &str,
@@ -153,49 +187,54 @@ pub(crate) async fn join(
     let labels = name_and_zone(&start)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
+
     let mut retry = JoinRetry::new(start.is_unattended);
-    let place = loop {
+    let addresses = loop {
         match NodeAddresses::bind(start.listen, start.advertise.clone()).await {
             Err(error) if error.is_network_down() && retry.pause(&error.to_string()).await => {}
             bound => break bound?,
         }
     };
-    let newborn = NewNodeIdentity::new(labels, start.witness, start.vote)?;
-    let asked = JoinRequest {
+
+    let new_node = NewNodeIdentity::new(labels, start.witness, start.vote)?;
+    let request = JoinRequest {
         token_id: token.id.clone(),
         token_secret: Bytes::copy_from_slice(&token.secret),
-        csr_der: newborn.csr(&newborn.node_key)?.into(),
-        name: newborn.name.clone(),
-        zone: newborn.zone.clone(),
-        address: place.advertise.clone(),
+        csr_der: new_node.csr(&new_node.node_key)?.into(),
+        name: new_node.name.clone(),
+        zone: new_node.zone.clone(),
+        address: addresses.advertise.clone(),
         version: VERSION.to_owned(),
-        witness: newborn.witness,
-        vote: newborn.vote.stored(),
-        incarnation: newborn.incarnation.clone(),
-        upstream_csr_der: newborn.csr(&newborn.upstream_key)?.into(),
+        witness: new_node.witness,
+        vote: new_node.vote.stored(),
+        incarnation: new_node.incarnation.clone(),
+        upstream_csr_der: new_node.csr(&new_node.upstream_key)?.into(),
         wire_version: quire_proto::WIRE_VERSION,
         cluster_version: tuning.cluster_version,
     };
-    let reply = join::request_join(seed, &token, asked, retry).await?;
-    let authorities = join::verify_reply(&token, &reply)?;
+    let reply = join::request_join(seed, &token, request, retry).await?;
+
+    let trust_roots = join::verify_reply(&token, &reply)?;
     let keys = ClusterKeys::from_bytes(&reply.cluster_key)
         .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;
-    let mut parts = NodeIdentity {
-        metadata: newborn.metadata(reply.node, (&reply.cluster_id, &reply.cluster_name), &place),
+    let mut identity = NodeIdentity {
+        metadata: new_node.metadata(reply.node, (&reply.cluster_id, &reply.cluster_name), &addresses),
         keys,
-        node_key: newborn.node_key,
-        upstream_key: newborn.upstream_key,
+        node_key: new_node.node_key,
+        upstream_key: new_node.upstream_key,
         certificate: reply.certificate_der.to_vec(),
-        trust_roots: authorities,
+        trust_roots,
     };
-    let store = open_database(&directory.db(), &parts.metadata, true).await?;
+
+    let store = open_database(&directory.db(), &identity.metadata, true).await?;
     if let Some(host) = &reply.host {
         store_join_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
     }
-    parts.save(&directory)?;
-    let running = launch(parts, directory, place, store, &tuning, AdmissionState::Open).await?;
+    identity.save(&directory)?;
+
+    let running = launch(identity, directory, addresses, store, &tuning, AdmissionState::Open).await?;
     if !running.me.vote.is_auto() {
-        // A cluster at an earlier version has not stored it.
+        // A cluster at an earlier version has not stored the vote option with the join.
         running.spawn(update_member_row(
             running.proposer.clone(),
             running.me.clone(),
@@ -205,84 +244,121 @@ pub(crate) async fn join(
     Ok(running)
 }
 
+/// Stores the member that handled the join, which is the only peer that the new node knows at first.
 fn store_join_host(store: &NodeDb, host: &RaftNode) -> Result<(), NodeDbError> {
     let mut batch = WriteBatch::default();
     batch.put_cf(store.family(META)?, key::HOST, host.encode_to_vec());
     store.write_synced(batch)
 }
 
+/// Launches the node in an existing data directory, and waits a while for the other members to admit it.
 pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<RunningNode, OpenError> {
     let directory = DataDir::lock(&start.data_dir, false)?;
-    let mut parts = NodeIdentity::load(&directory)?;
-    let before = parts.metadata.clone();
-    let stored_listen = parts.metadata.listen.parse().ok();
-    let told = start.advertise.is_some() || start.listen.is_some_and(|listen| Some(listen) != stored_listen);
-    let advertise = match told {
-        true => start.advertise.clone(),
-        // Nobody ever said it, and this host may have another one by now.
-        false => Some(address_to_advertise(&parts.metadata)),
-    };
-    let place = NodeAddresses::bind(start.listen.or(stored_listen), advertise).await?;
-    let card = &mut parts.metadata;
-    card.detected &= !told;
-    card.name = start.name.clone().unwrap_or_else(|| card.name.clone());
-    card.zone = start.zone.clone().unwrap_or_else(|| card.zone.clone());
-    check_name("--name", &card.name).map_err(OpenError::Address)?;
-    check_name("--zone", &card.zone).map_err(OpenError::Address)?;
-    card.witness |= start.witness;
-    card.vote = start.vote.unwrap_or(card.vote);
-    card.listen = place.listen.to_string();
-    card.advertise.clone_from(&place.advertise);
-    let store = open_database(&directory.db(), card, false).await?;
+    let mut identity = NodeIdentity::load(&directory)?;
+    let stored_metadata = identity.metadata.clone();
+    let addresses = apply_start_options(&start, &mut identity.metadata).await?;
+
+    let store = open_database(&directory.db(), &identity.metadata, false).await?;
     if store.meta(key::RECOVERING).map_err(OpenError::during("read the node's marks"))?.is_some() {
         return Err(OpenError::HalfRecovered);
     }
+
     let view = store.view().map_err(OpenError::during("read the tables"))?;
-    let meta = rows::meta(&view).map_err(OpenError::during("read the tables"))?;
-    upgrade::check(&meta, tuning.cluster_version).map_err(OpenError::Version)?;
-    let members = rows::members(&view).map_err(OpenError::during("read the tables"))?;
-    let renamed = card.name != before.name;
-    if renamed && members.iter().any(|other| other.id != card.id && other.name == card.name) {
-        let why = format!("another node is named `{}`: choose another --name", card.name);
-        return Err(OpenError::Address(why));
-    }
-    let renewed = renew_expired_certificate(&mut parts, &view, tuning.certificate_life);
+    check_tables(&view, &identity.metadata, &stored_metadata.name, tuning.cluster_version)?;
+    let is_renewed = renew_expired_certificate(&mut identity, &view, tuning.certificate_life);
     drop(view);
-    if renewed || parts.metadata != before {
-        parts.save(&directory)?;
+    if is_renewed || identity.metadata != stored_metadata {
+        identity.save(&directory)?;
     }
-    let running = launch(parts, directory, place, store, &tuning, AdmissionState::Waiting).await?;
+
+    let running = launch(identity, directory, addresses, store, &tuning, AdmissionState::Waiting).await?;
     if let Err(why) = running.startup.wait_admitted().await {
         running.stop().await;
         running.close().await;
         return Err(OpenError::Fenced(why));
     }
-    let mut gate = running.startup.admission.subscribe();
-    let (proposer, me) = (running.proposer.clone(), running.me.clone());
-    let data_dir = running.node_keys.path().to_owned();
-    running.spawn(async move {
-        if gate.wait_for(|gate| *gate == AdmissionState::Open).await.is_ok() {
-            refusal::clear_refusal(&data_dir);
-            update_member_row(proposer, me, tuning.cluster_version).await;
-        }
-    });
+
+    spawn_update_after_admission(&running, tuning.cluster_version);
     Ok(running)
 }
 
+/// Binds the listener, and overwrites the stored `metadata` with the options that were given.
+async fn apply_start_options(
+    start: &StartOptions,
+    metadata: &mut NodeMetadata,
+) -> Result<NodeAddresses, OpenError> {
+    let stored_listen = metadata.listen.parse::<SocketAddr>().ok();
+    let has_address_option =
+        start.advertise.is_some() || start.listen.is_some_and(|listen| Some(listen) != stored_listen);
+    let advertise =
+        if has_address_option { start.advertise.clone() } else { Some(address_to_advertise(metadata)) };
+    let addresses = NodeAddresses::bind(start.listen.or(stored_listen), advertise).await?;
+
+    metadata.name = start.name.clone().unwrap_or_else(|| metadata.name.clone());
+    metadata.zone = start.zone.clone().unwrap_or_else(|| metadata.zone.clone());
+    check_name("--name", &metadata.name).map_err(OpenError::Address)?;
+    check_name("--zone", &metadata.zone).map_err(OpenError::Address)?;
+
+    metadata.witness |= start.witness;
+    metadata.vote = start.vote.unwrap_or(metadata.vote);
+    metadata.detected &= !has_address_option;
+    metadata.listen = addresses.listen.to_string();
+    metadata.advertise.clone_from(&addresses.advertise);
+    Ok(addresses)
+}
+
+/// Refuses tables of an unsupported cluster version, and a new name that another member already has.
+fn check_tables(
+    view: &DbView,
+    metadata: &NodeMetadata,
+    stored_name: &str,
+    cluster_version: u32,
+) -> Result<(), OpenError> {
+    let meta = rows::meta(view).map_err(OpenError::during("read the tables"))?;
+    upgrade::check(&meta, cluster_version).map_err(OpenError::Version)?;
+
+    let members = rows::members(view).map_err(OpenError::during("read the tables"))?;
+    let is_renamed = metadata.name != stored_name;
+    if is_renamed && members.iter().any(|other| other.id != metadata.id && other.name == metadata.name) {
+        let why = format!("another node is named `{}`: choose another --name", metadata.name);
+        return Err(OpenError::Address(why));
+    }
+    Ok(())
+}
+
+/// Spawns a task that waits for admission, and then clears an earlier refusal and updates the member row.
+fn spawn_update_after_admission(running: &RunningNode, cluster_version: u32) {
+    let mut admission = running.startup.admission.subscribe();
+    let proposer = running.proposer.clone();
+    let me = running.me.clone();
+    let data_dir = running.node_keys.path().to_owned();
+
+    running.spawn(async move {
+        if admission.wait_for(|state| *state == AdmissionState::Open).await.is_ok() {
+            refusal::clear_refusal(&data_dir);
+            update_member_row(proposer, me, cluster_version).await;
+        }
+    });
+}
+
 /// The stored advertised address, unless it was auto-detected and no longer belongs to this host.
-fn address_to_advertise(card: &NodeMetadata) -> String {
-    let replacement = card.detected.then(|| replacement_address(&card.advertise)).flatten();
-    replacement.unwrap_or_else(|| card.advertise.clone())
+fn address_to_advertise(metadata: &NodeMetadata) -> String {
+    if metadata.detected
+        && let Some(replacement) = replacement_address(&metadata.advertise)
+    {
+        return replacement;
+    }
+    metadata.advertise.clone()
 }
 
 /// Renews a certificate that expired while the node was off, before any peer sees it. Returns true if it did.
-pub(crate) fn renew_expired_certificate(parts: &mut NodeIdentity, view: &DbView, life: Duration) -> bool {
-    let shown = (&parts.node_key, parts.certificate.as_slice());
-    match renew_if_overdue((&parts.keys, view), parts.metadata.id, shown, life) {
+pub(crate) fn renew_expired_certificate(identity: &mut NodeIdentity, view: &DbView, life: Duration) -> bool {
+    let node = identity.metadata.id;
+    match renew_if_overdue(&identity.keys, view, node, &identity.node_key, &identity.certificate, life) {
         Ok(None) => false,
         Ok(Some(certificate)) => {
             tracing::info!("this node's certificate had ended, or nearly: it has a new one");
-            parts.certificate = certificate;
+            identity.certificate = certificate;
             true
         }
         Err(why) => {
@@ -300,19 +376,25 @@ pub(crate) fn renew_expired_certificate(parts: &mut NodeIdentity, view: &DbView,
 async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u32) {
     /// A node with a new address reports it at once, and retries until the tables have it.
     const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
     loop {
         let view = proposer.store.view().ok();
         let stores_votes = view
             .as_ref()
             .and_then(|view| rows::meta(view).ok())
             .is_some_and(|meta| meta.cluster_version >= version::VERSION_11);
+
         if let Some(row) = view.and_then(|view| rows::member(&view, me.id).ok().flatten()) {
-            let known = (&row.name, &row.zone, &row.address, row.version.as_str(), row.witness);
-            let same = known == (&me.name, &me.zone, &me.address, VERSION, me.witness);
-            let same = same && row.cluster_version == cluster_version;
-            if same && row.vote == me.vote.stored() {
+            let matches_except_vote = row.name == me.name
+                && row.zone == me.zone
+                && row.address == me.address
+                && row.version == VERSION
+                && row.witness == me.witness
+                && row.cluster_version == cluster_version;
+            if matches_except_vote && row.vote == me.vote.stored() {
                 return;
             }
+
             let update = command::Kind::UpdateMember(UpdateMember {
                 id: row.id,
                 name: Some(me.name.clone()),
@@ -324,12 +406,13 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
                 vote: stores_votes.then(|| me.vote.stored()),
                 ..UpdateMember::default()
             });
-            if (!same || stores_votes)
+            if (!matches_except_vote || stores_votes)
                 && let Err(reason) = proposer.propose(update, Duration::from_secs(10)).await
             {
                 tracing::info!(%reason, "tell the cluster about this start");
             }
         }
+
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
@@ -339,7 +422,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_or_failing_disk_is_no_damaged_database() {
+    fn full_or_read_only_disk_is_not_reported_as_database_damage() {
         for reason in
             ["IO error: While appending to file: Disk quota exceeded", "IO error: Read-only file system"]
         {

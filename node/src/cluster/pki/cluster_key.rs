@@ -21,7 +21,7 @@ const FORMAT_FIRST_GENERATION: u8 = 1;
 /// First byte of a value sealed with a later generation, whose number precedes the nonce. Another cipher
 /// would get another format byte.
 const FORMAT_NUMBERED: u8 = 2;
-/// XChaCha20's nonce is long enough to be drawn at random for ever.
+/// XChaCha20's nonce is long enough that random ones never collide.
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 const GENERATION_BYTES: usize = 8;
@@ -39,7 +39,7 @@ pub enum KeyError {
     /// Not sealed by this key for this purpose, or damaged.
     #[error("cannot be opened with this cluster's key: damaged, or sealed by another cluster")]
     Closed,
-    /// Sealed with a generation of the key that is not here, or not yet.
+    /// Sealed with a key generation that this node does not have, or not yet.
     #[error(
         "sealed with cluster key {0}, which this node does not have (yet): it is fetched from another member as soon as one is reached"
     )]
@@ -47,7 +47,7 @@ pub enum KeyError {
     /// Sealed by a later version.
     #[error("sealed in format {0}, which this version does not know: upgrade this node")]
     Format(u8),
-    /// The system gave no randomness.
+    /// The system's random number generator failed.
     #[error("draw random octets: {0}")]
     Random(String),
 }
@@ -62,7 +62,7 @@ impl fmt::Debug for ClusterKeys {
     }
 }
 
-/// Octets from the system's randomness.
+/// Random bytes from the operating system.
 pub(crate) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeyError> {
     let mut bytes = Zeroizing::new([0; N]);
     getrandom::fill(bytes.as_mut_slice()).map_err(|reason| KeyError::Random(reason.to_string()))?;
@@ -71,10 +71,10 @@ pub(crate) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, KeyError> {
 
 /// The hash that the log holds of a key, against which a fetched key is verified.
 pub(crate) fn key_hash(generation: u64, key: &KeyBytes) -> [u8; 32] {
-    let mut said = Zeroizing::new(b"quire cluster key ".to_vec());
-    said.extend_from_slice(&generation.to_be_bytes());
-    said.extend_from_slice(key.as_slice());
-    crate::tls::pin(&said)
+    let mut input = Zeroizing::new(b"quire cluster key ".to_vec());
+    input.extend_from_slice(&generation.to_be_bytes());
+    input.extend_from_slice(key.as_slice());
+    crate::tls::pin(&input)
 }
 
 /// Whether `hash` is that of this key. The first generation has an empty hash, which every key matches.
@@ -86,9 +86,13 @@ fn cipher(key: &KeyBytes) -> XChaCha20Poly1305 {
     XChaCha20Poly1305::new((&**key).into())
 }
 
-fn key_from_slice(from: &[u8]) -> Option<KeyBytes> {
+fn key_from_slice(bytes: &[u8]) -> Option<KeyBytes> {
+    if bytes.len() != KEY_BYTES {
+        return None;
+    }
+
     let mut key = Zeroizing::new([0; KEY_BYTES]);
-    (from.len() == key.len()).then(|| key.copy_from_slice(from))?;
+    key.copy_from_slice(bytes);
     Some(key)
 }
 
@@ -105,11 +109,10 @@ impl ClusterKeys {
     /// Parses the output of [`ClusterKeys::to_bytes`].
     pub(crate) fn from_bytes(stored: &[u8]) -> Option<Self> {
         if stored.len() == KEY_BYTES {
-            return Some(ClusterKeys::from_map(BTreeMap::from([(
-                FIRST_GENERATION,
-                key_from_slice(stored)?,
-            )])));
+            let key = key_from_slice(stored)?;
+            return Some(ClusterKeys::from_map(BTreeMap::from([(FIRST_GENERATION, key)])));
         }
+
         let mut keys = BTreeMap::new();
         for entry in stored.chunks(GENERATION_BYTES + KEY_BYTES) {
             let (number, key) = entry.split_at_checked(GENERATION_BYTES)?;
@@ -123,9 +126,10 @@ impl ClusterKeys {
     pub(crate) fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         let keys = self.read_lock();
         let mut out = Zeroizing::new(Vec::with_capacity(keys.len() * (GENERATION_BYTES + KEY_BYTES)));
-        let numbered = keys.keys().any(|generation| *generation != FIRST_GENERATION);
+
+        let is_numbered = keys.keys().any(|generation| *generation != FIRST_GENERATION);
         for (generation, key) in keys.iter() {
-            if numbered {
+            if is_numbered {
                 out.extend_from_slice(&generation.to_be_bytes());
             }
             out.extend_from_slice(key.as_slice());
@@ -142,8 +146,9 @@ impl ClusterKeys {
         ClusterKeys::from_map(self.read_lock().clone())
     }
 
-    /// A copy without the keys that differ from the hashes in `row`. A leader that stored a key and died before its commit has
-    /// one, because its successor used the same generation for other bytes. The committed key is then missing until it is fetched.
+    /// A copy without the keys that differ from the hashes in `row`. Such a key remains if a leader stored it and died
+    /// before the commit, and its successor made another key of the same generation. The committed key is then missing
+    /// until it is fetched.
     pub(crate) fn verified_against(&self, row: &RotationRow) -> Self {
         let mut keys = self.read_lock().clone();
         for (generation, hash) in rotation::required_keys(row) {
@@ -163,17 +168,16 @@ impl ClusterKeys {
         self.read_lock().keys().copied().collect()
     }
 
-    /// One generation, for another member.
+    /// The key of one generation.
     pub(crate) fn key(&self, generation: u64) -> Option<KeyBytes> {
         self.read_lock().get(&generation).cloned()
     }
 
-    /// Keeps a generation.
     pub(crate) fn add(&self, generation: u64, key: KeyBytes) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(generation, key);
     }
 
-    /// Forgets those before one that is here.
+    /// Drops all generations before `generation`, provided that this node has that one.
     pub(crate) fn forget_before(&self, generation: u64) {
         let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if keys.contains_key(&generation) {
@@ -195,8 +199,9 @@ impl ClusterKeys {
         let nonce = random::<NONCE_BYTES>()?;
         let payload = Payload { msg: plain, aad: purpose };
         let sealed = cipher(&key).encrypt(&XNonce::from(*nonce), payload).map_err(|_| KeyError::Closed)?;
+
         let mut out = Vec::with_capacity(1 + GENERATION_BYTES + NONCE_BYTES + sealed.len());
-        // As every release reads it, as long as there was never another key.
+        // The first generation keeps the format that every release can read.
         match generation {
             FIRST_GENERATION => out.push(FORMAT_FIRST_GENERATION),
             _ => {
@@ -224,11 +229,13 @@ impl ClusterKeys {
             }
             later => return Err(KeyError::Format(later)),
         };
+
         if rest.len() < NONCE_BYTES + TAG_BYTES {
             return Err(KeyError::Closed);
         }
         let (nonce, body) = rest.split_at(NONCE_BYTES);
         let nonce: [u8; NONCE_BYTES] = nonce.try_into().map_err(|_| KeyError::Closed)?;
+
         let key = self.key(generation).ok_or(KeyError::Missing(generation))?;
         let payload = Payload { msg: body, aad: purpose };
         let plain = cipher(&key).decrypt(&XNonce::from(nonce), payload).map_err(|_| KeyError::Closed)?;
@@ -243,7 +250,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_sealed_opens_for_its_purpose_alone(
+        fn sealed_value_opens_only_intact_with_its_key_and_purpose(
             plain in any::<Vec<u8>>(),
             flip in any::<prop::sample::Index>(),
             later in any::<bool>(),
@@ -251,9 +258,11 @@ mod tests {
             let keys = ClusterKeys::generate().unwrap();
             keys.add(7, random().unwrap());
             let sealed = keys.seal(if later { 7 } else { FIRST_GENERATION }, &plain, b"community").unwrap();
+
             prop_assert_eq!(keys.open(&sealed, b"community").unwrap().to_vec(), plain);
             prop_assert!(keys.open(&sealed, b"password").is_err());
             prop_assert!(ClusterKeys::generate().unwrap().open(&sealed, b"community").is_err());
+
             let mut damaged = sealed.clone();
             damaged[flip.index(sealed.len())] ^= 1;
             prop_assert!(keys.open(&damaged, b"community").is_err());
@@ -262,32 +271,36 @@ mod tests {
     }
 
     #[test]
-    fn debug_shows_nothing() {
+    fn debug_output_hides_the_keys() {
         assert_eq!(format!("{:?}", ClusterKeys::generate().unwrap()), "Keys(..)");
     }
 
     #[test]
-    fn generations_are_kept_named_and_forgotten() {
+    fn key_generations_survive_serialization_and_old_ones_can_be_dropped() {
         let keys = ClusterKeys::generate().unwrap();
-        assert_eq!(keys.to_bytes().len(), KEY_BYTES, "as every release reads it");
+        assert_eq!(keys.to_bytes().len(), KEY_BYTES, "the format that every release reads");
         let old = keys.seal(FIRST_GENERATION, b"x", b"p").unwrap();
         assert_eq!(keys.seal(2, b"x", b"p"), Err(KeyError::Missing(2)));
+
         let key: KeyBytes = random().unwrap();
         keys.add(2, key.clone());
         let new = keys.seal(2, b"x", b"p").unwrap();
+
         let stored = ClusterKeys::from_bytes(&keys.to_bytes()).unwrap();
         assert_eq!(stored.generations(), BTreeSet::from([1, 2]));
         assert!(stored.open(&old, b"p").is_ok() && stored.open(&new, b"p").is_ok());
         assert!(
             stored.has(2, &key_hash(2, &key)) && !stored.has(2, &key_hash(3, &key)) && !stored.has(3, b"")
         );
+
         stored.forget_before(3);
-        assert_eq!(stored.generations().len(), 2, "nothing goes before what is to come is here");
+        assert_eq!(stored.generations().len(), 2, "nothing is dropped while generation 3 is missing");
         stored.forget_before(2);
         assert_eq!(stored.open(&old, b"p"), Err(KeyError::Missing(1)));
         assert!(ClusterKeys::from_bytes(&stored.to_bytes()).unwrap().open(&new, b"p").is_ok());
-        for cut in [0, 31, 33, 39, 41, 72] {
-            assert!(ClusterKeys::from_bytes(&vec![1; cut]).is_none(), "{cut}");
+
+        for length in [0, 31, 33, 39, 41, 72] {
+            assert!(ClusterKeys::from_bytes(&vec![1; length]).is_none(), "{length}");
         }
     }
 }

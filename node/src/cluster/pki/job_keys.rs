@@ -31,7 +31,9 @@ pub(super) fn rotate(keys: &ClusterKeys, generation: u64, sealed: &[u8]) -> Resu
     if sealed.is_empty() {
         return Ok(Bytes::new());
     }
-    let (new, old) = (cluster_key::random::<SEED_BYTES>()?, keys.open(sealed, PURPOSE)?);
+
+    let new = cluster_key::random::<SEED_BYTES>()?;
+    let old = keys.open(sealed, PURPOSE)?;
     let mut seeds = Zeroizing::new([new.as_slice(), old.as_slice()].concat());
     seeds.truncate(MAX_JOB_KEYS * SEED_BYTES);
     Ok(keys.seal(generation, &seeds, PURPOSE)?.into())
@@ -48,10 +50,12 @@ impl Cluster {
 
     /// Commits the first job key, unless there is one or the cluster cannot store one now.
     pub(crate) async fn ensure_job_key(&self) -> anyhow::Result<()> {
-        let (row, meta) = (rotation::row(&self.view())?, rows::meta(&self.view())?);
+        let row = rotation::row(&self.view())?;
+        let meta = rows::meta(&self.view())?;
         if !row.job_keys_sealed.is_empty() || row.key.is_some() || meta.cluster_version < VERSION_9 {
             return Ok(());
         }
+
         let key_generation = rotation::current_generation(&row);
         let seed = cluster_key::random::<SEED_BYTES>()?;
         let sealed = self.keys().seal(key_generation, seed.as_slice(), PURPOSE)?.into();
@@ -67,10 +71,8 @@ impl Cluster {
 
     /// Decrypts the settings of a job. `None` if they were not encrypted to one of this cluster's keys.
     pub(crate) fn decrypt_job(&self, job: &str, encrypted: &[u8]) -> Result<Option<String>, SettingsError> {
-        Ok(self
-            .job_key_seeds()?
-            .chunks(SEED_BYTES)
-            .find_map(|seed| job_cipher::decrypt(seed, job, encrypted)))
+        let seeds = self.job_key_seeds()?;
+        Ok(seeds.chunks(SEED_BYTES).find_map(|seed| job_cipher::decrypt(seed, job, encrypted)))
     }
 
     /// A key for codes that stand for withheld values at the Web Admin. It is the same on all members until
@@ -78,6 +80,7 @@ impl Cluster {
     pub(crate) fn alias_key(&self) -> Result<hmac::Key, SettingsError> {
         let generation = rotation::current_generation(&rotation::row(&self.view())?);
         let key = self.keys().key(generation).ok_or(KeyError::Missing(generation))?;
+
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_slice()), b"quire alias key");
         Ok(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
     }

@@ -23,7 +23,6 @@ const BODY_BYTES: usize = PIN_BYTES + ID_BYTES + SECRET_BYTES;
 /// What is wrong with the text of a token.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BadJoinToken {
-    /// Not this kind of text at all.
     #[error("the token does not start with `{PREFIX}`: copy it whole from `quire token create`")]
     Prefix,
     /// Cut off, or with a character that does not belong.
@@ -37,7 +36,7 @@ pub(crate) struct JoinToken {
     pub(crate) ca_pin: [u8; PIN_BYTES],
     /// The token's public name, in hex.
     pub(crate) id: String,
-    /// What proves that its holder may join.
+    /// Proves that the token's holder may join.
     pub(crate) secret: Zeroizing<Vec<u8>>,
 }
 
@@ -55,34 +54,37 @@ impl JoinToken {
         Ok(JoinToken { ca_pin, id, secret })
     }
 
-    /// What is committed instead of the secret.
+    /// The hash that is committed instead of the secret.
     pub(crate) fn secret_sha256(&self) -> [u8; 32] {
         crate::tls::pin(&self.secret)
     }
 
-    /// What the operator copies.
+    /// The text that the operator copies.
     pub(crate) fn text(&self) -> Zeroizing<String> {
         let mut body = Zeroizing::new(Vec::with_capacity(BODY_BYTES + CHECKSUM_BYTES));
         body.extend_from_slice(&self.ca_pin);
         body.extend_from_slice(&HEXLOWER.decode(self.id.as_bytes()).unwrap_or_default());
         body.extend_from_slice(&self.secret);
-        let check = crate::tls::pin(&body);
-        body.extend_from_slice(&check[..CHECKSUM_BYTES]);
+
+        let checksum = crate::tls::pin(&body);
+        body.extend_from_slice(&checksum[..CHECKSUM_BYTES]);
         Zeroizing::new(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&body)))
     }
 
-    /// Reads what the operator pasted; surrounding blanks are forgiven.
+    /// Parses the text that the operator pasted. Surrounding whitespace is ignored.
     pub(crate) fn parse(text: &str) -> Result<Self, BadJoinToken> {
         let body = text.trim().strip_prefix(PREFIX).ok_or(BadJoinToken::Prefix)?;
         let body = BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| BadJoinToken::Damaged)?;
         let body = Zeroizing::new(body);
+
         if body.len() != BODY_BYTES + CHECKSUM_BYTES {
             return Err(BadJoinToken::Damaged);
         }
-        let (body, check) = body.split_at(BODY_BYTES);
-        if crate::tls::pin(body)[..CHECKSUM_BYTES] != *check {
+        let (body, checksum) = body.split_at(BODY_BYTES);
+        if crate::tls::pin(body)[..CHECKSUM_BYTES] != *checksum {
             return Err(BadJoinToken::Damaged);
         }
+
         let mut ca_pin = [0; PIN_BYTES];
         ca_pin.copy_from_slice(&body[..PIN_BYTES]);
         Ok(JoinToken {
@@ -99,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_token_survives_being_copied() {
+    fn token_text_parses_back_and_debug_output_hides_it() {
         let token = JoinToken::generate([7; 32]).unwrap();
         let copied = JoinToken::parse(&format!("  {}\n", *token.text())).unwrap();
         assert_eq!((copied.ca_pin, &copied.id, &copied.secret), (token.ca_pin, &token.id, &token.secret));
@@ -108,13 +110,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_token_is_named_as_such(at in any::<prop::sample::Index>(), text in ".{0,120}") {
+        fn truncated_mistyped_or_arbitrary_token_is_rejected(at in any::<prop::sample::Index>(), text in ".{0,120}") {
             let whole = JoinToken::generate([7; 32]).unwrap().text();
             let cut = at.index(whole.len());
             prop_assert!(JoinToken::parse(&whole[..cut]).is_err());
+
             let mut typo = whole.as_bytes().to_vec();
             typo[cut] = if typo[cut] == b'A' { b'B' } else { b'A' };
             prop_assert!(JoinToken::parse(&String::from_utf8(typo).unwrap()).is_err());
+
             prop_assert!(JoinToken::parse(&text).is_err());
         }
     }

@@ -5,6 +5,7 @@
 //! - `node_keys`: a running node's certificate and keys, which `renewal` keeps in line with the tables.
 //! - `rotation`: the leader's steps in replacing the cluster key or the CA.
 //! - `join_token`: one-time tokens for new nodes.
+//! - `job_keys`: the keys to which the Web Admin encrypts settings.
 //!
 //! Invariant: secrets (communities, passwords, the CA's key) are sealed with the cluster key before they
 //! enter a command, so the log, snapshots and RocksDB hold none in clear. A node's private keys never leave

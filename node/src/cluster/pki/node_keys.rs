@@ -34,27 +34,27 @@ struct KeyFiles {
     trust_roots: TrustRoots,
 }
 
-fn unusable(reason: TlsError) -> io::Error {
+fn invalid_data(reason: TlsError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 impl NodeKeys {
-    pub(crate) fn new(parts: &NodeIdentity, directory: DataDir) -> Result<Self, OpenError> {
-        let (identity, trust) = parts.tls()?;
-        let held = KeyFiles {
-            metadata: parts.metadata.clone(),
-            key: parts.node_key.to_pkcs8(),
-            certificate: parts.certificate.clone(),
-            trust_roots: parts.trust_roots.clone(),
+    pub(crate) fn new(node: &NodeIdentity, directory: DataDir) -> Result<Self, OpenError> {
+        let (identity, trust) = node.tls()?;
+        let files = KeyFiles {
+            metadata: node.metadata.clone(),
+            key: node.node_key.to_pkcs8(),
+            certificate: node.certificate.clone(),
+            trust_roots: node.trust_roots.clone(),
         };
-        Ok(NodeKeys { directory, keys: parts.keys.clone(), identity, trust, files: Mutex::new(held) })
+        Ok(NodeKeys { directory, keys: node.keys.clone(), identity, trust, files: Mutex::new(files) })
     }
 
     fn files(&self) -> MutexGuard<'_, KeyFiles> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Both ends of the connections between nodes; they follow what changes here.
+    /// The TLS acceptor and connector for connections between nodes. Both follow later changes of certificate and CAs.
     pub(crate) fn tls(&self) -> (Acceptor, Connector) {
         let acceptor = Acceptor::new(self.identity.clone(), self.trust.clone());
         (acceptor, Connector::new(Some(self.identity.clone()), self.trust.clone()))
@@ -72,7 +72,7 @@ impl NodeKeys {
         self.trust.clone()
     }
 
-    /// What this node shows.
+    /// The certificate that this node presents.
     pub(crate) fn certificate(&self) -> Vec<u8> {
         self.files().certificate.clone()
     }
@@ -81,10 +81,11 @@ impl NodeKeys {
         self.files().trust_roots.clone()
     }
 
-    /// SHA-256 of the CA that signed what this node shows: by it, and by no later one, it can be reached.
+    /// SHA-256 of the CA that signed this node's certificate. A peer must trust that CA to reach this node; a newer
+    /// one is not enough.
     pub(crate) fn ca_pin(&self) -> [u8; 32] {
-        let held = self.files();
-        pin(held.trust_roots.signer_of(&held.certificate).unwrap_or_default())
+        let files = self.files();
+        pin(files.trust_roots.signer_of(&files.certificate).unwrap_or_default())
     }
 
     /// The private key of this node's certificate.
@@ -93,24 +94,27 @@ impl NodeKeys {
     }
 
     /// Trusts only these CAs from now on. Blocks on the disk.
-    pub(crate) fn set_trust_roots(&self, authorities: TrustRoots) -> io::Result<()> {
-        let mut held = self.files();
-        let key = TlsKeyPair::from_pkcs8(&held.key).map_err(unusable)?;
-        self.directory.write_atomically(&mut held.metadata, &[(CA_CERTIFICATE, &authorities.to_bytes())])?;
-        self.trust.replace(&authorities.roots()).map_err(unusable)?;
-        self.identity.replace(&authorities.chain(&held.certificate), &key).map_err(unusable)?;
-        held.trust_roots = authorities;
+    pub(crate) fn set_trust_roots(&self, trust_roots: TrustRoots) -> io::Result<()> {
+        let mut files = self.files();
+        let key = TlsKeyPair::from_pkcs8(&files.key).map_err(invalid_data)?;
+        self.directory.write_atomically(&mut files.metadata, &[(CA_CERTIFICATE, &trust_roots.to_bytes())])?;
+
+        self.trust.replace(&trust_roots.roots()).map_err(invalid_data)?;
+        self.identity.replace(&trust_roots.chain(&files.certificate), &key).map_err(invalid_data)?;
+        files.trust_roots = trust_roots;
         Ok(())
     }
 
     /// Presents this certificate from the next connection on. Blocks on the disk.
     pub(crate) fn set_certificate(&self, certificate: Vec<u8>, key: &TlsKeyPair) -> io::Result<()> {
-        let mut held = self.files();
-        let bytes = key.to_pkcs8();
+        let mut files = self.files();
+        let pkcs8 = key.to_pkcs8();
         self.directory
-            .write_atomically(&mut held.metadata, &[(NODE_KEY, &bytes), (NODE_CERTIFICATE, &certificate)])?;
-        self.identity.replace(&held.trust_roots.chain(&certificate), key).map_err(unusable)?;
-        (held.key, held.certificate) = (bytes, certificate);
+            .write_atomically(&mut files.metadata, &[(NODE_KEY, &pkcs8), (NODE_CERTIFICATE, &certificate)])?;
+
+        self.identity.replace(&files.trust_roots.chain(&certificate), key).map_err(invalid_data)?;
+        files.key = pkcs8;
+        files.certificate = certificate;
         Ok(())
     }
 
@@ -119,16 +123,17 @@ impl NodeKeys {
         self.change_keys(|keys| keys.add(generation, key))
     }
 
-    /// Forgets the generations before one that is here. Blocks on the disk.
+    /// Drops the cluster keys before `generation`, provided that this node has that one. Blocks on the disk.
     pub(crate) fn forget_before(&self, generation: u64) -> io::Result<()> {
         self.change_keys(|keys| keys.forget_before(generation))
     }
 
     fn change_keys(&self, change: impl FnOnce(&ClusterKeys)) -> io::Result<()> {
-        let mut held = self.files();
+        let mut files = self.files();
         let next = self.keys.deep_copy();
         change(&next);
-        self.directory.write_atomically(&mut held.metadata, &[(CLUSTER_KEY, &next.to_bytes())])?;
+
+        self.directory.write_atomically(&mut files.metadata, &[(CLUSTER_KEY, &next.to_bytes())])?;
         self.keys.replace_with(&next);
         Ok(())
     }

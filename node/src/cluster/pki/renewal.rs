@@ -37,7 +37,7 @@ use crate::cluster::storage::db::{DbView, key};
 use crate::tls::{self, ClusterCa, TlsKeyPair};
 
 /// Lifetime of a node certificate. Access is decided by membership, so this only limits how long a leaked
-/// `node.key` alone is useful. Renewal at two thirds leaves a month for a node in trouble.
+/// `node.key` alone is useful. Renewal at two thirds leaves a month to repair a node that cannot renew.
 pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// A certificate with more time left than this was issued before certificates were renewed.
 const LEGACY_LIFETIME_MS: u64 = 10 * 365 * 86_400_000;
@@ -50,14 +50,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The expiry of a certificate issued now. The leader's last claim renewal is a lower bound for the current
 /// time: with a clock that is behind, the certificate would expire before its first use.
 pub(crate) fn certificate_expiry(meta: &Meta, life: Duration) -> Millis {
-    /// 1 January 9000: dates in certificates end a thousand years later.
+    /// 1 January 9000, safely before the year 9999, in which the dates of certificates end.
     const MAX_EXPIRY_MS: u64 = 221_845_392_000_000;
-    Millis(
-        now_or_last_renewal(meta)
-            .0
-            .saturating_add(u64::try_from(life.as_millis()).unwrap_or(u64::MAX))
-            .min(MAX_EXPIRY_MS),
-    )
+
+    let life_ms = u64::try_from(life.as_millis()).unwrap_or(u64::MAX);
+    Millis(now_or_last_renewal(meta).0.saturating_add(life_ms).min(MAX_EXPIRY_MS))
 }
 
 fn now_or_last_renewal(meta: &Meta) -> Millis {
@@ -68,9 +65,10 @@ fn now_or_last_renewal(meta: &Meta) -> Millis {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RenewalNeed {
     Good,
-    /// A third of its life is left: another one, with another key.
+    /// Less than a third of the lifetime is left. The node renews with a new key.
     Due,
-    /// Half of that is left, and nobody took the new key: another one for the same key, which needs nobody.
+    /// Less than a sixth is left. If a new key cannot be committed, the node renews for the same key, which needs no
+    /// other node.
     Urgent,
 }
 
@@ -89,6 +87,7 @@ pub(crate) fn signing_ca(keys: &ClusterKeys, meta: &Meta, row: &RotationRow) -> 
         Some(next) => (&next.certificate_der, &next.private_key_sealed),
         None => (&meta.ca_certificate_der, &meta.ca_private_key_sealed),
     };
+
     let key = keys
         .verified_against(row)
         .open(sealed, &ca_key_purpose(&meta.cluster_id))
@@ -99,7 +98,8 @@ pub(crate) fn signing_ca(keys: &ClusterKeys, meta: &Meta, row: &RotationRow) -> 
 /// A certificate for a node's key, by the CA that signs now.
 fn certify(
     keys: &ClusterKeys,
-    (meta, row): (&Meta, &RotationRow),
+    meta: &Meta,
+    row: &RotationRow,
     node: u64,
     key: &TlsKeyPair,
     life: Duration,
@@ -112,26 +112,30 @@ fn certify(
 /// Renews, for the same key, a certificate that expired or nearly did while the node was off. This needs no
 /// other node. `None` if the certificate is not overdue.
 pub(crate) fn renew_if_overdue(
-    (keys, view): (&ClusterKeys, &DbView),
+    keys: &ClusterKeys,
+    view: &DbView,
     node: u64,
-    (key, certificate): (&TlsKeyPair, &[u8]),
+    key: &TlsKeyPair,
+    certificate: &[u8],
     life: Duration,
 ) -> anyhow::Result<Option<Vec<u8>>> {
-    let (meta, row) = (rows::meta(view)?, rotation::row(view)?);
-    let Some((said, _)) = tls::parse_cert(certificate) else { return Ok(None) };
+    let meta = rows::meta(view)?;
+    let row = rotation::row(view)?;
+    let Some((info, _)) = tls::parse_cert(certificate) else { return Ok(None) };
     if meta.cluster_id.is_empty()
-        || renewal_need(said.until, now_or_last_renewal(&meta), life) != RenewalNeed::Urgent
+        || renewal_need(info.until, now_or_last_renewal(&meta), life) != RenewalNeed::Urgent
     {
         return Ok(None);
     }
-    certify(keys, (&meta, &row), node, key, life).map(Some)
+
+    certify(keys, &meta, &row, node, key, life).map(Some)
 }
 
 /// Renews this node's certificate, follows CA changes and fetches cluster keys.
 pub(crate) struct CertRenewer {
     pub(crate) proposer: Proposer,
-    pub(crate) vault: Arc<NodeKeys>,
-    pub(crate) life: Duration,
+    pub(crate) node_keys: Arc<NodeKeys>,
+    pub(crate) certificate_life: Duration,
 }
 
 /// The rows that concern this node's certificate and keys.
@@ -139,51 +143,60 @@ struct PkiRows {
     meta: Meta,
     row: RotationRow,
     member: Member,
-    /// Through this entry the log is gone.
+    /// The index through which the log is purged.
     purged: u64,
 }
 
 impl CertRenewer {
     /// Polls until aborted. A failure is logged once and retried.
     pub(crate) async fn run(self) {
-        let mut look = tokio::time::interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut before = None;
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut last_failure = None;
+
         loop {
-            look.tick().await;
-            let failed = self.reconcile().await.err().map(|error| format!("{error:#}"));
-            if failed != before
-                && let Some(why) = &failed
+            ticks.tick().await;
+            let failure = self.reconcile().await.err().map(|error| format!("{error:#}"));
+            if failure != last_failure
+                && let Some(why) = &failure
             {
                 tracing::info!(%why, "certificates and cluster keys are not as they should be yet");
             }
-            before = failed;
+            last_failure = failure;
         }
     }
 
     fn read_rows(&self) -> anyhow::Result<Option<PkiRows>> {
         let view = self.proposer.store.view()?;
-        let index = |mark: &[u8]| -> anyhow::Result<u64> {
-            Ok(wire::decode_log_id("a mark", view.meta(mark)?)?.map_or(0, |id| id.index))
+        let index_under = |meta_key: &[u8]| -> anyhow::Result<u64> {
+            Ok(wire::decode_log_id("a mark", view.meta(meta_key)?)?.map_or(0, |id| id.index))
         };
-        // Those of a node that has joined begin before it did.
-        if index(key::APPLIED)? < self.proposer.me {
+
+        // A node that has just joined replays the log from before its own join entry, whose index is its id.
+        if index_under(key::APPLIED)? < self.proposer.me {
             return Ok(None);
         }
+
         let meta = rows::meta(&view)?;
-        let member = rows::member(&view, NodeId(self.proposer.me))?;
-        let Some(member) = member.filter(|_| !meta.cluster_id.is_empty()) else { return Ok(None) };
+        let Some(member) = rows::member(&view, NodeId(self.proposer.me))? else { return Ok(None) };
+        if meta.cluster_id.is_empty() {
+            return Ok(None);
+        }
+
         let row = rotation::row(&view)?;
-        Ok(Some(PkiRows { meta, row, member, purged: index(key::PURGED)? }))
+        Ok(Some(PkiRows { meta, row, member, purged: index_under(key::PURGED)? }))
     }
 
     async fn reconcile(&self) -> anyhow::Result<()> {
         let Some(tables) = self.read_rows()? else { return Ok(()) };
         self.update_trust_roots(&tables).await?;
-        // The CA's key may be sealed with one that is on its way.
+
+        // Keys are fetched first, because the CA's key may be sealed with one that is still missing.
         let fetched = self.fetch_missing_keys(&tables).await;
         let renewed = self.renew(&tables).await;
-        // Also where these failed: whom others do not know yet, they give no key.
+
+        // The row is updated even if those steps failed, because members give no key to a node whose certificate they
+        // do not know yet.
         self.update_member_row(&tables).await?;
         self.drop_old_keys(&tables).await?;
         fetched.and(renewed)
@@ -193,20 +206,23 @@ impl CertRenewer {
         &self,
         change: impl FnOnce(&NodeKeys) -> std::io::Result<()> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let vault = Arc::clone(&self.vault);
-        Ok(run_blocking(move || change(&vault)).await?)
+        let node_keys = Arc::clone(&self.node_keys);
+        Ok(run_blocking(move || change(&node_keys)).await?)
     }
 
     async fn update_trust_roots(&self, tables: &PkiRows) -> anyhow::Result<()> {
-        let said = TrustRoots::from_tables(&tables.meta, &tables.row).context("the tables hold no CA")?;
-        let Some(next) = self.vault.trust_roots().updated_by(said) else { return Ok(()) };
-        let shown = self.vault.certificate();
-        if next.signer_of(&shown).is_none() {
+        let committed =
+            TrustRoots::from_tables(&tables.meta, &tables.row).context("the tables hold no CA")?;
+        let Some(next) = self.node_keys.trust_roots().updated_by(committed) else { return Ok(()) };
+        let presented = self.node_keys.certificate();
+        if next.signer_of(&presented).is_none() {
             bail!("this node's certificate is of a CA that counts no longer");
         }
+
         let trusted = next.roots().len();
-        self.update_node_keys(|vault| vault.set_trust_roots(next)).await?;
-        // Connections that the old CA vouched for are not used any more.
+        self.update_node_keys(|node_keys| node_keys.set_trust_roots(next)).await?;
+
+        // Connections that were verified by the old CA must not be used any more.
         self.proposer.net.reconnect();
         tracing::info!(trusted, "the cluster's CAs have changed");
         Ok(())
@@ -214,12 +230,13 @@ impl CertRenewer {
 
     async fn fetch_missing_keys(&self, tables: &PkiRows) -> anyhow::Result<()> {
         for (generation, hash) in rotation::required_keys(&tables.row) {
-            if self.vault.keys().has(generation, hash) {
+            if self.node_keys.keys().has(generation, hash) {
                 continue;
             }
+
             let hash = hash.clone();
             let key = self.fetch_key_from_members(generation, &hash).await?;
-            self.update_node_keys(move |vault| vault.add_cluster_key(generation, key)).await?;
+            self.update_node_keys(move |node_keys| node_keys.add_cluster_key(generation, key)).await?;
             tracing::info!(generation, "fetched a cluster key from another member");
         }
         Ok(())
@@ -229,11 +246,13 @@ impl CertRenewer {
         let mut others = rows::members(&self.proposer.store.view()?)?;
         others.retain(|member| member.id != self.proposer.me);
         let leader = self.proposer.leader();
+        // The leader is asked first, then the members that report having this generation.
         others.sort_by_key(|member| (Some(member.id) != leader, member.key_generation < generation));
+
         let mut why = "there is nobody to ask".to_owned();
         for other in others {
-            let asked = self.proposer.net.fetch_cluster_key(other.id, generation);
-            match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
+            let request = self.proposer.net.fetch_cluster_key(other.id, generation);
+            match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
                 Ok(Ok(key)) if matches_hash(generation, &key, hash) => return Ok(key),
                 Ok(Ok(_)) => why = format!("{} has another one", other.name),
                 Ok(Err(status)) => why = format!("{}: {}", other.name, status.message()),
@@ -244,26 +263,30 @@ impl CertRenewer {
     }
 
     async fn renew(&self, tables: &PkiRows) -> anyhow::Result<()> {
-        let shown = self.vault.certificate();
-        let (said, _) = tls::parse_cert(&shown).context("this node's certificate is not readable")?;
-        let authorities = self.vault.trust_roots();
-        // Tables that are behind name a CA that signs no longer.
-        let (signer, signs) = (authorities.signer_of(&shown), authorities.newest());
-        let of_tables = TrustRoots::from_tables(&tables.meta, &tables.row);
-        if of_tables.is_none_or(|tables| tables.newest() != signs) {
+        let presented = self.node_keys.certificate();
+        let (info, _) = tls::parse_cert(&presented).context("this node's certificate is not readable")?;
+        let trust_roots = self.node_keys.trust_roots();
+        let signer = trust_roots.signer_of(&presented);
+        let newest_ca = trust_roots.newest();
+
+        // Tables that are behind name a CA that no longer signs.
+        let committed = TrustRoots::from_tables(&tables.meta, &tables.row);
+        if committed.is_none_or(|committed| committed.newest() != newest_ca) {
             return Ok(());
         }
-        let age = renewal_need(said.until, now_or_last_renewal(&tables.meta), self.life);
-        if age == RenewalNeed::Good && signer == Some(signs) {
+
+        let need = renewal_need(info.until, now_or_last_renewal(&tables.meta), self.certificate_life);
+        if need == RenewalNeed::Good && signer == Some(newest_ca) {
             return Ok(());
         }
-        let fresh = TlsKeyPair::generate()?;
-        let certificate = self.certify(tables, &fresh)?;
-        match self.commit_next_certificate(&certificate, &shown).await {
-            Ok(()) => self.install_certificate(certificate, fresh).await,
-            Err(why) if age == RenewalNeed::Urgent => {
+
+        let new_key = TlsKeyPair::generate()?;
+        let certificate = self.certify(tables, &new_key)?;
+        match self.commit_next_certificate(&certificate, &presented).await {
+            Ok(()) => self.install_certificate(certificate, new_key).await,
+            Err(why) if need == RenewalNeed::Urgent => {
                 tracing::warn!(%why, "the certificate is renewed for the old key, as nobody takes note of another one");
-                let key = self.vault.private_key()?;
+                let key = self.node_keys.private_key()?;
                 let certificate = self.certify(tables, &key)?;
                 self.install_certificate(certificate, key).await
             }
@@ -272,24 +295,30 @@ impl CertRenewer {
     }
 
     fn certify(&self, tables: &PkiRows, key: &TlsKeyPair) -> anyhow::Result<Vec<u8>> {
-        let told = (&tables.meta, &tables.row);
-        certify(self.vault.keys(), told, self.proposer.me, key, self.life)
+        certify(
+            self.node_keys.keys(),
+            &tables.meta,
+            &tables.row,
+            self.proposer.me,
+            key,
+            self.certificate_life,
+        )
     }
 
     async fn install_certificate(&self, certificate: Vec<u8>, key: TlsKeyPair) -> anyhow::Result<()> {
-        let until = tls::parse_cert(&certificate).map_or(Millis(0), |(said, _)| said.until);
-        self.update_node_keys(move |vault| vault.set_certificate(certificate, &key)).await?;
+        let until = tls::parse_cert(&certificate).map_or(Millis(0), |(info, _)| info.until);
+        self.update_node_keys(move |node_keys| node_keys.set_certificate(certificate, &key)).await?;
         self.proposer.net.reconnect();
         tracing::info!(until = %until.rfc3339(), "this node has a new certificate");
         Ok(())
     }
 
     /// Commits a new public key before this node presents it.
-    async fn commit_next_certificate(&self, next: &[u8], shown: &[u8]) -> anyhow::Result<()> {
+    async fn commit_next_certificate(&self, next: &[u8], presented: &[u8]) -> anyhow::Result<()> {
         self.commit(UpdateMember {
             id: self.proposer.me,
             certificate_der: Some(Bytes::copy_from_slice(next)),
-            certificate_before_der: Some(Bytes::copy_from_slice(shown)),
+            certificate_before_der: Some(Bytes::copy_from_slice(presented)),
             ..UpdateMember::default()
         })
         .await
@@ -301,16 +330,20 @@ impl CertRenewer {
 
     /// Commits this node's certificate, CA and key generation if its member row differs.
     async fn update_member_row(&self, tables: &PkiRows) -> anyhow::Result<()> {
-        let (certificate, ca) = (self.vault.certificate(), self.vault.ca_pin());
+        let certificate = self.node_keys.certificate();
+        let ca = self.node_keys.ca_pin();
+        // Only a key that matches its committed hash counts, not one that a leader stored but could not commit.
+        let required = rotation::required_keys(&tables.row).into_iter();
+        let held = required.filter(|(generation, hash)| self.node_keys.keys().has(*generation, hash));
+        let key_generation = held.map(|(generation, _)| generation).max().unwrap_or_default();
+
         let member = &tables.member;
-        // The latest that is the right one: a key that its maker could not commit is nobody's.
-        let known = rotation::required_keys(&tables.row).into_iter();
-        let has = known.filter(|(generation, hash)| self.vault.keys().has(*generation, hash));
-        let key_generation = has.map(|(generation, _)| generation).max().unwrap_or_default();
-        let same = member.certificate_der == certificate && member.certificate_before_der.is_empty();
-        if same && member.ca_sha256 == ca[..] && member.key_generation == key_generation {
+        let has_certificate =
+            member.certificate_der == certificate && member.certificate_before_der.is_empty();
+        if has_certificate && member.ca_sha256 == ca[..] && member.key_generation == key_generation {
             return Ok(());
         }
+
         self.commit(UpdateMember {
             id: self.proposer.me,
             certificate_der: Some(certificate.into()),
@@ -324,12 +357,14 @@ impl CertRenewer {
 
     /// Drops old cluster keys once this node's log is purged through the entry that resealed all secrets.
     async fn drop_old_keys(&self, tables: &PkiRows) -> anyhow::Result<()> {
-        let (row, in_force) = (&tables.row, rotation::current_generation(&tables.row));
-        let held = self.vault.keys().generations();
+        let row = &tables.row;
+        let in_force = rotation::current_generation(row);
+        let held = self.node_keys.keys().generations();
         if row.key_index == 0 || tables.purged < row.key_index || held.first() >= Some(&in_force) {
             return Ok(());
         }
-        self.update_node_keys(move |vault| vault.forget_before(in_force)).await?;
+
+        self.update_node_keys(move |node_keys| node_keys.forget_before(in_force)).await?;
         tracing::info!(in_force, "forgot the cluster keys before the one in force");
         Ok(())
     }
@@ -340,24 +375,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_renewed_at_two_thirds_of_its_life() {
+    fn certificate_is_renewed_at_two_thirds_of_its_life() {
         let day = 86_400_000;
-        let at = |left: u64| {
+        let need_with_days_left = |left: u64| {
             renewal_need(Millis(1_000 * day + left * day), Millis(1_000 * day), CERTIFICATE_LIFETIME)
         };
-        assert_eq!([90, 31, 30].map(at), [RenewalNeed::Good; 3]);
-        assert_eq!([29, 16, 15].map(at), [RenewalNeed::Due; 3]);
-        assert_eq!([14, 1, 0].map(at), [RenewalNeed::Urgent; 3]);
+
+        assert_eq!([90, 31, 30].map(need_with_days_left), [RenewalNeed::Good; 3]);
+        assert_eq!([29, 16, 15].map(need_with_days_left), [RenewalNeed::Due; 3]);
+        assert_eq!([14, 1, 0].map(need_with_days_left), [RenewalNeed::Urgent; 3]);
         assert_eq!(
             renewal_need(Millis(999 * day), Millis(1_000 * day), CERTIFICATE_LIFETIME),
             RenewalNeed::Urgent,
-            "ended"
+            "expired"
         );
-        assert_eq!(at(34_000), RenewalNeed::Due, "from before there was an end");
+        assert_eq!(need_with_days_left(34_000), RenewalNeed::Due, "issued before certificates were renewed");
     }
 
     #[test]
-    fn a_clock_that_is_behind_makes_no_certificate_that_has_ended() {
+    fn certificate_expiry_counts_from_the_last_claim_renewal_if_the_clock_is_behind() {
         let ahead = clock::now().0 + 1_000 * 86_400_000;
         let meta = Meta { claim_renewed_at_ms: ahead, ..Meta::default() };
         assert_eq!(certificate_expiry(&meta, CERTIFICATE_LIFETIME).0, ahead + 90 * 86_400_000);

@@ -41,23 +41,30 @@ impl Cluster {
         if row.key.is_none() && row.ca.is_none() {
             return Ok(());
         }
-        let (meta, members) = (rows::meta(&view)?, rows::members(&view)?);
+
+        let meta = rows::meta(&view)?;
+        let members = rows::members(&view)?;
         drop(view);
+
         let voters = self.watch_status().borrow().voters.clone();
-        let has = |(generation, hash): (u64, &Bytes)| self.keys().has(generation, hash).then_some(generation);
-        let held = rotation::required_keys(&row).into_iter().filter_map(has).collect();
+        let held = rotation::required_keys(&row)
+            .into_iter()
+            .filter(|(generation, hash)| self.keys().has(*generation, hash))
+            .map(|(generation, _)| generation)
+            .collect();
         let me = self.me().id;
         let now = clock::now();
-        let scene =
+        let inputs =
             RotationView { row: &row, members: &members, voters: &voters, alive, me, held: &held, now };
-        let Some(step) = rotation::next_step(&scene) else { return Ok(()) };
-        let done = match step {
+        let Some(step) = rotation::next_step(&inputs) else { return Ok(()) };
+
+        let result = match step {
             RotationStep::MakeKey(generation) => self.make_key(claim, generation).await,
             RotationStep::Reseal(generation) => self.reseal(claim, generation, &meta, &row).await,
             RotationStep::MakeCa => self.make_ca(claim, &meta, &row, now).await,
             RotationStep::FinishCa => self.finish_ca(claim, &row).await,
         };
-        match done {
+        match result {
             Ok(()) => info!(?step, "rotation"),
             Err(error) => info!(?step, error = %format!("{error:#}"), "rotation: the next look tries again"),
         }
@@ -68,19 +75,21 @@ impl Cluster {
         Ok(self.propose_as_leader(kind, COMMIT_TIMEOUT).await.map(drop)?)
     }
 
-    /// The key is on this node's disk before anybody hears of it.
+    /// Stores a new key on this node's disk, and only then commits its hash.
     async fn make_key(&self, claim: Epoch, generation: u64) -> anyhow::Result<()> {
-        // That of a try whose commit nobody heard of may be in the log.
-        let made = self.inner.node_keys.keys().key(generation);
-        let key: KeyBytes = match made {
+        // The key of an earlier attempt is reused, because that commit may have reached the log without a reply.
+        let existing = self.inner.node_keys.keys().key(generation);
+        let key: KeyBytes = match existing {
             Some(key) => key,
             None => {
-                let (key, vault) = (cluster_key::random()?, self.inner.node_keys.clone());
-                let kept = KeyBytes::clone(&key);
-                run_blocking(move || vault.add_cluster_key(generation, kept)).await?;
+                let key = cluster_key::random()?;
+                let node_keys = self.inner.node_keys.clone();
+                let to_store = KeyBytes::clone(&key);
+                run_blocking(move || node_keys.add_cluster_key(generation, to_store)).await?;
                 key
             }
         };
+
         let sha256 = Bytes::copy_from_slice(&cluster_key::key_hash(generation, &key));
         self.commit_rotation_step(Kind::BeginKey(BeginKey { claim: claim.0, generation, sha256 })).await
     }
@@ -93,20 +102,22 @@ impl Cluster {
         row: &RotationRow,
     ) -> anyhow::Result<()> {
         let purpose = ca_key_purpose(&meta.cluster_id);
-        let again = |sealed: &Bytes| -> anyhow::Result<Bytes> {
-            Ok(self.keys().seal(generation, &self.keys().open(sealed, &purpose)?, &purpose)?.into())
+        let reseal_ca_key = |sealed: &Bytes| -> anyhow::Result<Bytes> {
+            let clear = self.keys().open(sealed, &purpose)?;
+            Ok(self.keys().seal(generation, &clear, &purpose)?.into())
         };
-        let next = rotation::next_ca(row);
+
+        let next_ca_change = rotation::next_ca(row);
         self.commit_rotation_step(Kind::Reseal(Reseal {
             claim: claim.0,
             generation,
             settings_index: meta.settings_index,
             ca_index: row.ca_index,
-            next_ca_sha256: next.map_or(Bytes::new(), |ca| ca.certificate_sha256.clone()),
+            next_ca_sha256: next_ca_change.map_or(Bytes::new(), |ca| ca.certificate_sha256.clone()),
             settings_toml: reseal(&self.keys(), generation, &meta.settings_toml)?,
-            ca_private_key_sealed: again(&meta.ca_private_key_sealed)?,
-            next_ca_private_key_sealed: match next {
-                Some(ca) => again(&ca.private_key_sealed)?,
+            ca_private_key_sealed: reseal_ca_key(&meta.ca_private_key_sealed)?,
+            next_ca_private_key_sealed: match next_ca_change {
+                Some(ca) => reseal_ca_key(&ca.private_key_sealed)?,
                 None => Bytes::new(),
             },
             job_keys_sealed: job_keys::rotate(&self.keys(), generation, &row.job_keys_sealed)?,
@@ -121,12 +132,14 @@ impl Cluster {
 
     async fn make_ca(&self, claim: Epoch, meta: &Meta, row: &RotationRow, now: Millis) -> anyhow::Result<()> {
         let old = signing_ca(&self.keys(), meta, row)?;
-        // A name of its own: who signed what is told apart by it.
+        // Each CA needs a unique name, because a certificate's signer is found by name.
         let name = format!("quire {} {}", meta.cluster_name, now.0);
         let new = ClusterCa::generate(&name)?;
+
         let key_generation = rotation::current_generation(row);
         let sealed =
             self.keys().seal(key_generation, &new.private_key(), &ca_key_purpose(&meta.cluster_id))?;
+
         self.commit_rotation_step(Kind::BeginCa(BeginCa {
             claim: claim.0,
             certificate_der: Bytes::copy_from_slice(new.certificate()),

@@ -16,20 +16,22 @@ use crate::tls;
 pub(crate) struct TrustRoots(Vec<Vec<u8>>);
 
 fn is_root(der: &[u8]) -> bool {
-    tls::parse_cert(der).is_some_and(|(said, _)| said.issuer == said.subject)
+    tls::parse_cert(der).is_some_and(|(info, _)| info.issuer == info.subject)
 }
 
 impl TrustRoots {
-    /// From certificates one behind the other; `None` where one does not parse or there is no root.
+    /// Parses concatenated certificates. `None` if one is invalid, or there is no root.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let (mut all, mut rest) = (Vec::new(), bytes);
+        let mut certificates = Vec::new();
+        let mut rest = bytes;
         while !rest.is_empty() {
-            let (_, behind) = tls::parse_cert(rest)?;
-            all.push(rest[..rest.len() - behind.len()].to_vec());
-            rest = behind;
+            let (_, after) = tls::parse_cert(rest)?;
+            certificates.push(rest[..rest.len() - after.len()].to_vec());
+            rest = after;
         }
-        let all = TrustRoots(all);
-        (!all.roots().is_empty()).then_some(all)
+
+        let parsed = TrustRoots(certificates);
+        (!parsed.roots().is_empty()).then_some(parsed)
     }
 
     /// From the certificates in a join reply.
@@ -58,7 +60,7 @@ impl TrustRoots {
         &self.0
     }
 
-    /// Those to trust, the oldest first.
+    /// The root certificates, oldest first.
     pub(crate) fn roots(&self) -> Vec<&[u8]> {
         self.0.iter().map(Vec::as_slice).filter(|der| is_root(der)).collect()
     }
@@ -68,25 +70,26 @@ impl TrustRoots {
         self.roots().last().copied().unwrap_or_default()
     }
 
-    /// The root that signed a certificate of this node's own, by its name.
+    /// The root that signed one of this node's own certificates. It is found by name, without verifying the signature.
     pub(crate) fn signer_of(&self, certificate: &[u8]) -> Option<&[u8]> {
-        let (said, _) = tls::parse_cert(certificate)?;
-        let named = |root: &&[u8]| tls::parse_cert(root).is_some_and(|(root, _)| root.subject == said.issuer);
-        self.roots().into_iter().find(named)
+        let (info, _) = tls::parse_cert(certificate)?;
+        let is_issuer =
+            |root: &&[u8]| tls::parse_cert(root).is_some_and(|(root, _)| root.subject == info.issuer);
+        self.roots().into_iter().find(is_issuer)
     }
 
-    /// What is shown to peers: the certificate, and whatever may lead from it to a CA that they know.
+    /// The chain to present to peers: the certificate, and all others that may link it to a CA that they trust.
     pub(crate) fn chain<'c>(&'c self, certificate: &'c [u8]) -> Vec<&'c [u8]> {
         let (roots, crosses): (Vec<_>, Vec<_>) =
             self.0.iter().map(Vec::as_slice).partition(|der| is_root(der));
         [vec![certificate], crosses, roots].concat()
     }
 
-    /// The roots to trust given those in the tables (`said`). `None` if they are unchanged, or if the tables
+    /// The roots to trust given those in the tables (`committed`). `None` if they are unchanged, or if the tables
     /// are behind what this node already knows.
-    pub(crate) fn updated_by(&self, said: TrustRoots) -> Option<TrustRoots> {
-        let known = said.roots().contains(&self.newest());
-        (known && said != *self).then_some(said)
+    pub(crate) fn updated_by(&self, committed: TrustRoots) -> Option<TrustRoots> {
+        let has_newest = committed.roots().contains(&self.newest());
+        (has_newest && committed != *self).then_some(committed)
     }
 }
 
@@ -96,22 +99,26 @@ mod tests {
     use crate::tls::ClusterCa;
 
     #[test]
-    fn trust_only_goes_forward() {
-        let make = |name: &str| ClusterCa::generate(name).unwrap();
-        let (one, two, three) = (make("1"), make("2"), make("3"));
+    fn trust_roots_follow_a_ca_rotation_but_never_go_back() {
+        let [one, two, three] = ["1", "2", "3"].map(|name| ClusterCa::generate(name).unwrap());
         let cross = |old: &ClusterCa, new: &ClusterCa, name: &str| old.cross_sign(new, name).unwrap();
-        let of = |ders: &[&[u8]]| TrustRoots::from_certificates(ders).unwrap();
-        let (old, new) = (of(&[one.certificate()]), of(&[two.certificate()]));
-        let both = of(&[one.certificate(), two.certificate(), &cross(&one, &two, "2")]);
+        let roots_of = |ders: &[&[u8]]| TrustRoots::from_certificates(ders).unwrap();
+        let old = roots_of(&[one.certificate()]);
+        let new = roots_of(&[two.certificate()]);
+        let both = roots_of(&[one.certificate(), two.certificate(), &cross(&one, &two, "2")]);
+
         assert_eq!(TrustRoots::parse(&both.to_bytes()), Some(both.clone()));
         assert_eq!((both.roots().len(), both.newest()), (2, two.certificate()));
+
         assert_eq!(old.updated_by(both.clone()), Some(both.clone()));
         assert_eq!(both.updated_by(new.clone()), Some(new.clone()));
         assert_eq!(both.updated_by(both.clone()), None);
-        assert_eq!(both.updated_by(old.clone()), None, "tables of before");
-        assert_eq!(new.updated_by(old.clone()), None, "tables of long before");
-        let next = of(&[two.certificate(), three.certificate(), &cross(&two, &three, "3")]);
+        assert_eq!(both.updated_by(old.clone()), None, "tables from before the rotation began");
+        assert_eq!(new.updated_by(old.clone()), None, "the same tables, after the rotation");
+
+        let next = roots_of(&[two.certificate(), three.certificate(), &cross(&two, &three, "3")]);
         assert_eq!(new.updated_by(next.clone()), Some(next));
+
         assert!(TrustRoots::parse(b"nothing").is_none() && TrustRoots::parse(b"").is_none());
         assert!(TrustRoots::parse(&cross(&one, &two, "2")).is_none(), "no root");
     }

@@ -17,7 +17,7 @@ use super::snapshot::OutgoingSnapshot;
 pub(crate) struct LogSize(Arc<Mutex<LogRetention>>);
 
 impl LogSize {
-    /// Keeps so many `entries`, and fewer where they are large.
+    /// Keeps this many `entries` in the log, or fewer if they are large.
     pub(crate) fn new(entries: u64) -> LogSize {
         LogSize(Arc::new(Mutex::new(LogRetention::new(entries, RETAINED_BYTES))))
     }
@@ -26,28 +26,31 @@ impl LogSize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Entries through `index` were appended.
+    /// Records that the entry at `index`, of this size, was appended.
     pub(crate) fn appended(&self, index: u64, bytes: u64) {
         self.retention().appended(index, bytes);
     }
 
     /// Compacts the log until aborted, or until Raft stops.
-    pub(crate) async fn run_compaction(self, raft: Raft, shelf: OutgoingSnapshot) {
-        let mut look = tokio::time::interval(Duration::from_millis(RETENTION_POLL_MS));
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    pub(crate) async fn run_compaction(self, raft: Raft, outgoing: OutgoingSnapshot) {
+        let mut ticks = tokio::time::interval(Duration::from_millis(RETENTION_POLL_MS));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut snapshots = raft.watch_snapshot_progress();
+
         loop {
             tokio::select! {
-                _ = look.tick() => {}
+                _ = ticks.tick() => {}
                 changed = snapshots.changed() => if changed.is_err() { return },
             }
-            let covered = snapshots.get().map_or(0, |last| last.index);
-            let trim = shelf.with(|shelf| self.retention().poll(shelf, covered));
+
+            let snapshot_index = snapshots.get().map_or(0, |last| last.index);
+            let action = outgoing.with(|transfers| self.retention().poll(transfers, snapshot_index));
+
             // A snapshot is a view: it costs nothing.
-            if trim.snapshot && raft.trigger().snapshot().await.is_err() {
+            if action.snapshot && raft.trigger().snapshot().await.is_err() {
                 return;
             }
-            if let Some(through) = trim.through
+            if let Some(through) = action.through
                 && raft.trigger().purge_log(through).await.is_err()
             {
                 return;

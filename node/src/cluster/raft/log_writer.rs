@@ -33,7 +33,7 @@ struct WriteJob {
 pub(crate) struct LogWriter {
     jobs: SyncSender<WriteJob>,
     timing: RaftTiming,
-    /// Behind `jobs`, so that the threads are ending when the last handle waits for them.
+    /// Declared after `jobs`, so that the queue is closed before the last handle joins the threads.
     threads: Arc<Threads>,
 }
 
@@ -48,7 +48,8 @@ impl Threads {
     }
 }
 
-/// Left to themselves they would close the database while the process exits, and RocksDB aborts where its statics are gone.
+/// Joins the threads. Detached, they could close the database while the process exits, and RocksDB aborts once its
+/// static variables are destroyed.
 impl Drop for Threads {
     fn drop(&mut self) {
         self.join();
@@ -56,41 +57,49 @@ impl Drop for Threads {
 }
 
 impl LogWriter {
-    /// Starts the threads over `store`; `timing` learns how long synced writes take.
+    /// Starts both threads. The duration of each synced write is recorded in `timing`.
     pub(crate) fn start(store: &NodeDb, timing: RaftTiming) -> io::Result<Self> {
-        let (jobs, todo) = sync_channel::<WriteJob>(QUEUE_CAPACITY);
-        let (waiters, waiting) = sync_channel::<FlushCallback>(QUEUE_CAPACITY);
-        let (for_writer, for_syncer) = (store.clone(), store.clone());
+        let (jobs, job_queue) = sync_channel::<WriteJob>(QUEUE_CAPACITY);
+        let (flushes, flush_queue) = sync_channel::<FlushCallback>(QUEUE_CAPACITY);
+
+        let writer_store = store.clone();
         let writer = std::thread::Builder::new()
             .name("quire-log-write".into())
-            .spawn(move || write(&for_writer, &todo, &waiters))?;
+            .spawn(move || run_writer(&writer_store, &job_queue, &flushes))?;
+
+        let syncer_store = store.clone();
         let syncer = std::thread::Builder::new()
             .name("quire-log-sync".into())
-            .spawn(move || sync(&for_syncer, &waiting))?;
+            .spawn(move || run_syncer(&syncer_store, &flush_queue))?;
+
         Ok(LogWriter { jobs, timing, threads: Arc::new(Threads(Mutex::new(vec![writer, syncer]))) })
     }
 
-    /// Writes; returns when readers see it. `flushed` is told when it is on disk.
+    /// Writes a batch, and returns once readers can see it. `flushed` is called when it is on disk.
     pub(crate) async fn write(&self, batch: WriteBatch, flushed: Option<FlushCallback>) -> io::Result<()> {
         let (written, outcome) = oneshot::channel();
-        let flushed = flushed.map(|flushed| self.timed(flushed));
+        let flushed = flushed.map(|flushed| self.with_measurement(flushed));
         let mut job = WriteJob { batch, written, flushed };
+
         // The queue is full only while the disk hangs; waiting must not block the runtime.
         loop {
             match self.jobs.try_send(job) {
                 Ok(()) => break,
-                Err(std::sync::mpsc::TrySendError::Full(again)) => {
-                    job = again;
+                Err(std::sync::mpsc::TrySendError::Full(returned)) => {
+                    job = returned;
                     tokio::time::sleep(std::time::Duration::from_millis(1)).await;
                 }
                 Err(std::sync::mpsc::TrySendError::Disconnected(_)) => return Err(stopped()),
             }
         }
+
         outcome.await.map_err(|_| stopped())?
     }
 
-    fn timed(&self, flushed: FlushCallback) -> FlushCallback {
-        let (timing, begun) = (self.timing.clone(), clock::monotonic());
+    /// Wraps `flushed`, so that the time until its call is recorded.
+    fn with_measurement(&self, flushed: FlushCallback) -> FlushCallback {
+        let timing = self.timing.clone();
+        let begun = clock::monotonic();
         timing.record_write_begun();
         Box::new(move |result| {
             timing.record_fsync(begun);
@@ -104,6 +113,7 @@ impl LogWriter {
         let flushed = Box::new(move |result| {
             let _ = done.send(result);
         });
+
         self.write(batch, Some(flushed)).await?;
         synced.await.map_err(|_| stopped())?
     }
@@ -128,16 +138,17 @@ fn stopped() -> io::Error {
     io::Error::other("the log's writer has stopped")
 }
 
-fn write(store: &NodeDb, todo: &Receiver<WriteJob>, waiters: &SyncSender<FlushCallback>) {
-    while let Ok(job) = todo.recv() {
+fn run_writer(store: &NodeDb, job_queue: &Receiver<WriteJob>, flushes: &SyncSender<FlushCallback>) {
+    while let Ok(job) = job_queue.recv() {
         let result = store.write(job.batch);
         let failure = result.as_ref().err().map(ToString::to_string);
         let _ = job.written.send(result.map_err(io::Error::from));
+
         match (job.flushed, failure) {
             (Some(flushed), Some(reason)) => flushed(Err(io::Error::other(reason))),
             (Some(flushed), None) => {
-                if let Err(lost) = waiters.send(flushed) {
-                    (lost.0)(Err(stopped()));
+                if let Err(unsent) = flushes.send(flushed) {
+                    (unsent.0)(Err(stopped()));
                 }
             }
             (None, _) => {}
@@ -145,12 +156,13 @@ fn write(store: &NodeDb, todo: &Receiver<WriteJob>, waiters: &SyncSender<FlushCa
     }
 }
 
-fn sync(store: &NodeDb, waiting: &Receiver<FlushCallback>) {
-    while let Ok(first) = waiting.recv() {
-        let mut together = vec![first];
-        together.extend(waiting.try_iter().take(QUEUE_CAPACITY));
+fn run_syncer(store: &NodeDb, flush_queue: &Receiver<FlushCallback>) {
+    while let Ok(first) = flush_queue.recv() {
+        let mut group = vec![first];
+        group.extend(flush_queue.try_iter().take(QUEUE_CAPACITY));
+
         let failure = store.sync().err().map(|error| error.to_string());
-        for flushed in together {
+        for flushed in group {
             flushed(failure.as_ref().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone()))));
         }
     }
@@ -162,11 +174,12 @@ mod tests {
 
     /// A node's last handle may be dropped with its runtime, without a call of [`LogWriterJoiner::join`].
     #[test]
-    fn no_thread_holds_the_database_longer_than_the_last_writer() {
+    fn dropping_the_last_writer_releases_the_threads_database_handles() {
         let dir = tempfile::TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
         let timing = RaftTiming::open(&store).unwrap();
         let before = store.handle_count();
+
         for _ in 0..20 {
             drop(LogWriter::start(&store, timing.clone()).unwrap());
             assert_eq!(store.handle_count(), before);

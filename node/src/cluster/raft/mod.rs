@@ -86,9 +86,9 @@ pub(crate) struct ApplyResponse(pub(crate) store::Outcome);
 /// A node's entry in Raft's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RaftPeer {
-    /// `host:port`, where it was first reachable; its row in the members table may know better.
+    /// The `host:port` at which the node was added. Its row in the members table may have a newer address.
     pub(crate) address: String,
-    /// 16 random octets of its data directory.
+    /// The 16 random bytes that identify its data directory.
     pub(crate) incarnation: Bytes,
 }
 
@@ -99,14 +99,14 @@ pub(crate) struct RaftTuning {
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_min_ms: u64,
     pub(crate) election_max_ms: u64,
-    /// A snapshot costs nothing here (it is a view), so it follows the log closely.
+    /// Entries between two snapshots. A snapshot is only a view and costs nothing, so they are frequent.
     pub(crate) snapshot_entries: u64,
     /// Entries kept in the log if they have the usual few hundred bytes. `compaction` keeps fewer if they are
     /// larger.
     pub(crate) keep_entries: u64,
     /// The latest cluster version that this program knows.
     pub(crate) cluster_version: u32,
-    /// How long nodes' certificates are good for.
+    /// The lifetime of node certificates.
     pub(crate) certificate_life: Duration,
     /// Limit on connections without a client certificate.
     pub(crate) max_unauthenticated: usize,
@@ -137,7 +137,8 @@ impl RaftTuning {
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
             enable_pre_vote: Some(true),
-            // Check-quorum: a leader cut off falls silent, so its minority notices too.
+            // Check-quorum: a leader that has lost its majority stops sending, so that its remaining followers notice
+            // too.
             quorum_loss_probe_interval: Some(2 * self.election_max_ms + self.election_min_ms),
             // A restarted leader asks for votes, which brings its tables up to date first.
             enable_leader_restore: Some(false),
@@ -147,7 +148,7 @@ impl RaftTuning {
             replication_lag_threshold: self.snapshot_entries + self.keep_entries,
             install_snapshot_timeout: 600_000,
             max_payload_entries: 512,
-            // Waiting proposals are bounded by their proposers' patience; 4096 of 256 KiB is 1 GiB at worst.
+            // Waiting proposals are bounded by their timeouts. 4096 of 256 KiB are 1 GiB at worst.
             api_channel_size: Some(4096),
             backoff: Some("50ms 100ms 200ms ..1s".to_owned()),
             ..Config::default()
@@ -172,18 +173,19 @@ pub(crate) struct LogReader {
 const MAX_READ_BYTES: usize = 1 << 20;
 
 impl LogStore {
-    /// Tells `volume` of what is appended.
-    pub(crate) fn new(store: NodeDb, writer: LogWriter, volume: LogSize) -> Self {
-        LogStore { store, writer, log_size: volume }
+    /// Appended entries are counted in `log_size`.
+    pub(crate) fn new(store: NodeDb, writer: LogWriter, log_size: LogSize) -> Self {
+        LogStore { store, writer, log_size }
     }
 }
 
 /// The last entry of the log in `store`, or the last one purged from it.
 pub(crate) fn last_entry(store: &NodeDb) -> io::Result<Option<LogId>> {
-    let mut walk = store.db().raw_iterator_cf(store.family(LOG)?);
-    walk.seek_to_last();
-    let last = walk.value().map(wire::decode_entry).transpose()?.map(|entry| entry.log_id);
-    walk.status().map_err(|reason| NodeDbError::new("read the end of the log", reason))?;
+    let mut cursor = store.db().raw_iterator_cf(store.family(LOG)?);
+    cursor.seek_to_last();
+    let last = cursor.value().map(wire::decode_entry).transpose()?.map(|entry| entry.log_id);
+    cursor.status().map_err(|reason| NodeDbError::new("read the end of the log", reason))?;
+
     match last {
         Some(last) => Ok(Some(last)),
         None => last_purged(store),
@@ -195,15 +197,15 @@ fn last_purged(store: &NodeDb) -> io::Result<Option<LogId>> {
     wire::decode_log_id("the purge mark", store.meta(key::PURGED)?)
 }
 
-/// Runs `look` on Raft's state and returns its result. The caller may be dropped before the answer, as
+/// Runs `read` on Raft's state and returns its result. The caller may be dropped before the answer, as
 /// happens when a peer cancels its call.
 pub(crate) async fn with_raft_state<T: Send + 'static>(
     raft: &Raft,
-    look: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+    read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
 ) -> io::Result<T> {
-    let (tell, told) = tokio::sync::oneshot::channel();
-    raft.external_request(move |state| drop(tell.send(look(state)))).await.map_err(io::Error::other)?;
-    told.await.map_err(|_| io::Error::other("Raft has stopped"))
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    raft.external_request(move |state| drop(sender.send(read(state)))).await.map_err(io::Error::other)?;
+    receiver.await.map_err(|_| io::Error::other("Raft has stopped"))
 }
 
 /// The vote that was cast last.
@@ -212,12 +214,12 @@ pub(crate) fn stored_vote(store: &NodeDb) -> io::Result<Option<Vote>> {
     stored.map(|stored| Ok(wire::to_vote(&wire::decode("the vote", &stored)?))).transpose()
 }
 
-/// Term and index of [`last_entry`], 0 before the first.
+/// Term and index of [`last_entry`]; both are 0 for an empty log.
 pub(crate) fn end_of_log(store: &NodeDb) -> io::Result<(u64, u64)> {
     Ok(last_entry(store)?.map_or((0, 0), |id| (id.leader_id.term, id.index)))
 }
 
-/// The entry of the log in `store` at `index`; `None` where there is none yet, or it was purged.
+/// The log entry at `index`; `None` if it does not exist yet, or was purged.
 pub(crate) fn entry_at(store: &NodeDb, index: u64) -> io::Result<Option<Entry>> {
     let stored = store.db().get_pinned_cf(store.family(LOG)?, index_key(index));
     let stored = stored.map_err(|reason| NodeDbError::new("read an entry of the log", reason))?;
@@ -236,37 +238,43 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 }
 
 impl LogReader {
-    fn entries(&self, from: u64, end: Option<u64>, bytes: usize) -> io::Result<Vec<Entry>> {
+    /// The entries from index `from` to before `end`, up to `max_bytes` in total, but at least one.
+    fn entries(&self, from: u64, end: Option<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let family = self.store.family(LOG)?;
         let mut options = rocksdb::ReadOptions::default();
         if let Some(end) = end {
             options.set_iterate_upper_bound(index_key(end).to_vec());
         }
-        let mut walk = self.store.db().raw_iterator_cf_opt(family, options);
-        walk.seek(index_key(from));
-        let (mut entries, mut gathered): (Vec<Entry>, usize) = (Vec::new(), 0);
-        while let Some((_, value)) = walk.item() {
-            if !entries.is_empty() && gathered + value.len() > bytes {
+
+        let mut cursor = self.store.db().raw_iterator_cf_opt(family, options);
+        cursor.seek(index_key(from));
+
+        let mut entries: Vec<Entry> = Vec::new();
+        let mut total_bytes: usize = 0;
+        while let Some((_, value)) = cursor.item() {
+            if !entries.is_empty() && total_bytes + value.len() > max_bytes {
                 break;
             }
-            gathered = gathered.saturating_add(value.len());
+            total_bytes = total_bytes.saturating_add(value.len());
+
             let entry = wire::decode_entry(value)?;
-            if entries.last().is_some_and(|before| before.log_id.index + 1 != entry.log_id.index) {
+            if entries.last().is_some_and(|previous| previous.log_id.index + 1 != entry.log_id.index) {
                 return Err(gap_error(&entry));
             }
             entries.push(entry);
-            walk.next();
+            cursor.next();
         }
-        walk.status().map_err(|reason| NodeDbError::new("read the log", reason))?;
+
+        cursor.status().map_err(|reason| NodeDbError::new("read the log", reason))?;
         Ok(entries)
     }
 }
 
-fn gap_error(before: &Entry) -> io::Error {
-    wire::damaged("the log", format!("a hole before {}", before.log_id))
+fn gap_error(after_gap: &Entry) -> io::Error {
+    wire::damaged("the log", format!("a hole before {}", after_gap.log_id))
 }
 
-/// The first index of a range, and the first behind it.
+/// The first index of a range, and its exclusive end, if it has one.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, Option<u64>) {
     let from = match range.start_bound() {
         Bound::Included(index) => *index,
@@ -286,31 +294,38 @@ impl RaftLogReader<TypeConfig> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let (reader, (from, end)) = (self.clone(), bounds(&range));
+        let reader = self.clone();
+        let (from, end) = bounds(&range);
         run_blocking(move || reader.entries(from, end, usize::MAX)).await
     }
 
-    /// Piece by piece: what waits to be applied may be all the log.
+    /// Reads in chunks, because the entries that wait to be applied may be the whole log.
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
-        let (reader, (from, end)) = (self.clone(), bounds(&range));
-        let pieces = stream::try_unfold((from, false), move |(from, goes_on)| {
+        let reader = self.clone();
+        let (from, end) = bounds(&range);
+
+        let chunks = stream::try_unfold((from, false), move |(from, is_continuation)| {
             let reader = reader.clone();
             async move {
                 if end.is_some_and(|end| from >= end) {
                     return io::Result::Ok(None);
                 }
+
                 let entries = run_blocking(move || reader.entries(from, end, MAX_READ_BYTES)).await?;
-                if let Some(first) = entries.first().filter(|first| goes_on && first.log_id.index != from) {
+                if let Some(first) =
+                    entries.first().filter(|first| is_continuation && first.log_id.index != from)
+                {
                     return Err(gap_error(first));
                 }
+
                 let next = entries.last().map(|last| (last.log_id.index + 1, true));
                 Ok(next.map(|next| (stream::iter(entries.into_iter().map(Ok)), next)))
             }
         });
-        pieces.try_flatten()
+        chunks.try_flatten()
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -352,6 +367,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.log_size.appended(entry.log_id.index, stored.len() as u64);
             batch.put_cf(family, index_key(entry.log_id.index), stored);
         }
+
         let flushed = Box::new(move |result| callback.io_completed(result));
         self.writer.write(batch, Some(flushed)).await
     }
@@ -364,8 +380,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        // From where the last purge ended: RocksDB's memory for deleted ranges that overlap grows with the square of them.
+        // The range starts where the last purge ended, because RocksDB's memory for overlapping deleted ranges grows
+        // with the square of their number.
         let from = last_purged(&self.store)?.map_or(0, |id| id.index + 1);
+
         let mut batch = WriteBatch::default();
         batch.put_cf(self.store.family(META)?, key::PURGED, wire::log_id(&upto).encode_to_vec());
         if from <= upto.index {

@@ -41,15 +41,15 @@ const MAX_REDIRECTS: u32 = 2;
 /// Why a proposal has no outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Nobody leads, or who leads cannot reach a majority. It was not accepted.
+    /// There is no leader, or it cannot reach a majority. The command was not accepted.
     #[error(
         "no quorum: a majority of the voters cannot be reached; check `quire status` and the links between nodes"
     )]
     NoQuorum,
-    /// Sent, but unknown whether it was or will be applied.
+    /// The command was sent, and may or may not be applied.
     #[error("no answer from the leader in time; the change may still take effect")]
     Timeout,
-    /// Refused by the rules; says why.
+    /// The state machine rejected the command, with this message.
     #[error("{0}")]
     Rejected(SiteMessage),
     /// Longer than [`MAX_PROPOSAL_BYTES`].
@@ -67,7 +67,7 @@ pub(crate) struct Proposer {
     pub(crate) raft: Raft,
     pub(crate) net: RpcClient,
     pub(crate) store: NodeDb,
-    /// Whether this process may take part; `None` where nobody else is there to say so.
+    /// Whether this process may take part. `None` if it runs alone and needs no admission.
     pub(crate) admission: Option<watch::Receiver<AdmissionState>>,
 }
 
@@ -80,18 +80,18 @@ impl fmt::Debug for Proposer {
 pub(crate) fn encode(kind: command::Kind, job: &str, at: Millis) -> Result<Bytes, ProposeError> {
     let command = Command { at_ms: at.0, led_at_ms: 0, job: job.to_owned(), kind: Some(kind) };
     let command = Bytes::from(command.encode_to_vec());
-    match command.len() {
-        length if length > MAX_PROPOSAL_BYTES => Err(ProposeError::TooLong(length)),
-        _ => Ok(command),
+    if command.len() > MAX_PROPOSAL_BYTES {
+        return Err(ProposeError::TooLong(command.len()));
     }
+    Ok(command)
 }
 
 /// A random id for commands that would be rejected if repeated, so that a retry gets the original outcome.
 fn dedup_id(kind: &command::Kind) -> String {
     use command::Kind::{DecideIdentity, RemoveMember, RemoveScript, RevokeToken, Rotate};
-    let once =
+    let needs_id =
         matches!(kind, RemoveMember(_) | DecideIdentity(_) | RevokeToken(_) | RemoveScript(_) | Rotate(_));
-    if once { format!("{:032x}", rand::random::<u128>()) } else { String::new() }
+    if needs_id { format!("{:032x}", rand::random::<u128>()) } else { String::new() }
 }
 
 /// The observation of a `Record` command that holds only one.
@@ -137,7 +137,7 @@ enum ProposeAttempt {
     Done(Outcome),
     /// Another node leads, or the leader is unknown.
     NotLeader(Option<u64>),
-    /// It may or may not have been taken.
+    /// The command may or may not have been accepted.
     Unknown,
 }
 
@@ -164,18 +164,20 @@ impl Proposer {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
-        let (id, alone) = (dedup_id(&kind), single_observation(&kind));
+        let id = dedup_id(&kind);
+        let observation = single_observation(&kind);
         let command = match encode(kind, &id, clock::now()) {
             Err(ProposeError::TooLong(bytes)) => {
-                let given_up = alone.and_then(|observation| drop_oversized(observation, bytes));
-                return given_up.ok_or(ProposeError::TooLong(bytes));
+                let dropped = observation.and_then(|observation| drop_oversized(observation, bytes));
+                return dropped.ok_or(ProposeError::TooLong(bytes));
             }
             encoded => encoded?,
         };
+
         let mut sent = false;
-        let tried =
+        let result =
             self.net.timing().with_commit_timeout(timeout, self.retry_until_done(&command, &mut sent)).await;
-        tried.unwrap_or(Err(if sent { ProposeError::Timeout } else { ProposeError::NoQuorum }))
+        result.unwrap_or(Err(if sent { ProposeError::Timeout } else { ProposeError::NoQuorum }))
     }
 
     /// Like [`Proposer::propose`], but with one attempt and no forwarding. For commands that another leader
@@ -216,16 +218,19 @@ impl Proposer {
         }
     }
 
+    /// Retries until a leader returns an outcome. `sent` tells the caller whether some log may hold the command.
     async fn retry_until_done(&self, command: &Bytes, sent: &mut bool) -> Result<Outcome, ProposeError> {
-        let (mut told, mut hops) = (None, 0);
+        let mut redirect = None;
+        let mut hops = 0;
         for round in 0_usize.. {
             if !self.is_admitted() {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            let target = told.take().or_else(|| self.leader()).or_else(|| self.next_member_to_ask(round));
-            let before = *sent;
-            let tried = match target {
+
+            let target = redirect.take().or_else(|| self.leader()).or_else(|| self.next_member_to_ask(round));
+            let was_sent = *sent;
+            let attempt = match target {
                 Some(node) if node == self.me => {
                     *sent = true;
                     self.try_local(command).await?
@@ -233,11 +238,12 @@ impl Proposer {
                 Some(node) => self.try_remote(node, command, sent).await,
                 None => ProposeAttempt::NotLeader(None),
             };
-            *sent = tried.may_be_in_log(before);
-            match tried {
+            *sent = attempt.may_be_in_log(was_sent);
+
+            match attempt {
                 ProposeAttempt::Done(outcome) => return Ok(outcome),
                 ProposeAttempt::NotLeader(leader) => {
-                    told = leader;
+                    redirect = leader;
                     hops += 1;
                     if !should_follow_redirect(leader, target, hops) {
                         tokio::time::sleep(RETRY_PAUSE).await;
@@ -310,32 +316,37 @@ mod tests {
     use crate::cluster::tests::init;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_observation_that_no_entry_can_hold_keeps_no_other_back() {
+    async fn oversized_observation_is_dropped_and_does_not_block_later_ones() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let spool = cluster.spool();
+
         let long = Some(What::Reading(vec![0; MAX_PROPOSAL_BYTES].into()));
         let observations = [None, long, None].map(|what| Observation { what, ..Observation::default() });
         let last = spool.append_all(observations.into()).unwrap();
+
         for waiting in [2, 1, 0] {
             let observations = spool.peek(1).unwrap();
             let record = Record { node: cluster.me().id.0, observations };
             let outcome =
                 cluster.propose(command::Kind::Record(record), Duration::from_secs(20)).await.unwrap();
+
             let through = last - waiting;
             assert_eq!(outcome.result, Some(outcome::Result::RecordedThrough(through)));
             spool.trim(through).unwrap();
             assert_eq!(spool.len(), waiting);
         }
+
         cluster.shutdown().await;
     }
 
     #[test]
-    fn a_refusal_takes_back_nothing_that_somebody_else_may_have_taken() {
-        let after =
-            |tries: &[ProposeAttempt]| tries.iter().fold(false, |before, tried| tried.may_be_in_log(before));
-        assert!(!after(&[ProposeAttempt::NotLeader(None), ProposeAttempt::NotLeader(Some(2))]));
-        assert!(after(&[
+    fn refusal_after_an_unknown_outcome_leaves_the_command_possibly_in_the_log() {
+        let may_be_in_log = |attempts: &[ProposeAttempt]| {
+            attempts.iter().fold(false, |before, attempt| attempt.may_be_in_log(before))
+        };
+        assert!(!may_be_in_log(&[ProposeAttempt::NotLeader(None), ProposeAttempt::NotLeader(Some(2))]));
+        assert!(may_be_in_log(&[
             ProposeAttempt::NotLeader(None),
             ProposeAttempt::Unknown,
             ProposeAttempt::NotLeader(Some(2))
@@ -343,35 +354,41 @@ mod tests {
     }
 
     #[test]
-    fn two_who_name_each_other_are_not_asked_without_a_pause() {
+    fn redirects_between_two_nodes_that_name_each_other_are_limited() {
         assert!(
             should_follow_redirect(Some(2), Some(3), 1)
                 && !should_follow_redirect(Some(3), Some(3), 1)
                 && !should_follow_redirect(None, Some(3), 1)
         );
-        let (mut leader, mut other, mut asked) = (Some(2), Some(3), 1);
-        while should_follow_redirect(leader, other, asked) {
+
+        let mut leader = Some(2);
+        let mut other = Some(3);
+        let mut hops = 1;
+        while should_follow_redirect(leader, other, hops) {
             std::mem::swap(&mut leader, &mut other);
-            asked += 1;
+            hops += 1;
         }
-        assert_eq!(asked, MAX_REDIRECTS);
+        assert_eq!(hops, MAX_REDIRECTS);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_was_committed_before_the_leader_was_lost_is_not_refused_after_it() {
+    async fn repeat_of_a_committed_command_is_not_rejected() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
         let token = CreateApiToken { id: "t".into(), role: "viewer".into(), ..CreateApiToken::default() };
         cluster.propose(command::Kind::CreateApiToken(token), Duration::from_secs(20)).await.unwrap();
+
         let revoke = command::Kind::RevokeToken(RevokeToken { id: "t".into(), by: "test".into() });
         let id = dedup_id(&revoke);
         let command = encode(revoke, &id, clock::now()).unwrap();
+
         for _ in 0..2 {
             let Ok(ProposeAttempt::Done(outcome)) = cluster.proposer().try_local(&command).await else {
                 panic!("not done")
             };
             rejection_to_error(outcome).unwrap();
         }
+
         cluster.shutdown().await;
     }
 }

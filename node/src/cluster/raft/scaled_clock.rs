@@ -23,13 +23,19 @@ use openraft::{OptionalSend, TokioRuntime};
 use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 
 thread_local! {
-    /// The heartbeat interval of the task being polled on this thread, and its value when the poll began.
+    /// The scale of the task being polled on this thread.
     #[allow(clippy::missing_const_for_thread_local, reason = "it is const, which the lint overlooks for MinGW")]
-    static CURRENT_SCALE: RefCell<Option<(HeartbeatInterval, u64)>> = const { RefCell::new(None) };
+    static CURRENT_SCALE: RefCell<Option<PollScale>> = const { RefCell::new(None) };
+}
+
+/// A task's heartbeat interval, and its value when the current poll began.
+struct PollScale {
+    interval: HeartbeatInterval,
+    beat_ms: u64,
 }
 
 /// Restores the previous scale, even if the poll panics.
-struct RestoreScaleGuard(Option<(HeartbeatInterval, u64)>);
+struct RestoreScaleGuard(Option<PollScale>);
 
 impl Drop for RestoreScaleGuard {
     fn drop(&mut self) {
@@ -48,12 +54,11 @@ impl Default for HeartbeatInterval {
 }
 
 impl HeartbeatInterval {
-    /// The heartbeat, milliseconds.
     pub(crate) fn beat_ms(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Takes another one, within bounds.
+    /// Sets the interval, clamped to its bounds.
     pub(crate) fn set(&self, beat_ms: u64) {
         self.0.store(clamp_beat_ms(beat_ms), Ordering::Relaxed);
     }
@@ -62,7 +67,8 @@ impl HeartbeatInterval {
     pub(crate) async fn scope<T>(&self, start: impl Future<Output = T>) -> T {
         let mut start = std::pin::pin!(start);
         poll_fn(|context| {
-            let _until = RestoreScaleGuard(CURRENT_SCALE.replace(Some((self.clone(), self.beat_ms()))));
+            let current = PollScale { interval: self.clone(), beat_ms: self.beat_ms() };
+            let _restore = RestoreScaleGuard(CURRENT_SCALE.replace(Some(current)));
             start.as_mut().poll(context)
         })
         .await
@@ -71,17 +77,17 @@ impl HeartbeatInterval {
 
 /// The heartbeat interval of the current Raft task, or the nominal one outside such a task.
 fn current_beat_ms() -> u64 {
-    CURRENT_SCALE.with_borrow(|now| now.as_ref().map_or(DEFAULT_BEAT_MS, |(_, beat_ms)| *beat_ms))
+    CURRENT_SCALE.with_borrow(|current| current.as_ref().map_or(DEFAULT_BEAT_MS, |current| current.beat_ms))
 }
 
 /// Converts one of Raft's nominal durations to real time.
-pub(crate) fn to_real_duration(by: Duration) -> Duration {
-    scale(by, current_beat_ms(), DEFAULT_BEAT_MS)
+pub(crate) fn to_real_duration(nominal: Duration) -> Duration {
+    scale(nominal, current_beat_ms(), DEFAULT_BEAT_MS)
 }
 
-/// `by` times a fraction; what is beyond counting is for ever.
-fn scale(by: Duration, times: u64, of: u64) -> Duration {
-    let nanos = by.as_nanos().saturating_mul(u128::from(times)) / u128::from(of);
+/// Multiplies a duration by a fraction, saturating on overflow.
+fn scale(duration: Duration, numerator: u64, denominator: u64) -> Duration {
+    let nanos = duration.as_nanos().saturating_mul(u128::from(numerator)) / u128::from(denominator);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
@@ -105,28 +111,33 @@ impl Add<Duration> for ScaledInstant {
         ScaledInstant(self.0 + to_real_duration(by).min(MAX_DURATION))
     }
 }
+
 impl AddAssign<Duration> for ScaledInstant {
     fn add_assign(&mut self, by: Duration) {
         *self = *self + by;
     }
 }
+
 impl Sub<Duration> for ScaledInstant {
     type Output = ScaledInstant;
     fn sub(self, by: Duration) -> ScaledInstant {
         ScaledInstant(self.0.checked_sub(to_real_duration(by)).unwrap_or(self.0))
     }
 }
+
 impl SubAssign<Duration> for ScaledInstant {
     fn sub_assign(&mut self, by: Duration) {
         *self = *self - by;
     }
 }
+
 impl Sub<ScaledInstant> for ScaledInstant {
     type Output = Duration;
     fn sub(self, earlier: ScaledInstant) -> Duration {
         scale(self.0.saturating_duration_since(earlier.0), DEFAULT_BEAT_MS, current_beat_ms())
     }
 }
+
 impl openraft::Instant for ScaledInstant {
     fn now() -> ScaledInstant {
         ScaledInstant(tokio::time::Instant::now())
@@ -159,8 +170,8 @@ impl AsyncRuntime for ScaledRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match CURRENT_SCALE.with_borrow(|now| now.as_ref().map(|(pace, _)| pace.clone())) {
-            Some(pace) => TokioRuntime::spawn(async move { pace.scope(future).await }),
+        match CURRENT_SCALE.with_borrow(|current| current.as_ref().map(|current| current.interval.clone())) {
+            Some(interval) => TokioRuntime::spawn(async move { interval.scope(future).await }),
             None => TokioRuntime::spawn(future),
         }
     }
@@ -217,41 +228,55 @@ mod tests {
     use super::*;
     use openraft::Instant as _;
 
-    /// How long a unit of Raft's time lasts where this is asked, by the machine's clock.
-    fn lasts(unit: Duration) -> Duration {
+    /// The real length of a nominal duration in the current task.
+    fn real_length(unit: Duration) -> Duration {
         let now = ScaledInstant::now();
         (now + unit).0 - now.0
     }
 
     #[tokio::test]
-    async fn what_has_begun_ends_by_the_pace_in_force_and_tasks_inherit_it() {
-        let (pace, unit) = (HeartbeatInterval::default(), Duration::from_millis(100));
-        pace.set(DEFAULT_BEAT_MS * 3 / 2);
+    async fn new_interval_applies_to_running_leases_from_the_next_poll_and_spawned_tasks_inherit_it() {
+        let interval = HeartbeatInterval::default();
+        let unit = Duration::from_millis(100);
+        interval.set(DEFAULT_BEAT_MS * 3 / 2);
         let began = ScaledInstant::now();
-        let other = pace.clone();
+        let same_interval = interval.clone();
+
         let inside = async move {
-            assert_eq!(lasts(unit), unit * 3 / 2);
+            assert_eq!(real_length(unit), unit * 3 / 2);
             let later = ScaledInstant(began.0 + 6 * unit);
             assert_eq!(later - began, 4 * unit);
+
             let expired = move || later > began + 5 * unit;
             let task = ScaledRuntime::spawn(async move {
                 let before = expired();
-                other.set(DEFAULT_BEAT_MS);
-                assert_eq!((expired(), lasts(unit)), (before, unit * 3 / 2), "one poll sees one pace");
+                same_interval.set(DEFAULT_BEAT_MS);
+                assert_eq!(
+                    (expired(), real_length(unit)),
+                    (before, unit * 3 / 2),
+                    "the scale is fixed within a poll"
+                );
                 tokio::task::yield_now().await;
-                (before, expired(), lasts(unit))
+                (before, expired(), real_length(unit))
             });
             task.await.unwrap()
         };
-        assert_eq!(pace.scope(inside).await, (false, true, unit), "a lease that began at another pace");
-        pace.set(DEFAULT_BEAT_MS * 3 / 2);
-        assert_eq!(lasts(unit), unit, "elsewhere no pace counts");
-        pace.set(0);
-        assert_eq!(pace.beat_ms(), DEFAULT_BEAT_MS);
+
+        assert_eq!(
+            interval.scope(inside).await,
+            (false, true, unit),
+            "the lease began with another interval"
+        );
+
+        interval.set(DEFAULT_BEAT_MS * 3 / 2);
+        assert_eq!(real_length(unit), unit, "nothing is scaled outside the scope");
+
+        interval.set(0);
+        assert_eq!(interval.beat_ms(), DEFAULT_BEAT_MS);
     }
 
     #[tokio::test]
-    async fn no_length_of_time_is_too_long() {
+    async fn instant_arithmetic_with_the_maximum_duration_does_not_overflow() {
         let now = ScaledInstant::now();
         assert!(now + Duration::MAX > now);
         assert!(now - Duration::MAX < now);

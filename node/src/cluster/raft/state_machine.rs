@@ -63,21 +63,20 @@ struct AppliedState {
 }
 
 impl StateMachine {
-    /// Reads the applied state from `store`. Changes are published to `feed`, and `shelf` keeps the view that
-    /// is being sent. `knows` is the latest cluster version that this program understands.
+    /// Reads the applied state from `store`. Changes are published to `feed`.
     pub(crate) fn open(
         store: NodeDb,
         feed: ChangeFeed,
-        shelf: OutgoingSnapshot,
-        knows: u32,
+        outgoing_snapshot: OutgoingSnapshot,
+        max_cluster_version: u32,
     ) -> io::Result<Self> {
-        let marks = AppliedState::read(store.meta(key::APPLIED)?, store.meta(key::MEMBERSHIP)?)?;
+        let state = AppliedState::read(store.meta(key::APPLIED)?, store.meta(key::MEMBERSHIP)?)?;
         Ok(StateMachine {
             store,
             feed,
-            outgoing_snapshot: shelf,
-            state: marks,
-            max_cluster_version: knows,
+            outgoing_snapshot,
+            state,
+            max_cluster_version,
             snapshot_requested: false,
         })
     }
@@ -111,7 +110,7 @@ impl AppliedState {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn command_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -120,23 +119,25 @@ fn size(entry: &Entry) -> usize {
 
 /// Entries that were applied in memory but not yet written to the database.
 struct AppliedBatch {
+    /// The number of the active state family.
     active: usize,
     layer: Arc<WriteLayer>,
-    marks: AppliedState,
-    answers: Vec<ApplyResponse>,
+    applied_state: AppliedState,
+    responses: Vec<ApplyResponse>,
 }
 
-/// An error where the tables are of a cluster version that this program does not understand.
-fn check_cluster_version(tables: &impl TableRead, knows: u32) -> io::Result<()> {
+/// Fails if the tables have a cluster version that this program does not understand.
+fn check_cluster_version(tables: &impl TableRead, max_cluster_version: u32) -> io::Result<()> {
     let meta = rows::meta(tables).map_err(io::Error::other)?;
-    upgrade::check(&meta, knows).map_err(io::Error::other)
+    upgrade::check(&meta, max_cluster_version).map_err(io::Error::other)
 }
 
 /// Applies entries in order, on top of a layer that the database may not have yet.
 fn apply_in_memory(
     store: &NodeDb,
     below: Option<&WriteLayer>,
-    (mut marks, knows): (AppliedState, u32),
+    mut applied_state: AppliedState,
+    max_cluster_version: u32,
     entries: Vec<Entry>,
 ) -> io::Result<AppliedBatch> {
     let active = store.active_family()?;
@@ -146,24 +147,26 @@ fn apply_in_memory(
         Some(layered) => layered,
         None => &tables,
     });
-    let mut answers = Vec::with_capacity(entries.len());
+
+    let mut responses = Vec::with_capacity(entries.len());
     for entry in entries {
         let index = entry.log_id.index;
         let outcome = match entry.payload {
             EntryPayload::Blank => Outcome { index, ..Outcome::default() },
             EntryPayload::Membership(membership) => {
-                marks.membership = StoredMembership::new(Some(entry.log_id), membership);
+                applied_state.membership = StoredMembership::new(Some(entry.log_id), membership);
                 Outcome { index, ..Outcome::default() }
             }
             EntryPayload::Normal(proposal) => {
                 state::apply_encoded(&mut overlay, index, proposal.0).map_err(io::Error::other)?
             }
         };
-        marks.applied = Some(entry.log_id);
-        answers.push(ApplyResponse(outcome));
+        applied_state.applied = Some(entry.log_id);
+        responses.push(ApplyResponse(outcome));
     }
-    check_cluster_version(&overlay, knows)?;
-    Ok(AppliedBatch { active, layer: Arc::new(overlay.into_layer()), marks, answers })
+
+    check_cluster_version(&overlay, max_cluster_version)?;
+    Ok(AppliedBatch { active, layer: Arc::new(overlay.into_layer()), applied_state, responses })
 }
 
 /// Writes the rows and the applied state in one batch, and publishes the changed keys.
@@ -172,60 +175,97 @@ fn write_batch(
     feed: &ChangeFeed,
     active: usize,
     layer: &WriteLayer,
-    marks: &AppliedState,
+    applied_state: &AppliedState,
 ) -> io::Result<()> {
     let family = store.family(STATE[active])?;
     let mut batch = WriteBatch::default();
-    let mut touched: Vec<ChangedRow> = Vec::new();
-    let mut ways = false;
+
+    let mut changed_rows: Vec<ChangedRow> = Vec::new();
+    let mut is_reach_changed = false;
     for (table, key, value) in layer.rows() {
-        ways |= table == Table::Reach;
+        is_reach_changed |= table == Table::Reach;
         if ChangeFeed::is_tracked(table) {
-            touched.push((table, key.clone()));
+            changed_rows.push((table, key.clone()));
         }
-        let stored = state_key(table, key);
+
+        let stored_key = state_key(table, key);
         match value {
             Some(value) => {
                 match layer.previous_row(table, key).and_then(|before| merge_operator::diff(before, value)) {
-                    Some(patch) => batch.merge_cf(family, stored, patch),
-                    None => batch.put_cf(family, stored, value),
+                    Some(patch) => batch.merge_cf(family, stored_key, patch),
+                    None => batch.put_cf(family, stored_key, value),
                 }
             }
-            None => batch.delete_cf(family, stored),
+            None => batch.delete_cf(family, stored_key),
         }
     }
-    marks.write(store, &mut batch)?;
+
+    applied_state.write(store, &mut batch)?;
     store.write(batch)?;
-    if ways {
+
+    if is_reach_changed {
         feed.bump_reach_version();
     }
-    feed.publish(touched);
+    feed.publish(changed_rows);
+    Ok(())
+}
+
+/// Switches to the tables of a snapshot in one synced write. Blocks on the disk.
+fn activate_snapshot(
+    store: &NodeDb,
+    payload: SnapshotPayload,
+    applied_state: &AppliedState,
+    max_cluster_version: u32,
+) -> io::Result<()> {
+    let staged = match payload {
+        SnapshotPayload::Staged(staged) => staged,
+        SnapshotPayload::View(outgoing) => SnapshotStaging::copy(store, &outgoing.view)?,
+    };
+    let number = staged.family_number();
+    check_cluster_version(&LiveTables { store, active: usize::from(number) }, max_cluster_version)?;
+
+    let mut batch = WriteBatch::default();
+    batch.put_cf(store.family(META)?, key::ACTIVE, [number]);
+    // Otherwise the former tables would take disk space until the next snapshot, which may never come.
+    let former = store.family(STATE[1 - usize::from(number)])?;
+    batch.delete_range_cf(former, [0u8].as_slice(), [0xff].as_slice());
+    applied_state.write(store, &mut batch)?;
+    store.write_synced(batch)?;
     Ok(())
 }
 
 /// A batch that is being written, and the proposers that wait for it.
 struct PendingWrite {
     layer: Arc<WriteLayer>,
-    marks: AppliedState,
+    applied_state: AppliedState,
     written: JoinHandle<io::Result<()>>,
-    answers: Vec<(Option<ApplyResponder<TypeConfig>>, ApplyResponse)>,
+    responses: Vec<(Option<ApplyResponder<TypeConfig>>, ApplyResponse)>,
 }
 
 impl StateMachine {
     fn start_write(
         &self,
-        done: AppliedBatch,
+        batch: AppliedBatch,
         responders: Vec<Option<ApplyResponder<TypeConfig>>>,
     ) -> PendingWrite {
-        let AppliedBatch { active, layer, marks, answers } = done;
-        let (store, feed) = (self.store.clone(), self.feed.clone());
-        let (rows, reached) = (layer.clone(), marks.clone());
-        let written = spawn_blocking(move || write_batch(&store, &feed, active, &rows, &reached));
-        PendingWrite { layer, marks, written, answers: responders.into_iter().zip(answers).collect() }
+        let AppliedBatch { active, layer, applied_state, responses } = batch;
+
+        let store = self.store.clone();
+        let feed = self.feed.clone();
+        let rows = layer.clone();
+        let state = applied_state.clone();
+        let written = spawn_blocking(move || write_batch(&store, &feed, active, &rows, &state));
+
+        PendingWrite {
+            layer,
+            applied_state,
+            written,
+            responses: responders.into_iter().zip(responses).collect(),
+        }
     }
 
-    /// Waits for a batch.
-    async fn finish(&mut self, writing: Option<PendingWrite>) -> io::Result<()> {
+    /// Waits for the pending write, if there is one, and completes it.
+    async fn wait_for_write(&mut self, writing: Option<PendingWrite>) -> io::Result<()> {
         let Some(mut writing) = writing else { return Ok(()) };
         let written = (&mut writing.written).await;
         self.complete_write(writing, written)
@@ -238,19 +278,20 @@ impl StateMachine {
         written: Result<io::Result<()>, JoinError>,
     ) -> io::Result<()> {
         written.map_err(io::Error::other)??;
-        self.state = writing.marks;
+
+        self.state = writing.applied_state;
         self.outgoing_snapshot.drop_expired();
-        for (responder, answer) in writing.answers {
+        for (responder, response) in writing.responses {
             if let Some(responder) = responder {
-                responder.send(answer);
+                responder.send(response);
             }
         }
         Ok(())
     }
 
     /// Records an error in the change feed, since any error stops the state machine.
-    fn record_if_fatal<T>(&self, done: io::Result<T>) -> io::Result<T> {
-        done.inspect_err(|error| self.feed.set_fatal_error(error))
+    fn record_if_fatal<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.inspect_err(|error| self.feed.set_fatal_error(error))
     }
 
     /// Applies entries in batches.
@@ -260,11 +301,12 @@ impl StateMachine {
     {
         let mut chunks = entries.ready_chunks(MAX_BATCH_ENTRIES);
         let mut ready = VecDeque::new();
-        // While one batch is written, the next is worked out over it; never more than that one is under way.
+        // While one batch is being written, the next is computed on top of it. At most one write is pending.
         let mut writing: Option<PendingWrite> = None;
+
         loop {
             if ready.is_empty() {
-                // Who waits for a batch need not wait for what comes next.
+                // The proposers of the pending batch must not have to wait for further entries.
                 let next = match writing.take() {
                     Some(mut batch) => match select(chunks.next(), &mut batch.written).await {
                         Either::Left((next, _)) => {
@@ -281,25 +323,33 @@ impl StateMachine {
                 let Some(chunk) = next else { break };
                 ready.extend(chunk);
             }
-            let (mut entries, mut responders, mut bytes) = (Vec::new(), Vec::new(), 0);
+
+            let mut entries = Vec::new();
+            let mut responders = Vec::new();
+            let mut bytes = 0;
             while bytes < MAX_BATCH_BYTES
                 && let Some(item) = ready.pop_front()
             {
                 let (entry, responder) = item?;
-                bytes += size(&entry);
+                bytes += command_bytes(&entry);
                 entries.push(entry);
                 responders.push(responder);
             }
-            let (store, below) = (self.store.clone(), writing.as_ref().map(|batch| batch.layer.clone()));
-            let marks = writing.as_ref().map_or(&self.state, |batch| &batch.marks).clone();
-            let knows = self.max_cluster_version;
-            let done =
-                run_blocking(move || apply_in_memory(&store, below.as_deref(), (marks, knows), entries))
-                    .await;
-            self.finish(writing.take()).await?;
-            writing = Some(self.start_write(done?, responders));
+
+            let store = self.store.clone();
+            let below = writing.as_ref().map(|batch| batch.layer.clone());
+            let applied_state = writing.as_ref().map_or(&self.state, |batch| &batch.applied_state).clone();
+            let max_cluster_version = self.max_cluster_version;
+            let computed = run_blocking(move || {
+                apply_in_memory(&store, below.as_deref(), applied_state, max_cluster_version, entries)
+            })
+            .await;
+
+            self.wait_for_write(writing.take()).await?;
+            writing = Some(self.start_write(computed?, responders));
         }
-        self.finish(writing).await
+
+        self.wait_for_write(writing).await
     }
 }
 
@@ -332,36 +382,26 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        copy: SnapshotPayload,
+        payload: SnapshotPayload,
     ) -> Result<(), io::Error> {
-        let marks = AppliedState { applied: meta.last_log_id, membership: meta.last_membership.clone() };
-        let (store, written, knows) = (self.store.clone(), marks.clone(), self.max_cluster_version);
-        let installed = run_blocking(move || {
-            let staged = match copy {
-                SnapshotPayload::Staged(staged) => staged,
-                SnapshotPayload::View(outgoing) => SnapshotStaging::copy(&store, &outgoing.view)?,
-            };
-            let number = staged.family_number();
-            check_cluster_version(&LiveTables { store: &store, active: usize::from(number) }, knows)?;
-            let mut batch = WriteBatch::default();
-            batch.put_cf(store.family(META)?, key::ACTIVE, [number]);
-            // What was in force would double the tables on the disk until another snapshot comes, which may be never.
-            let former = store.family(STATE[1 - usize::from(number)])?;
-            batch.delete_range_cf(former, [0u8].as_slice(), [0xff].as_slice());
-            written.write(&store, &mut batch)?;
-            store.write_synced(batch)?;
-            Ok(())
-        });
-        let installed = installed.await;
+        let applied_state =
+            AppliedState { applied: meta.last_log_id, membership: meta.last_membership.clone() };
+        let store = self.store.clone();
+        let state = applied_state.clone();
+        let max_cluster_version = self.max_cluster_version;
+        let installed =
+            run_blocking(move || activate_snapshot(&store, payload, &state, max_cluster_version)).await;
         self.record_if_fatal(installed)?;
-        // This node led once: the log behind what it was sending then is gone now.
-        self.outgoing_snapshot
-            .with(|shelf| shelf.abandon_before(meta.last_log_id.map_or(0, |last| last.index)));
-        self.state = marks;
+
+        // If this node was sending a snapshot as an earlier leader, the log after that snapshot is gone now.
+        let last_index = meta.last_log_id.map_or(0, |last| last.index);
+        self.outgoing_snapshot.with(|transfers| transfers.abandon_before(last_index));
+        self.state = applied_state;
         self.snapshot_requested = true;
         self.feed.publish_reset();
+
         let store = self.store.clone();
-        // Nobody waits for it: with large tables it takes a while.
+        // The compaction runs in the background, because it takes a while with large tables.
         drop(spawn_blocking(move || store.compact_inactive()));
         Ok(())
     }
@@ -370,7 +410,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if !self.snapshot_requested {
             return Ok(None);
         }
-        // What is under way goes on; else a view of now covers everything that an older snapshot would.
+
+        // A view that is still being sent is reused. Otherwise a new view covers everything that an older snapshot
+        // would.
         let id = || Ok(data_encoding::HEXLOWER.encode(&random_id().map_err(io::Error::other)?));
         let (meta, outgoing) =
             self.record_if_fatal(self.outgoing_snapshot.get_or_create(id, || current_view(&self.store)))?;
@@ -392,7 +434,7 @@ impl RaftSnapshotBuilder<TypeConfig> for ViewSnapshotBuilder {
     type SnapshotData = SnapshotPayload;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        // Under no name: nobody goes on with it, for whoever sends asks for the current one.
+        // This view needs no id, because it is never resumed: senders call `get_current_snapshot`.
         let (meta, view) = current_view(&self.store)?;
         Ok(Snapshot { meta, snapshot: SnapshotPayload::View(SnapshotView { id: String::new(), view }) })
     }

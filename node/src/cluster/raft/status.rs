@@ -22,38 +22,33 @@ use crate::cluster::storage::change_feed::ChangeFeed;
 /// A node's role in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftRole {
-    /// Leads, as far as it knows.
+    /// This node believes that it leads.
     Leader,
-    /// Votes and follows.
     Follower,
     /// Receives the log without a vote.
     #[default]
     Learner,
-    /// Asks for votes.
     Candidate,
 }
 
 /// This node's view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This node's part.
     pub role: RaftRole,
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// Raft's term.
     pub term: u64,
     /// Index of the last log entry here.
     pub last_log: u64,
     /// Index of the last entry in the tables here.
     pub applied: u64,
-    /// A leader: a majority acknowledged it lately. Others: the leader spoke to this node lately.
+    /// On the leader: a majority has acknowledged it recently. On other nodes: the leader has sent a message recently.
     pub quorum: bool,
-    /// Who votes; while the membership changes, the old and the new voters.
+    /// The voters. During a membership change, both the old and the new ones.
     pub voters: BTreeSet<NodeId>,
     /// The voters after the last finished membership change. Operators are shown these, because new voters cannot
     /// replace a lost majority of the old ones until the change is finished.
     pub settled_voters: BTreeSet<NodeId>,
-    /// Who receives the log without a vote.
     pub learners: BTreeSet<NodeId>,
     /// A membership change is under way.
     pub changing: bool,
@@ -63,7 +58,7 @@ pub struct RaftStatus {
     /// Nodes whose process is known to be down: their address refuses connections, or they announced their
     /// shutdown. For a moment, also a leader that answers nothing.
     pub down_nodes: BTreeSet<NodeId>,
-    /// Why this node cannot go on, if so: mostly because its Raft has stopped for good.
+    /// Why this node must stop, if it must. Usually its Raft has stopped for good.
     pub failed: Option<String>,
 }
 
@@ -85,10 +80,12 @@ impl RaftStatus {
         }
     }
 
-    /// Who votes, where this node leads them with a quorum; else nobody.
+    /// The voters if this node leads with a quorum, or else an empty list.
     pub(crate) fn voters_if_leading(&self) -> Vec<u64> {
-        let leads = self.role == RaftRole::Leader && self.quorum;
-        self.voters.iter().filter(|_| leads).map(|id| id.0).collect()
+        if self.leading_term().is_none() {
+            return Vec::new();
+        }
+        self.voters.iter().map(|id| id.0).collect()
     }
 
     /// Whether the two are equal apart from the log indexes, which change with every entry.
@@ -104,14 +101,22 @@ impl RaftStatus {
             settled_voters,
             learners,
             changing,
-            joint_target: halfway,
-            down_nodes: gone,
+            joint_target,
+            down_nodes,
             failed,
         } = self;
-        (role, leader, term, quorum) == (&other.role, &other.leader, &other.term, &other.quorum)
-            && (voters, learners, changing) == (&other.voters, &other.learners, &other.changing)
+
+        *role == other.role
+            && *leader == other.leader
+            && *term == other.term
+            && *quorum == other.quorum
+            && *voters == other.voters
             && *settled_voters == other.settled_voters
-            && (halfway, gone, failed) == (&other.joint_target, &other.down_nodes, &other.failed)
+            && *learners == other.learners
+            && *changing == other.changing
+            && *joint_target == other.joint_target
+            && *down_nodes == other.down_nodes
+            && *failed == other.failed
     }
 
     /// Waits until the status differs from this one in more than the log indexes.
@@ -120,9 +125,9 @@ impl RaftStatus {
     /// When the cluster's runtime has ended.
     pub async fn wait_for_change(
         &self,
-        now: &mut watch::Receiver<RaftStatus>,
+        receiver: &mut watch::Receiver<RaftStatus>,
     ) -> Result<(), watch::error::RecvError> {
-        now.wait_for(|now| !now.eq_ignoring_progress(self)).await.map(drop)
+        receiver.wait_for(|status| !status.eq_ignoring_progress(self)).await.map(drop)
     }
 }
 
@@ -140,9 +145,10 @@ fn settled_voters(metrics: &RaftMetrics<TypeConfig>) -> BTreeSet<NodeId> {
 
 fn compute_status(
     metrics: &RaftMetrics<TypeConfig>,
-    (last_word, feed): (&LeaderContact, &ChangeFeed),
-    gone: &DownNodes,
-    lately: Duration,
+    leader_contact: &LeaderContact,
+    feed: &ChangeFeed,
+    down_nodes: &DownNodes,
+    silence_timeout: Duration,
 ) -> RaftStatus {
     let membership = metrics.membership_config.membership();
     let role = match metrics.state {
@@ -153,19 +159,23 @@ fn compute_status(
     };
     let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
     let failed = failure_reason(metrics, feed);
-    let alone = voters.len() == 1 && voters.contains(&NodeId(metrics.id));
+
+    let is_sole_voter = voters.len() == 1 && voters.contains(&NodeId(metrics.id));
+    let has_recent_contact = match role {
+        RaftRole::Leader => {
+            is_sole_voter
+                || metrics.last_quorum_acked.as_ref().is_some_and(|at| at.real_elapsed() < silence_timeout)
+        }
+        RaftRole::Follower | RaftRole::Learner => {
+            metrics.current_leader.is_some()
+                && leader_contact.silence().is_some_and(|(_, silence)| silence < silence_timeout)
+        }
+        RaftRole::Candidate => false,
+    };
+    let quorum = failed.is_none() && has_recent_contact;
+
     let joint = membership.get_joint_config();
-    let agreed = metrics.membership_config == metrics.committed_membership_config;
-    let acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.real_elapsed() < lately);
-    let quorum = failed.is_none()
-        && match role {
-            RaftRole::Leader => alone || acknowledged,
-            RaftRole::Follower | RaftRole::Learner => {
-                metrics.current_leader.is_some()
-                    && last_word.silence().is_some_and(|(_, silent)| silent < lately)
-            }
-            RaftRole::Candidate => false,
-        };
+    let is_committed = metrics.membership_config == metrics.committed_membership_config;
     RaftStatus {
         role,
         leader: metrics.current_leader.map(NodeId),
@@ -176,70 +186,83 @@ fn compute_status(
         voters,
         settled_voters: settled_voters(metrics),
         learners: membership.non_write_voter_ids().map(NodeId).collect(),
-        changing: joint.len() > 1 || !agreed,
-        joint_target: (joint.len() > 1 && agreed)
+        changing: joint.len() > 1 || !is_committed,
+        joint_target: (joint.len() > 1 && is_committed)
             .then(|| joint.last().into_iter().flatten().copied().map(NodeId).collect()),
-        down_nodes: gone.keys().copied().collect(),
+        down_nodes: down_nodes.keys().copied().collect(),
         failed,
     }
 }
 
-/// Keeps the watched status current, until Raft or the sender of `gone` is dropped.
+/// Keeps the watched status current, until Raft or the sender of `down_nodes` is dropped.
 pub(crate) async fn publish_status(
     raft: Raft,
-    (last_word, feed): (LeaderContact, ChangeFeed),
-    mut gone: watch::Receiver<DownNodes>,
+    leader_contact: LeaderContact,
+    feed: ChangeFeed,
+    mut down_nodes: watch::Receiver<DownNodes>,
     timing: RaftTiming,
-    to: watch::Sender<RaftStatus>,
+    sender: watch::Sender<RaftStatus>,
 ) {
     let mut metrics = raft.metrics();
     drop(raft);
-    // Silence changes the quorum without any event, so it is looked for.
+
     loop {
         // Twice the longest election.
-        let lately = timing.silence_timeout();
-        let heard = (&last_word, &feed);
-        let now = compute_status(&metrics.borrow_watched(), heard, &gone.borrow_and_update(), lately);
-        to.send_if_modified(|before| {
-            let changed = *before != now;
-            *before = now;
+        let silence_timeout = timing.silence_timeout();
+        let current = compute_status(
+            &metrics.borrow_watched(),
+            &leader_contact,
+            &feed,
+            &down_nodes.borrow_and_update(),
+            silence_timeout,
+        );
+        sender.send_if_modified(|published| {
+            let changed = *published != current;
+            *published = current;
             changed
         });
+
+        // Silence ends the quorum without any event, so the loop also polls.
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            changed = gone.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(lately / 8) => {}
+            changed = down_nodes.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(silence_timeout / 8) => {}
         }
     }
 }
 
 /// Time since each peer last acknowledged or, for the former leader, last sent a message. Empty unless this
 /// node leads.
-pub(crate) fn contact_ages(raft: &Raft, last_word: &LeaderContact) -> BTreeMap<NodeId, Duration> {
+pub(crate) fn contact_ages(raft: &Raft, leader_contact: &LeaderContact) -> BTreeMap<NodeId, Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let Some(beats) = &metrics.heartbeat else { return BTreeMap::new() };
-    let spoke = last_word.last_time_and_sender();
-    let peers = beats.iter().filter(|(id, _)| **id != metrics.id);
-    let heard = peers.filter_map(|(id, at)| {
-        let acknowledged = at.as_ref().map(|at| at.real_elapsed());
-        let spoke = spoke.filter(|(_, by)| by == id);
-        let spoke = spoke.map(|(at, _)| clock::monotonic().saturating_duration_since(at));
-        Some((NodeId(*id), acknowledged.into_iter().chain(spoke).min()?))
+    let Some(heartbeats) = &metrics.heartbeat else { return BTreeMap::new() };
+    let last_leader_message = leader_contact.last_time_and_sender();
+
+    let peers = heartbeats.iter().filter(|(id, _)| **id != metrics.id);
+    let ages = peers.filter_map(|(id, acked_at)| {
+        let since_ack = acked_at.as_ref().map(|at| at.real_elapsed());
+        let since_message = last_leader_message
+            .filter(|(_, sender)| sender == id)
+            .map(|(at, _)| clock::monotonic().saturating_duration_since(at));
+        Some((NodeId(*id), since_ack.into_iter().chain(since_message).min()?))
     });
-    heard.collect()
+    ages.collect()
 }
 
-/// The last committed entry that each node acknowledged, this one included, for it counts among the majority that
-/// committed it; empty unless this node leads.
+/// The last committed entry that each node acknowledged; empty unless this node leads. This node is included, because
+/// it is part of the majority that commits.
 pub(crate) fn acked(raft: &Raft) -> BTreeMap<NodeId, u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let Some(replication) = &metrics.replication else { return BTreeMap::new() };
     let committed = metrics.last_applied.map_or(0, |id| id.index);
-    // Of itself it knows what is on its disk, as of the others.
-    let nodes = replication.iter();
-    nodes.map(|(id, at)| (NodeId(*id), at.map_or(0, |id| id.index).min(committed))).collect()
+
+    // The leader's own entry, like the others, says what is on disk.
+    replication
+        .iter()
+        .map(|(id, matched)| (NodeId(*id), matched.map_or(0, |id| id.index).min(committed)))
+        .collect()
 }
 
 /// How many log entries each peer lacks; empty unless this node leads.
@@ -247,10 +270,12 @@ pub(crate) fn lag(raft: &Raft) -> BTreeMap<NodeId, u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let Some(replication) = &metrics.replication else { return BTreeMap::new() };
-    let last = metrics.last_log_index.unwrap_or(0);
-    let behind = |at: Option<u64>| last.saturating_sub(at.unwrap_or(0));
+    let last_index = metrics.last_log_index.unwrap_or(0);
+
     let peers = replication.iter().filter(|(id, _)| **id != metrics.id);
-    peers.map(|(id, at)| (NodeId(*id), behind(at.map(|id| id.index)))).collect()
+    peers
+        .map(|(id, matched)| (NodeId(*id), last_index.saturating_sub(matched.map_or(0, |id| id.index))))
+        .collect()
 }
 
 #[cfg(test)]
@@ -268,9 +293,12 @@ mod tests {
             let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
             Arc::new(StoredMembership::new(None, Membership::new_with_defaults(configs, [1, 2, 3])))
         };
-        let (old, joint, new) = (stored(&[&[1]]), stored(&[&[1], &[1, 2, 3]]), stored(&[&[1, 2, 3]]));
+        let old = stored(&[&[1]]);
+        let joint = stored(&[&[1], &[1, 2, 3]]);
+        let new = stored(&[&[1, 2, 3]]);
         let mut metrics = RaftMetrics::<TypeConfig>::new_initial(1);
         assert!(settled_voters(&metrics).is_empty());
+
         for (committed, latest, voters) in
             [(&old, &joint, 1), (&joint, &joint, 1), (&joint, &new, 1), (&new, &new, 3)]
         {
@@ -281,13 +309,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_failed_for_what_ended_first() {
-        let (feed, mut metrics) = (ChangeFeed::new(), RaftMetrics::<TypeConfig>::new_initial(1));
+    fn failure_reason_prefers_the_first_fatal_error_over_rafts_own() {
+        let feed = ChangeFeed::new();
+        let mut metrics = RaftMetrics::<TypeConfig>::new_initial(1);
         assert_eq!(failure_reason(&metrics, &feed), None);
+
         metrics.running_state = Err(Fatal::Stopped);
         assert_eq!(failure_reason(&metrics, &feed).as_deref(), Some("raft stopped"));
+
         feed.set_fatal_error(&"Corruption: bad block in 000007.sst");
-        feed.set_fatal_error(&"what came of it");
+        feed.set_fatal_error(&"a later error");
         assert_eq!(failure_reason(&metrics, &feed).as_deref(), Some("Corruption: bad block in 000007.sst"));
     }
 }

@@ -30,12 +30,13 @@ use crate::cluster::storage::db::{META, NodeDb, NodeDbError, key};
 /// Interval between adjustments. Each at most doubles the heartbeat interval.
 const ADJUST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A follower's interval after it has handled a message of the leader. `before_ms` was in force when that arrived, and `now_ms` is now.
+/// A follower's heartbeat interval after it has handled a message in which the leader announced `leader_ms`. The
+/// interval was `before_ms` when the message arrived, and is `now_ms` now.
 ///
 /// Entries wait for the disk while heartbeats overtake them, so they must not undo an interval that has grown meanwhile.
 #[must_use]
-pub fn followed_beat_ms(told_ms: u64, before_ms: u64, now_ms: u64) -> u64 {
-    if now_ms > before_ms { told_ms.max(now_ms) } else { told_ms }
+pub fn followed_beat_ms(leader_ms: u64, before_ms: u64, now_ms: u64) -> u64 {
+    if now_ms > before_ms { leader_ms.max(now_ms) } else { leader_ms }
 }
 
 /// The disk latency and the clock time in a peer's reply; 0 if the reply lacks them.
@@ -69,22 +70,23 @@ impl From<&VoteReply> for PeerMeasurements {
 #[derive(Clone)]
 pub(crate) struct RaftTiming {
     pub(crate) heartbeat: HeartbeatInterval,
-    measures: Arc<Mutex<LatencyTracker>>,
+    latencies: Arc<Mutex<LatencyTracker>>,
     clocks: Arc<Mutex<PeerClocks>>,
     began: Instant,
 }
 
 impl RaftTiming {
-    /// Goes on with the beat that was in force when `store` was closed.
+    /// Starts with the heartbeat interval that was last stored in `store`.
     pub(crate) fn open(store: &NodeDb) -> Result<Self, NodeDbError> {
-        let pace = HeartbeatInterval::default();
+        let heartbeat = HeartbeatInterval::default();
         let stored = store.meta(key::BEAT)?.and_then(|bytes| bytes.try_into().ok());
         if let Some(beat) = stored.map(u64::from_be_bytes) {
-            pace.set(beat);
+            heartbeat.set(beat);
         }
+
         Ok(RaftTiming {
-            heartbeat: pace,
-            measures: Arc::default(),
+            heartbeat,
+            latencies: Arc::default(),
             clocks: Arc::default(),
             began: clock::monotonic(),
         })
@@ -95,8 +97,8 @@ impl RaftTiming {
         Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn measures(&self) -> MutexGuard<'_, LatencyTracker> {
-        self.measures.lock().unwrap_or_else(PoisonError::into_inner)
+    fn latencies(&self) -> MutexGuard<'_, LatencyTracker> {
+        self.latencies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn clocks(&self) -> MutexGuard<'_, PeerClocks> {
@@ -105,27 +107,27 @@ impl RaftTiming {
 
     /// Records that a synced write begins. Each must end with [`RaftTiming::record_fsync`].
     pub(crate) fn record_write_begun(&self) {
-        self.measures().disks.handle_write_begun(self.now());
+        self.latencies().disks.handle_write_begun(self.now());
     }
 
     /// How long this node's latest synced write took, or has taken so far.
     pub(crate) fn latest_write_us(&self) -> u64 {
-        self.measures().disks.own_us(self.now())
+        self.latencies().disks.own_us(self.now())
     }
 
     /// Records the leader's commit delay.
     pub(crate) fn record_commit_delay(&self, delay_ms: u64) {
-        self.measures().disks.handle_commit_delay(delay_ms, self.now());
+        self.latencies().disks.handle_commit_delay(delay_ms, self.now());
     }
 
     /// The time that slow disks add to a commit; 0 while they are quick.
     pub(crate) fn commit_delay_ms(&self) -> u64 {
-        self.measures().disks.commit_delay_ms(self.now())
+        self.latencies().disks.commit_delay_ms(self.now())
     }
 
     /// The time that a peer's disk adds to its acknowledgement of entries.
     pub(crate) fn append_delay(&self, peer: u64) -> Duration {
-        Duration::from_millis(self.measures().disks.peer_delay_ms(NodeId(peer), self.now()))
+        Duration::from_millis(self.latencies().disks.peer_delay_ms(NodeId(peer), self.now()))
     }
 
     /// Runs work that waits for a commit, with a timeout that grows by the commit delay. `None` after the timeout.
@@ -152,32 +154,32 @@ impl RaftTiming {
     /// Records that a write started at `begun` is on disk.
     pub(crate) fn record_fsync(&self, begun: Instant) {
         let took = clock::monotonic().saturating_duration_since(begun);
-        self.measures().handle_fsync(took, self.now());
+        self.latencies().handle_fsync(took, self.now());
     }
 
-    /// Records a peer's reply to a request sent at `asked`.
-    pub(crate) fn record_reply(&self, peer: u64, asked: Instant, told: PeerMeasurements) {
+    /// Records a peer's reply to a request sent at `sent_at`.
+    pub(crate) fn record_reply(&self, peer: u64, sent_at: Instant, reported: PeerMeasurements) {
         let peer = NodeId(peer);
-        let took = clock::monotonic().saturating_duration_since(asked);
+        let took = clock::monotonic().saturating_duration_since(sent_at);
         let now = self.now();
 
-        let mut measures = self.measures();
-        measures.handle_answer(peer, took, now);
-        measures.disks.handle_report(peer, told.latest_write_us, now);
-        if told.at_ms > 0 {
-            measures.handle_report(peer, told.fsync_us);
-            self.clocks().handle_member(peer, told.at_ms, took, now);
+        let mut latencies = self.latencies();
+        latencies.handle_answer(peer, took, now);
+        latencies.disks.handle_report(peer, reported.latest_write_us, now);
+        if reported.at_ms > 0 {
+            latencies.handle_report(peer, reported.fsync_us);
+            self.clocks().handle_member(peer, reported.at_ms, took, now);
         }
     }
 
     /// Records that Raft has given up a request to a peer after `waited`.
     pub(crate) fn record_timeout(&self, peer: u64, waited: Duration) {
-        self.measures().handle_timeout(NodeId(peer), waited, self.now());
+        self.latencies().handle_timeout(NodeId(peer), waited, self.now());
     }
 
     /// Records a peer's wall-clock time from the reply to a probe, so that a new leader knows it at once.
-    pub(crate) fn record_peer_clock(&self, peer: NodeId, asked: Instant, at_ms: u64) {
-        self.clocks().handle_member(peer, at_ms, asked.elapsed(), self.now());
+    pub(crate) fn record_peer_clock(&self, peer: NodeId, sent_at: Instant, at_ms: u64) {
+        self.clocks().handle_member(peer, at_ms, sent_at.elapsed(), self.now());
     }
 
     /// The time with which this node, `me`, stamps commands as the leader.
@@ -187,7 +189,7 @@ impl RaftTiming {
 
     /// Adapts the heartbeat interval to these future voters, and returns whether it fits them.
     pub(crate) fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {
-        self.measures().prepare_for_voters(added, self.heartbeat.beat_ms(), self.now())
+        self.latencies().prepare_for_voters(added, self.heartbeat.beat_ms(), self.now())
     }
 
     /// Records the Web Admin's wall-clock time.
@@ -195,28 +197,30 @@ impl RaftTiming {
         self.clocks().handle_web_admin(at_ms, self.now());
     }
 
-    /// Of the nodes that this one, `me`, leads: whose clocks are wrong, and how far they are ahead, milliseconds. Then the same of
-    /// the Web Admin's, by this node's.
+    /// Returns the nodes whose clocks are wrong, each with the milliseconds by which it is ahead. `me` is this node,
+    /// which leads them. The second value is the offset of the Web Admin's clock from this node's.
     pub(crate) fn wrong_clocks(&self, me: NodeId) -> (BTreeMap<NodeId, i64>, i64) {
-        let (at, now, clocks) = (clock::now(), self.now(), self.clocks());
-        (clocks.skewed_nodes(me, at, now), clocks.web_admin_off_ms(at, now))
+        let wall_time = clock::now();
+        let now = self.now();
+        let clocks = self.clocks();
+        (clocks.skewed_nodes(me, wall_time, now), clocks.web_admin_off_ms(wall_time, now))
     }
 
     /// This node's measurements.
     pub(crate) fn own_measurements(&self) -> NodeLatency {
         let now = self.now();
-        self.measures().own(now)
+        self.latencies().own(now)
     }
 
     /// The measurements of `node`, as far as this node, `me`, has any.
     pub(crate) fn measurements_of(&self, node: NodeId, me: NodeId) -> NodeLatency {
-        self.measures().displayed(node, me, self.now())
+        self.latencies().displayed(node, me, self.now())
     }
 
     /// How long a peer may acknowledge nothing before it counts as dead.
     pub(crate) fn dead_after(&self, peer: NodeId) -> Duration {
         let now = self.now();
-        Duration::from_millis(self.measures().peer_timeout_ms(peer, self.heartbeat.beat_ms(), now))
+        Duration::from_millis(self.latencies().peer_timeout_ms(peer, self.heartbeat.beat_ms(), now))
     }
 
     /// The length of one candidate's turn in a fast election.
@@ -230,33 +234,38 @@ impl RaftTiming {
     }
 
     /// Adjusts the heartbeat interval until aborted, and stores it for the next start.
-    pub(crate) async fn run(self, me: NodeId, store: NodeDb, standing: watch::Receiver<RaftStatus>) {
-        let mut look = tokio::time::interval(ADJUST_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    pub(crate) async fn run(self, me: NodeId, store: NodeDb, status: watch::Receiver<RaftStatus>) {
+        let mut ticks = tokio::time::interval(ADJUST_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut tuner = HeartbeatTuner::new(self.heartbeat.beat_ms());
         let mut stored_ms = self.heartbeat.beat_ms();
-        let mut has_slow_disks = false;
+        let mut had_slow_disks = false;
+
         loop {
-            look.tick().await;
-            let view = standing.borrow().tuning_view(me, self.heartbeat.beat_ms());
-            tuner.adjust(&mut self.measures(), &view, self.now());
+            ticks.tick().await;
+            let view = status.borrow().tuning_view(me, self.heartbeat.beat_ms());
+            tuner.adjust(&mut self.latencies(), &view, self.now());
             if view.is_leader || !view.has_quorum {
                 self.heartbeat.set(tuner.beat_ms());
             }
 
-            match (std::mem::replace(&mut has_slow_disks, self.commit_delay_ms() > 0), has_slow_disks) {
+            let has_slow_disks = self.commit_delay_ms() > 0;
+            match (had_slow_disks, has_slow_disks) {
                 (false, true) => tracing::warn!("disks are slow: readings are late, and timeouts are longer"),
                 (true, false) => tracing::info!("disks are quick again"),
                 _ => {}
             }
+            had_slow_disks = has_slow_disks;
 
-            // The disks may be quick at the next start.
+            // The stored interval is capped, because the disks may be quick again at the next start.
             let beat_ms = self.heartbeat.beat_ms().min(MAX_BEAT_MS);
             if beat_ms != stored_ms {
-                match is_worth_logging(beat_ms, stored_ms) {
-                    true => tracing::info!(beat_ms, was_ms = stored_ms, "another pace"),
-                    false => tracing::debug!(beat_ms, was_ms = stored_ms, "nearly the same pace"),
+                if is_worth_logging(beat_ms, stored_ms) {
+                    tracing::info!(beat_ms, was_ms = stored_ms, "another pace");
+                } else {
+                    tracing::debug!(beat_ms, was_ms = stored_ms, "nearly the same pace");
                 }
+
                 let store = store.clone();
                 match run_blocking(move || Ok(store_beat(&store, beat_ms)?)).await {
                     Ok(()) => stored_ms = beat_ms,
@@ -289,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_milliseconds_are_no_news() {
+    fn small_change_of_the_heartbeat_interval_is_not_logged() {
         assert!(is_worth_logging(150, 100) && is_worth_logging(100, 150) && is_worth_logging(500, 250));
         assert!(!is_worth_logging(103, 100) && !is_worth_logging(100, 103));
     }

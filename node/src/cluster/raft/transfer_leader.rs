@@ -28,6 +28,7 @@ pub(crate) async fn start_transfer(raft: &Raft, me: u64, to: u64) -> Result<(), 
         // Raft would wait for itself to take over, and refuse all writes meanwhile.
         return Ok(());
     }
+
     if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to) {
         return Err(MembershipChangeError::Refused(format!("node {to} does not vote, so it cannot lead")));
     }
@@ -36,8 +37,9 @@ pub(crate) async fn start_transfer(raft: &Raft, me: u64, to: u64) -> Result<(), 
             "node {to} lacks {lag} entries: try again when it has caught up"
         )));
     }
-    let asked = raft.trigger().transfer_leader(to).await;
-    asked.map_err(|fatal| MembershipChangeError::Stopped(fatal.to_string()))
+
+    let result = raft.trigger().transfer_leader(to).await;
+    result.map_err(|fatal| MembershipChangeError::Stopped(fatal.to_string()))
 }
 
 /// Asks `leader`, another node, to run [`start_transfer`].
@@ -47,17 +49,18 @@ pub(crate) async fn forward_to_leader(
     to: u64,
 ) -> Result<(), MembershipChangeError> {
     let refused = |status: Status| MembershipChangeError::Refused(status.message().to_owned());
-    let link = net.client_for(leader, None, TrafficClass::Proposals).map_err(refused)?;
-    let mut client = link.client();
-    let asked = client.let_lead(proto::LetLeadRequest { envelope: link.envelope(), to });
-    match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
-        Ok(answer) => answer.map(drop).map_err(refused),
+    let peer = net.client_for(leader, None, TrafficClass::Proposals).map_err(refused)?;
+    let mut client = peer.client();
+
+    let request = client.let_lead(proto::LetLeadRequest { envelope: peer.envelope(), to });
+    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(reply) => reply.map(drop).map_err(refused),
         Err(_) => Err(MembershipChangeError::Refused("the leader does not answer".to_owned())),
     }
 }
 
 /// The leader's handler for [`forward_to_leader`].
 pub(crate) async fn handle_request(raft: &Raft, me: u64, to: u64) -> Result<proto::LetLeadReply, Status> {
-    let done = start_transfer(raft, me, to).await;
-    done.map(|()| proto::LetLeadReply {}).map_err(|error| Status::failed_precondition(error.to_string()))
+    let result = start_transfer(raft, me, to).await;
+    result.map(|()| proto::LetLeadReply {}).map_err(|error| Status::failed_precondition(error.to_string()))
 }

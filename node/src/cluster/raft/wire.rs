@@ -67,6 +67,7 @@ pub(crate) fn to_membership(membership: wire::MembershipEntry) -> io::Result<Mem
         .into_iter()
         .map(|node| (node.id, RaftPeer { address: node.address, incarnation: node.incarnation }))
         .collect();
+
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }

@@ -50,7 +50,7 @@ pub(crate) use probe::{MemberProbe, MemberProbeResult, is_removed_error};
 /// `MAX_PROPOSAL_BYTES`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// A hint that is not taken in this time is sent again, perhaps to the next owner.
+/// A hint that is not accepted within this time is sent again, perhaps to the next owner.
 const HINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Each class has its own connection, so that a large batch never delays a heartbeat.
@@ -70,13 +70,13 @@ pub(crate) enum TrafficClass {
 /// What a process reports about itself when it opens a liveness stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Introduction {
-    /// 16 random octets of this process.
+    /// 16 random bytes that identify this process.
     pub(crate) session: Bytes,
-    /// How often the data directory was started.
+    /// How often a node was started on this data directory.
     pub(crate) boot: u64,
-    /// Where it is reached.
+    /// The address that this node advertises.
     pub(crate) address: String,
-    /// What messages to it must name.
+    /// The incarnation that messages to this node must carry.
     pub(crate) incarnation: Bytes,
 }
 
@@ -93,10 +93,10 @@ struct Inner {
     introduction: Introduction,
     timing: RaftTiming,
     channels: Mutex<HashMap<(u64, TrafficClass), Channel>>,
-    moved: AddressOverrides,
+    address_overrides: AddressOverrides,
     health: Mutex<NodeHealth>,
     hints: HintBoard,
-    /// Names each peer whose liveness stream must be opened anew.
+    /// Announces each peer whose liveness stream must be reopened.
     redials: broadcast::Sender<u64>,
 }
 
@@ -105,32 +105,31 @@ pub(crate) fn server_name(node: u64) -> String {
     format!("node-{node}.quire")
 }
 
-/// What a node's certificate says about its holder.
+/// The URI in a node's certificate, which names its cluster and its id.
 pub(crate) fn node_uri(cluster_id: &[u8], node: u64) -> String {
     format!("quire://{}/node/{node}", data_encoding::HEXLOWER.encode(cluster_id))
 }
 
 impl RpcClient {
-    /// Sends by the pace of `timing`, and measures for it.
+    /// Requests carry the heartbeat interval of `timing`, and their round trips are recorded there.
     pub(crate) fn new(
         me: u64,
         cluster_id: Bytes,
         connector: Connector,
-        (store, shelf): (NodeDb, OutgoingSnapshot),
+        (store, outgoing_snapshot): (NodeDb, OutgoingSnapshot),
         introduction: Introduction,
         timing: RaftTiming,
     ) -> Self {
-        let (channels, moved) = (Mutex::default(), AddressOverrides::default());
         let inner = Inner {
             me,
             cluster_id,
             connector,
             store,
-            outgoing_snapshot: shelf,
+            outgoing_snapshot,
             introduction,
             timing,
-            channels,
-            moved,
+            channels: Mutex::default(),
+            address_overrides: AddressOverrides::default(),
             health: Mutex::default(),
             hints: HintBoard::default(),
             redials: broadcast::Sender::new(64),
@@ -142,40 +141,42 @@ impl RpcClient {
         &self.0.timing
     }
 
-    /// The member as our tables know it.
+    /// The member's row in this node's tables.
     fn member_row(&self, node: u64) -> Option<Member> {
         rows::member(&self.0.store.view().ok()?, NodeId(node)).ok()?
     }
 
-    /// The member, at the address that it said last.
+    /// The member's row, with the address that was last reported for it.
     pub(super) fn member(&self, node: u64) -> Option<Member> {
-        self.member_row(node).map(|row| self.0.moved.resolve(row))
+        self.member_row(node).map(|row| self.0.address_overrides.resolve(row))
     }
 
-    /// Records a member's address, as reported by the member itself (`own`) or by another.
-    pub(crate) fn note_address(&self, node: u64, now: &str, own: bool) {
+    /// Records a member's address, as reported by the member itself (`is_self_reported`) or by another.
+    pub(crate) fn note_address(&self, node: u64, address: &str, is_self_reported: bool) {
         if let Some(row) = self.member_row(node) {
-            self.0.moved.record(&row, now, own);
+            self.0.address_overrides.record(&row, address, is_self_reported);
         }
     }
 
     /// The members that reported another address than the tables hold, with that address.
     pub(crate) fn moved_members(&self) -> HashMap<u64, String> {
-        self.0.moved.self_reported()
+        self.0.address_overrides.self_reported()
     }
 
-    fn channel(&self, node: u64, lane: TrafficClass, known: &str) -> Channel {
+    fn channel(&self, node: u64, class: TrafficClass, fallback_address: &str) -> Channel {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let opened = channels.entry((node, lane)).or_insert_with(|| {
-            // Weak, because the channel lives in `self`: a cycle would keep the database open for ever.
-            let (weak, known) = (Arc::downgrade(&self.0), known.to_owned());
+        let channel = channels.entry((node, class)).or_insert_with(|| {
+            // Weak, because the channel lives in `self`: a cycle would keep the database open forever.
+            let weak = Arc::downgrade(&self.0);
+            let fallback_address = fallback_address.to_owned();
             endpoint().connect_with_connector_lazy(tower::service_fn(move |_| {
                 // The future must not hold the client: after a cancelled request, the channel keeps it without polling it.
-                let connecting = weak.upgrade().map(RpcClient).map(|net| net.connect(node, lane, &known));
+                let connecting =
+                    weak.upgrade().map(RpcClient).map(|net| net.connect(node, class, &fallback_address));
                 async move { connecting.ok_or_else(|| io::Error::other("this node is stopping"))?.await }
             }))
         });
-        opened.clone()
+        channel.clone()
     }
 
     fn envelope(&self, to: u64, incarnation: &Bytes) -> proto::Envelope {
@@ -188,28 +189,30 @@ impl RpcClient {
         }
     }
 
-    fn peer_client(&self, target: u64, peer: &RaftPeer, lane: TrafficClass) -> PeerClient {
-        PeerClient::new(self.clone(), target, peer.clone(), lane)
+    fn peer_client(&self, target: u64, peer: &RaftPeer, class: TrafficClass) -> PeerClient {
+        PeerClient::new(self.clone(), target, peer.clone(), class)
     }
 
-    fn peer(&self, target: u64, known: Option<RaftPeer>) -> Option<RaftPeer> {
+    fn peer(&self, target: u64, fallback: Option<RaftPeer>) -> Option<RaftPeer> {
         let member = self.member(target);
-        member.map(|member| RaftPeer { address: member.address, incarnation: member.incarnation }).or(known)
+        member
+            .map(|member| RaftPeer { address: member.address, incarnation: member.incarnation })
+            .or(fallback)
     }
 
-    /// A client for a member, or for a peer that so far only Raft's membership has (`known`).
+    /// A client for a member. `fallback` is used for a peer that is in Raft's membership, but not yet in the tables.
     pub(crate) fn client_for(
         &self,
         target: u64,
-        known: Option<RaftPeer>,
-        lane: TrafficClass,
+        fallback: Option<RaftPeer>,
+        class: TrafficClass,
     ) -> Result<PeerClient, Status> {
-        let peer = self.peer(target, known);
+        let peer = self.peer(target, fallback);
         let peer = peer.ok_or_else(|| Status::unavailable(format!("node {target} is not known here")))?;
-        Ok(self.peer_client(target, &peer, lane))
+        Ok(self.peer_client(target, &peer, class))
     }
 
-    /// Whatever is asked from now on goes over new connections: certificates or CAs have changed. Calls under way end on
+    /// Makes all later calls use new connections, after certificates or CAs have changed. Calls in progress finish on
     /// the old ones.
     pub(crate) fn reconnect(&self) {
         self.0.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -217,23 +220,24 @@ impl RpcClient {
 
     /// Asks `target`, a member, for a generation of the cluster key.
     pub(crate) async fn fetch_cluster_key(&self, target: u64, generation: u64) -> Result<KeyBytes, Status> {
-        let link = self.client_for(target, None, TrafficClass::Proposals)?;
-        let request = proto::ClusterKeyRequest { envelope: link.envelope(), generation };
-        let reply = link.client().cluster_key(request).await?.into_inner();
+        let peer = self.client_for(target, None, TrafficClass::Proposals)?;
+        let request = proto::ClusterKeyRequest { envelope: peer.envelope(), generation };
+        let reply = peer.client().cluster_key(request).await?.into_inner();
+
         let bytes = <[u8; 32]>::try_from(reply.key.as_ref());
         bytes.map(Zeroizing::new).map_err(|_| Status::internal("a key of another length"))
     }
 
-    /// Hands an encoded command to `target`, which should be the leader.
+    /// Sends an encoded command to `target`, which should be the leader.
     pub(crate) async fn propose(
         &self,
         target: u64,
-        known: Option<RaftPeer>,
+        fallback: Option<RaftPeer>,
         command: Bytes,
     ) -> Result<proto::propose_reply::Result, Status> {
-        let link = self.client_for(target, known, TrafficClass::Proposals)?;
-        let request = proto::ProposeRequest { envelope: link.envelope(), command };
-        let reply = link.client().propose(request).await?.into_inner();
+        let peer = self.client_for(target, fallback, TrafficClass::Proposals)?;
+        let request = proto::ProposeRequest { envelope: peer.envelope(), command };
+        let reply = peer.client().propose(request).await?.into_inner();
         reply.result.ok_or_else(|| Status::internal("an empty answer to a proposal"))
     }
 
@@ -241,16 +245,16 @@ impl RpcClient {
         &self.0.hints
     }
 
-    /// Hands hints to the member `target`.
+    /// Sends hints to the member `target`.
     pub(crate) async fn send_hints(
         &self,
         target: u64,
         hints: proto::HintRequest,
     ) -> Result<proto::HintReply, Status> {
-        let link = self.client_for(target, None, TrafficClass::Proposals)?;
-        let mut client = link.client();
-        let sent = client.hint(proto::HintRequest { envelope: link.envelope(), ..hints });
-        let reply = tokio::time::timeout(HINT_TIMEOUT, sent).await;
+        let peer = self.client_for(target, None, TrafficClass::Proposals)?;
+        let mut client = peer.client();
+        let call = client.hint(proto::HintRequest { envelope: peer.envelope(), ..hints });
+        let reply = tokio::time::timeout(HINT_TIMEOUT, call).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner())
     }
 
@@ -260,10 +264,10 @@ impl RpcClient {
         target: u64,
         page: proto::ShowRequest,
     ) -> Result<proto::ShowReply, Status> {
-        let link = self.client_for(target, None, TrafficClass::Render)?;
-        let mut client = link.client();
-        let asked = client.show(proto::ShowRequest { envelope: link.envelope(), ..page });
-        let reply = tokio::time::timeout(remote_render::RENDER_TIMEOUT, asked).await;
+        let peer = self.client_for(target, None, TrafficClass::Render)?;
+        let mut client = peer.client();
+        let call = client.show(proto::ShowRequest { envelope: peer.envelope(), ..page });
+        let reply = tokio::time::timeout(remote_render::RENDER_TIMEOUT, call).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("the page took too long"))??.into_inner())
     }
 
@@ -272,11 +276,12 @@ impl RpcClient {
     pub(crate) async fn open_liveness_stream(
         &self,
         target: u64,
-        known: Option<RaftPeer>,
+        fallback: Option<RaftPeer>,
     ) -> io::Result<Streaming<proto::AttendReply>> {
-        let peer = self.peer(target, known).ok_or_else(|| io::Error::other("a node not known here"))?;
+        let peer = self.peer(target, fallback).ok_or_else(|| io::Error::other("a node not known here"))?;
         let stream = self.connect(target, TrafficClass::Heartbeat, &peer.address).await?;
         let channel = channel_over(stream).await?;
+
         let introduction = &self.0.introduction;
         let (term, last) = end_of_log(&self.0.store)?;
         let request = proto::AttendRequest {
@@ -288,13 +293,11 @@ impl RpcClient {
             address: introduction.address.clone(),
             incarnation: introduction.incarnation.clone(),
         };
-        let opened =
-            tokio::time::timeout(
-                CONNECT_TIMEOUT,
-                async move { RaftClient::new(channel).attend(request).await },
-            );
-        let opened = opened.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
-        Ok(opened.map_err(io::Error::other)?.into_inner())
+
+        let call = async move { RaftClient::new(channel).attend(request).await };
+        let response = tokio::time::timeout(CONNECT_TIMEOUT, call).await;
+        let response = response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
+        Ok(response.map_err(io::Error::other)?.into_inner())
     }
 }
 
@@ -314,7 +317,7 @@ impl RaftNetworkFactory<TypeConfig> for RpcClient {
     }
 }
 
-/// What a peer is in the membership that Raft uses.
+/// A node's entry in Raft's current membership.
 pub(crate) fn known_peer(raft: &Raft, node: u64) -> Option<RaftPeer> {
     use openraft::async_runtime::watch::WatchReceiver;
     let metrics = raft.metrics();

@@ -41,18 +41,20 @@ const IDLE_PING_INTERVAL: Duration = Duration::from_secs(200);
 /// without. So an unauthenticated client has one request at a time and cannot fill this node's memory with
 /// large messages.
 pub(crate) async fn serve(
-    entrance: LimitedListener,
+    listener: LimitedListener,
     acceptor: Acceptor,
-    members: RaftService,
-    doorkeeper: JoinService,
+    raft_service: RaftService,
+    join_service: JoinService,
     stop: oneshot::Receiver<()>,
 ) {
-    let ((known, members_in), (strange, strangers_in)) = (mpsc::channel(64), mpsc::channel(64));
+    let (member_sender, member_connections) = mpsc::channel(64);
+    let (anonymous_sender, anonymous_connections) = mpsc::channel(64);
     let member_limit = ConnLimit::new(MAX_MEMBER_CONNECTIONS);
-    let _connections = EvictOnDrop([entrance.limit(), member_limit.clone()]);
+    let _connections = EvictOnDrop([listener.limit(), member_limit.clone()]);
     let stopped = stop.map(drop).shared();
+
     let server = tonic::transport::Server::builder();
-    let members = RaftServer::new(members)
+    let raft_server = RaftServer::new(raft_service)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let raft = server
@@ -61,19 +63,21 @@ pub(crate) async fn serve(
         .initial_stream_window_size(Some(4 << 20))
         .initial_connection_window_size(Some(8 << 20))
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
-        .add_service(members)
-        .serve_with_incoming_shutdown(ReceiverStream::new(members_in), stopped.clone());
+        .add_service(raft_server)
+        .serve_with_incoming_shutdown(ReceiverStream::new(member_connections), stopped.clone());
+
     let door = server
         .http2_keepalive_interval(Some(Duration::from_secs(2)))
         .http2_keepalive_timeout(Some(Duration::from_secs(4)))
         .initial_connection_window_size(JOIN_WINDOW_BYTES)
         .max_concurrent_streams(Some(1))
-        .add_service(DoorServer::new(doorkeeper).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
-        .serve_with_incoming_shutdown(ReceiverStream::new(strangers_in), stopped);
+        .add_service(DoorServer::new(join_service).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
+        .serve_with_incoming_shutdown(ReceiverStream::new(anonymous_connections), stopped);
+
     let served = tokio::select! {
         served = try_join(raft, door) => served,
-        // No task of its own: however this ends, the port is free then.
-        () = accept(entrance, acceptor, member_limit, (known, strange)) => return,
+        // Not a task of its own, so the port is free once this function ends, however it does.
+        () = accept(listener, acceptor, member_limit, member_sender, anonymous_sender) => return,
     };
     if let Err(reason) = served {
         tracing::error!(%reason, "serve other nodes");
@@ -94,24 +98,29 @@ type ConnectionSender = mpsc::Sender<std::io::Result<TlsStream<LimitedStream>>>;
 
 /// Accepts connections, performs the TLS handshake, and routes each by whether it presented a certificate.
 async fn accept(
-    mut entrance: LimitedListener,
+    mut listener: LimitedListener,
     acceptor: Acceptor,
-    places: ConnLimit,
-    (members, strangers): (ConnectionSender, ConnectionSender),
+    member_limit: ConnLimit,
+    members: ConnectionSender,
+    anonymous: ConnectionSender,
 ) {
     loop {
-        let (guest, peer) = entrance.accept().await;
-        let (acceptor, places) = (acceptor.clone(), places.clone());
-        let (members, strangers) = (members.clone(), strangers.clone());
+        let (connection, peer) = listener.accept().await;
+
+        let acceptor = acceptor.clone();
+        let member_limit = member_limit.clone();
+        let members = members.clone();
+        let anonymous = anonymous.clone();
         tokio::spawn(async move {
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(guest)).await {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(connection)).await {
                 Ok(Ok(mut stream)) => {
-                    let known = stream.get_ref().1.peer_certificates().is_some();
-                    if known {
-                        stream.get_mut().0.move_to(&places);
+                    let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+                    if has_certificate {
+                        stream.get_mut().0.move_to(&member_limit);
                     }
-                    let ready = if known { members } else { strangers };
-                    let _ = ready.send(Ok(stream)).await;
+
+                    let server = if has_certificate { members } else { anonymous };
+                    let _ = server.send(Ok(stream)).await;
                 }
                 Ok(Err(reason)) => tracing::info!(%peer, %reason, "refused a connection"),
                 Err(_) => tracing::info!(%peer, "a handshake took too long"),

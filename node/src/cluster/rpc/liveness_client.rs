@@ -81,35 +81,48 @@ pub(crate) struct LivenessClient {
 
 /// The membership that this process knew at its start, and the other members' replies since.
 pub(crate) struct StartupState {
-    /// Who votes, by this node's own log.
+    /// The voters according to this node's own log.
     pub(crate) voters: BTreeSet<u64>,
-    /// All others it knows.
+    /// All other members and voters that this node knows.
     pub(crate) others: BTreeSet<u64>,
-    pub(crate) at: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) replies: Mutex<AdmissionReplies>,
     pub(crate) admission: watch::Sender<AdmissionState>,
     /// The last entry that another member had when it welcomed this process.
-    pub(crate) newest: Mutex<Option<LogId>>,
-    /// Who let this node in, as long as it knows nobody else.
+    pub(crate) catch_up_target: Mutex<Option<LogId>>,
+    /// The member that handled this node's join. `None` if the tables already had members at the start.
     pub(crate) host: Option<RaftNode>,
 }
 
 impl StartupState {
-    /// Whom a process that begins with `admission` has to be known to.
+    /// Reads the membership that this process starts with. `admission` is its initial state.
     pub(crate) async fn new(raft: &Raft, store: &NodeDb, admission: AdmissionState) -> Result<Self, String> {
         let voters = with_raft_state(raft, |state| state.membership_state.effective().voter_ids().collect());
         let voters: BTreeSet<u64> = voters.await.map_err(|fatal| fatal.to_string())?;
+
         let view = store.view().map_err(|error| error.to_string())?;
-        let members = rows::members(&view).map_err(|fault| fault.to_string())?;
+        let members = rows::members(&view).map_err(|error| error.to_string())?;
         let mut others: BTreeSet<u64> =
             members.iter().map(|member| member.id).chain(voters.clone()).collect();
         others.remove(raft.node_id());
-        let stored = store.meta(key::HOST).map_err(|error| error.to_string())?.filter(|_| members.is_empty());
-        let host = stored.map(|stored| wire::decode("who let this node in", &stored)).transpose();
-        let host = host.map_err(|error| error.to_string())?;
-        let (answers, admission, newest) =
-            (Mutex::default(), watch::Sender::new(admission), Mutex::default());
-        Ok(StartupState { voters, others, at: clock::monotonic(), replies: answers, admission, newest, host })
+
+        let host = match store.meta(key::HOST).map_err(|error| error.to_string())? {
+            Some(stored) if members.is_empty() => Some(
+                wire::decode::<RaftNode>("who let this node in", &stored)
+                    .map_err(|error| error.to_string())?,
+            ),
+            _ => None,
+        };
+
+        Ok(StartupState {
+            voters,
+            others,
+            started_at: clock::monotonic(),
+            replies: Mutex::default(),
+            admission: watch::Sender::new(admission),
+            catch_up_target: Mutex::default(),
+            host,
+        })
     }
 
     /// Waits for admission, up to a timeout. Without the other members the node can only show its local
@@ -120,17 +133,14 @@ impl StartupState {
     pub(crate) async fn wait_admitted(&self) -> Result<(), String> {
         let mut admission = self.admission.subscribe();
         for timeout in [ADMISSION_TIMEOUT, DUPLICATE_TIMEOUT] {
-            let known = tokio::time::timeout(
-                timeout,
-                admission.wait_for(|admission| *admission != AdmissionState::Waiting),
-            )
-            .await;
-            if let Ok(Ok(known)) = known {
-                return match &*known {
+            let decided = admission.wait_for(|state| *state != AdmissionState::Waiting);
+            if let Ok(Ok(state)) = tokio::time::timeout(timeout, decided).await {
+                return match &*state {
                     AdmissionState::Shut(why) => Err(why.clone()),
                     AdmissionState::Waiting | AdmissionState::Open => Ok(()),
                 };
             }
+
             if !self.replies.lock().unwrap_or_else(PoisonError::into_inner).has_duplicate_report() {
                 break;
             }
@@ -140,13 +150,17 @@ impl StartupState {
 
     /// Waits until the tables in `store` have what the other members had when they admitted this process. The
     /// timeout is short without a quorum, since no node can send the entries then, and long with one.
-    pub(crate) async fn wait_caught_up(&self, store: &NodeDb, mut standing: watch::Receiver<RaftStatus>) {
+    pub(crate) async fn wait_caught_up(
+        &self,
+        store: &NodeDb,
+        mut status_updates: watch::Receiver<RaftStatus>,
+    ) {
         loop {
-            let quorum = standing.borrow_and_update().quorum;
+            let quorum = status_updates.borrow_and_update().quorum;
             if !self.must_wait(last_applied(store).unwrap_or_default(), quorum, clock::monotonic()) {
                 return;
             }
-            if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, standing.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, status_updates.changed()).await {
                 return;
             }
         }
@@ -156,8 +170,8 @@ impl StartupState {
     /// leader lacks nothing: the rest of the earlier leader's entries was never committed, and never will be.
     fn must_wait(&self, applied: Option<LogId>, quorum: bool, now: Instant) -> bool {
         let timeout = if quorum { CATCH_UP_WITH_LEADER_TIMEOUT } else { CATCH_UP_TIMEOUT };
-        let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        now.saturating_duration_since(self.at) < timeout && applied < newest
+        let catch_up_target = *self.catch_up_target.lock().unwrap_or_else(PoisonError::into_inner);
+        now.saturating_duration_since(self.started_at) < timeout && applied < catch_up_target
     }
 
     /// Waits until the other members refuse this process for good, and returns the reason.
@@ -174,7 +188,7 @@ impl StartupState {
     }
 }
 
-/// Streams and the campaign; all end with it.
+/// The tasks of the streams and of the campaign. Dropping this aborts them.
 #[derive(Default)]
 struct Tasks {
     streams: BTreeMap<u64, JoinHandle<()>>,
@@ -189,20 +203,22 @@ impl Drop for Tasks {
 }
 
 impl LivenessClient {
-    /// Attends whom this node should, until aborted.
-    pub(crate) async fn run(self, mut standing: watch::Receiver<RaftStatus>) {
-        let mut gone = self.down_nodes.subscribe();
-        let mut look = tokio::time::interval(POLL_INTERVAL);
+    /// Maintains the streams, the admission state and fast elections, until aborted.
+    pub(crate) async fn run(self, mut status_updates: watch::Receiver<RaftStatus>) {
+        let mut down_nodes = self.down_nodes.subscribe();
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
         let mut tasks = Tasks::default();
+
         loop {
             self.update_admission();
-            let now = standing.borrow_and_update().clone();
-            self.update_streams(self.stream_targets(&now), &mut tasks);
-            self.start_campaign_if_due(&now, &gone.borrow_and_update().clone(), &mut tasks);
+            let status = status_updates.borrow_and_update().clone();
+            self.update_streams(self.stream_targets(&status), &mut tasks);
+            self.start_campaign_if_due(&status, &down_nodes.borrow_and_update().clone(), &mut tasks);
+
             tokio::select! {
-                changed = standing.changed() => if changed.is_err() { return },
-                _ = gone.changed() => {}
-                _ = look.tick() => self.record_acked(),
+                changed = status_updates.changed() => if changed.is_err() { return },
+                _ = down_nodes.changed() => {}
+                _ = ticks.tick() => self.record_acked(),
             }
         }
     }
@@ -217,16 +233,18 @@ impl LivenessClient {
 
     /// Updates the admission state from the replies so far.
     fn update_admission(&self) {
-        let StartupState { voters, others, at, admission, .. } = &*self.startup;
-        let conclusion = self.replies().decide(self.me, voters, others, *at, clock::monotonic());
-        let changed = admission.send_if_modified(|before| {
-            // Once open, missing answers don't close it; once shut, nothing opens it.
-            let is_news = *before != conclusion && conclusion != AdmissionState::Waiting;
-            let change = is_news && !matches!(before, AdmissionState::Shut(_));
-            if change {
-                *before = conclusion;
+        let StartupState { voters, others, started_at, admission, .. } = &*self.startup;
+        let conclusion = self.replies().decide(self.me, voters, others, *started_at, clock::monotonic());
+
+        let changed = admission.send_if_modified(|current| {
+            // An admitted process never goes back to waiting, and a refusal is final.
+            let is_final = matches!(current, AdmissionState::Shut(_));
+            if is_final || conclusion == AdmissionState::Waiting || conclusion == *current {
+                return false;
             }
-            change
+
+            *current = conclusion;
+            true
         });
         if changed {
             self.raft.runtime_config().elect(*admission.borrow() == AdmissionState::Open);
@@ -237,30 +255,36 @@ impl LivenessClient {
     /// leadership.
     fn record_acked(&self) {
         let meta = self.store.view().ok().and_then(|view| rows::meta(&view).ok()).unwrap_or_default();
-        let heard = meta.heard.into_iter().map(|heard| (heard.node, heard.acked));
-        let known = status::acked(&self.raft).into_iter().map(|(id, acked)| (id.0, acked));
-        let others = heard.chain(known).filter(|(node, acked)| *node != self.me && *acked > 0);
+        let from_renewal = meta.heard.into_iter().map(|heard| (heard.node, heard.acked));
+        let from_replication = status::acked(&self.raft).into_iter().map(|(id, acked)| (id.0, acked));
+        let others =
+            from_renewal.chain(from_replication).filter(|(node, acked)| *node != self.me && *acked > 0);
+
         if let Err(error) = self.incarnations.record_acked(others) {
             tracing::warn!(%error, "note what others acknowledged");
         }
     }
 
     /// The nodes to keep a stream to: all voters, or all members if this node leads.
-    fn stream_targets(&self, now: &RaftStatus) -> BTreeSet<u64> {
-        let mut wanted: BTreeSet<u64> = now.voters.iter().map(|id| id.0).collect();
-        if now.role == RaftRole::Leader {
+    fn stream_targets(&self, status: &RaftStatus) -> BTreeSet<u64> {
+        let mut wanted: BTreeSet<u64> = status.voters.iter().map(|id| id.0).collect();
+        if status.role == RaftRole::Leader {
             let members = self.store.view().ok().and_then(|view| rows::members(&view).ok());
             wanted.extend(members.into_iter().flatten().map(|member| member.id));
         }
+
         if self.awaits_admission() {
             wanted.extend(&self.startup.others);
-            // All whom it knows may have been replaced while it was off.
+            // All the members that this node knows may have been replaced while it was off.
             wanted.extend(self.incarnations.connected_peers().into_keys());
         }
-        if now.voters.is_empty() {
-            // Nobody has reached this node since it joined. It may be elsewhere than it said then, and says so where it can.
+
+        if status.voters.is_empty() {
+            // No leader has reached this node since it joined. Its address may have changed since, so it reports the
+            // current one to the member that handled the join.
             wanted.extend(self.startup.host.as_ref().map(|host| host.id));
         }
+
         wanted.remove(&self.me);
         wanted
     }
@@ -275,9 +299,10 @@ impl LivenessClient {
             }
             keep
         });
+
         for node in wanted {
-            let presence = self.clone();
-            tasks.streams.entry(node).or_insert_with(|| tokio::spawn(presence.maintain_stream(node)));
+            let client = self.clone();
+            tasks.streams.entry(node).or_insert_with(|| tokio::spawn(client.maintain_stream(node)));
         }
     }
 
@@ -291,12 +316,14 @@ impl LivenessClient {
 
     /// Keeps a stream open to one node, until aborted.
     async fn maintain_stream(self, node: u64) {
-        let (mut pause, mut strange) = (MIN_REDIAL_DELAY, false);
+        let mut pause = MIN_REDIAL_DELAY;
+        let mut has_logged_unknown_ca = false;
+
         loop {
             match self.net.open_liveness_stream(node, self.fallback_peer(node)).await {
                 Ok(mut stream) => {
                     let follow = async {
-                        // Admitted or not, the answer shows a process that lives.
+                        // Any reply, even a refusal, shows that the peer's process is alive.
                         while let Ok(Some(reply)) = stream.message().await {
                             if !self.handle_reply(node, &reply) {
                                 break;
@@ -313,7 +340,8 @@ impl LivenessClient {
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => self.mark_down(node),
                 Err(error) if error.to_string().contains("UnknownIssuer") => {
-                    if !std::mem::replace(&mut strange, true) {
+                    if !has_logged_unknown_ca {
+                        has_logged_unknown_ca = true;
                         tracing::warn!(node, "{UNKNOWN_CA_MESSAGE}");
                     }
                 }
@@ -322,6 +350,7 @@ impl LivenessClient {
                     self.replies().handle_silence(node, clock::monotonic());
                 }
             }
+
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(MAX_REDIAL_DELAY);
         }
@@ -329,28 +358,30 @@ impl LivenessClient {
 
     /// Handles a peer's reply to this process's introduction. Returns false if the reply does not count.
     fn handle_reply(&self, node: u64, reply: &AttendReply) -> bool {
-        // Of a later version.
+        // A verdict that only a later version knows is ignored.
         let Ok(verdict) = Verdict::try_from(reply.verdict) else { return true };
-        let (Ok(last), Ok(seen)) = (end_of_log(&self.store), self.incarnations.last_seen(node)) else {
-            return false;
-        };
+        let Ok(last) = end_of_log(&self.store) else { return false };
+        let Ok(seen) = self.incarnations.last_seen(node) else { return false };
         if !reply_counts(reply, last, &seen) {
             tracing::debug!(node, ?verdict, "an answer that does not count");
             return false;
         }
+
         if verdict == Verdict::Welcome {
-            // Before the gate opens: what then begins waits until it is here.
+            // The target is raised before admission, so that the work which starts then waits for these entries.
             let theirs = reply.last.filter(|last| last.index > 0).map(|last| wire::to_log_id(&last));
-            let mut newest = self.startup.newest.lock().unwrap_or_else(PoisonError::into_inner);
-            *newest = (*newest).max(theirs);
-            drop(newest);
+            let mut target = self.startup.catch_up_target.lock().unwrap_or_else(PoisonError::into_inner);
+            *target = (*target).max(theirs);
+            drop(target);
             self.replies().handle_voters(&reply.voters);
         }
         self.replies().handle(node, verdict, clock::monotonic());
         self.update_admission();
+
         for (other, address) in reply.moved.iter().filter(|(other, _)| **other != self.me) {
             self.net.note_address(*other, address, false);
         }
+
         self.net.health().set_stopped(NodeId(node), verdict == Verdict::Leaving);
         match verdict {
             Verdict::Leaving => self.mark_down(node),
@@ -363,34 +394,37 @@ impl LivenessClient {
     fn mark_down(&self, node: u64) {
         self.replies().handle_unreachable(node);
         self.update_admission();
-        self.down_nodes.send_if_modified(|gone| {
-            let new = !gone.contains_key(&NodeId(node));
-            if new {
+
+        self.down_nodes.send_if_modified(|down| {
+            let is_new = !down.contains_key(&NodeId(node));
+            if is_new {
                 tracing::info!(node, "its process is gone");
-                gone.insert(NodeId(node), clock::monotonic());
+                down.insert(NodeId(node), clock::monotonic());
             }
-            new
+            is_new
         });
     }
 
     fn mark_up(&self, node: u64) {
-        self.down_nodes.send_if_modified(|gone| gone.remove(&NodeId(node)).is_some());
+        self.down_nodes.send_if_modified(|down| down.remove(&NodeId(node)).is_some());
     }
 
     /// Starts at most one campaign against each leadership.
-    fn start_campaign_if_due(&self, now: &RaftStatus, gone: &DownNodes, tasks: &mut Tasks) {
-        let due = Campaign::due(NodeId(self.me), now.leader, &now.voters, gone);
+    fn start_campaign_if_due(&self, status: &RaftStatus, down_nodes: &DownNodes, tasks: &mut Tasks) {
+        let due = Campaign::due(NodeId(self.me), status.leader, &status.voters, down_nodes);
         let Some((leader, campaign)) = due else { return };
         if *self.startup.admission.borrow() != AdmissionState::Open {
             return;
         }
+
         let vote = self.vote();
         if tasks.campaign.as_ref().is_some_and(|(against, task)| *against == vote && !task.is_finished()) {
             return;
         }
-        let campaign = self.clone().campaign((vote, leader), campaign);
-        if let Some((_, before)) = tasks.campaign.replace((vote, tokio::spawn(campaign))) {
-            before.abort();
+
+        let task = tokio::spawn(self.clone().run_campaign(vote, leader, campaign));
+        if let Some((_, previous)) = tasks.campaign.replace((vote, task)) {
+            previous.abort();
         }
     }
 
@@ -400,32 +434,39 @@ impl LivenessClient {
         metrics.vote
     }
 
-    /// Nobody's transfer: only the lease goes, here as on every other survivor that saw the same. False at the end of Raft.
+    /// Drops the leader's lease on this node, by a leadership transfer to no node. Every other survivor that saw the
+    /// leader go down does the same. Returns false if Raft has stopped.
     async fn drop_lease(&self, vote: Vote) -> bool {
         let release = TransferLeaderRequest::new(vote, NodeId::UNASSIGNED.0, None);
         self.raft.handle_transfer_leader(release).await.is_ok()
     }
 
-    /// Asks for votes in turn with the other survivors, until somebody leads or the leader's process is there again.
-    async fn campaign(self, (vote, leader): (Vote, NodeId), mut campaign: Campaign<Instant>) {
+    /// Asks for votes in turn with the other survivors, until a leader is elected or the old one is back.
+    async fn run_campaign(self, vote: Vote, leader: NodeId, mut campaign: Campaign<Instant>) {
         if !self.drop_lease(vote).await {
             return;
         }
-        let mut told = false;
+
+        let mut has_logged = false;
         loop {
-            // The first gives the others a moment to see the same.
+            // Even the first candidate waits a moment, so that the others also notice that the leader is down.
             let jitter = 10 + rand::random::<u64>() % 10;
             let pause =
                 self.timing.candidate_turn() * u32::try_from(campaign.next_turns()).unwrap_or(u32::MAX);
             tokio::time::sleep(pause + Duration::from_millis(jitter)).await;
-            let now = self.vote();
-            // Whoever was refused since asks for none.
-            let open = *self.startup.admission.borrow() == AdmissionState::Open;
-            let lost =
-                open && self.down_nodes.borrow().contains_key(&leader) && (now == vote || !now.committed);
-            let goes_on = match campaign.handle_turn(lost, self.leader_contact.last_time()) {
+
+            let current_vote = self.vote();
+            let has_no_new_leader = current_vote == vote || !current_vote.committed;
+            // A process that was refused meanwhile must not ask for votes.
+            let is_admitted = *self.startup.admission.borrow() == AdmissionState::Open;
+            let needs_election =
+                is_admitted && self.down_nodes.borrow().contains_key(&leader) && has_no_new_leader;
+
+            let should_continue = match campaign.handle_turn(needs_election, self.leader_contact.last_time())
+            {
                 CampaignAction::RequestVotes => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !has_logged {
+                        has_logged = true;
                         tracing::info!("the leader is gone: asking for votes");
                     }
                     self.raft.trigger().elect(true).await.is_ok()
@@ -433,7 +474,7 @@ impl LivenessClient {
                 CampaignAction::Skip => self.drop_lease(vote).await,
                 CampaignAction::End => false,
             };
-            if !goes_on {
+            if !should_continue {
                 return;
             }
         }
@@ -446,27 +487,29 @@ mod tests {
     use crate::cluster::raft::LeaderId;
 
     #[test]
-    fn a_process_waits_for_what_others_had_and_without_quorum_not_for_long() {
+    fn starting_process_waits_for_missing_entries_but_only_briefly_without_a_quorum() {
         let id = |term, index| Some(LogId { leader_id: LeaderId { term, node_id: 1 }, index });
-        let start = StartupState {
+        let startup = StartupState {
             voters: BTreeSet::new(),
             others: BTreeSet::new(),
-            at: Instant::now(),
+            started_at: Instant::now(),
             replies: Mutex::default(),
             admission: watch::Sender::new(AdmissionState::Open),
-            newest: Mutex::new(id(2, 7)),
+            catch_up_target: Mutex::new(id(2, 7)),
             host: None,
         };
-        let lacks = |applied, quorum, waited| start.must_wait(applied, quorum, start.at + waited);
+        let must_wait =
+            |applied, quorum, waited| startup.must_wait(applied, quorum, startup.started_at + waited);
         let late = CATCH_UP_TIMEOUT * 10;
-        assert!(lacks(id(2, 6), false, Duration::ZERO) && lacks(id(2, 6), true, late));
-        assert!(lacks(None, true, Duration::ZERO) && lacks(id(1, 9), true, Duration::ZERO));
-        assert!(!lacks(id(2, 6), false, late), "nobody is there who could bring it");
+
+        assert!(must_wait(id(2, 6), false, Duration::ZERO) && must_wait(id(2, 6), true, late));
+        assert!(must_wait(None, true, Duration::ZERO) && must_wait(id(1, 9), true, Duration::ZERO));
+        assert!(!must_wait(id(2, 6), false, late), "no leader can send the entry");
         assert!(
-            !lacks(id(2, 6), true, CATCH_UP_WITH_LEADER_TIMEOUT),
-            "it never arrives, and somebody has to read the devices"
+            !must_wait(id(2, 6), true, CATCH_UP_WITH_LEADER_TIMEOUT),
+            "the entry never arrives, and the devices must still be read"
         );
-        assert!(!lacks(id(2, 7), true, Duration::ZERO));
-        assert!(!lacks(id(3, 5), true, Duration::ZERO), "a later leader put others in the place of 6 and 7");
+        assert!(!must_wait(id(2, 7), true, Duration::ZERO));
+        assert!(!must_wait(id(3, 5), true, Duration::ZERO), "a later leader has replaced entries 6 and 7");
     }
 }

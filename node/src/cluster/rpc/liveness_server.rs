@@ -43,52 +43,70 @@ impl RaftService {
         if *self.leaving.borrow() {
             return Err(Status::unavailable("this node is stopping"));
         }
-        let (to, stream) = mpsc::channel(2);
+
+        let (replies, stream) = mpsc::channel(2);
         self.check_own_rollback(node)?;
         if self.member_table.is_removed(node)? {
-            to.send(verdict_reply(Verdict::Removed)).await.map_err(unavailable)?;
+            replies.send(verdict_reply(Verdict::Removed)).await.map_err(unavailable)?;
             return Ok(stream);
         }
+
         let certificates = request.peer_certs().unwrap_or_default();
         let request = request.into_inner();
         let member =
             rows::member(&self.store.view().map_err(unavailable)?, NodeId(node)).map_err(unavailable)?;
-        // Its new key may not be in these tables yet. With a quorum it soon is; without, it never is unless the two vote together.
-        // So it is judged then, and nothing of it is remembered: it may be a thief of the CA's key, who would shut the member out.
-        let is_known = member.is_none_or(|member| presents_known_key(&certificates, &member));
-        if !is_known && self.status.borrow().quorum {
+
+        // The peer's new key may not be in these tables yet. With a quorum it soon will be, so the peer must retry.
+        // Without one, the quorum may need this very peer, so its introduction is checked anyway. Nothing about it is
+        // stored then: it may be an impostor with a stolen CA key, whose record would lock the real member out.
+        let is_key_known = member.is_none_or(|member| presents_known_key(&certificates, &member));
+        if !is_key_known && self.status.borrow().quorum {
             return Err(Status::unavailable(format!("node {node} is known by another certificate here")));
         }
+
         let voters = self.status.borrow().voters.iter().map(|id| id.0).collect();
-        let (address, remember) = (request.address.clone(), should_remember(self.me, node, &voters));
-        let (register, store) = (self.incarnations.clone(), self.store.clone());
-        let judged = run_blocking(move || {
-            let admitted = match is_known {
-                true => register.admit(node, &request, remember)?.map(Some),
-                false => check_introduction(None, &register.last_seen(node)?, &request).map(|_| None),
+        let remember = should_remember(self.me, node, &voters);
+        let address = request.address.clone();
+        let incarnations = self.incarnations.clone();
+        let store = self.store.clone();
+        let checked = run_blocking(move || {
+            let admitted = if is_key_known {
+                incarnations.admit(node, &request, remember)?.map(Some)
+            } else {
+                check_introduction(None, &incarnations.last_seen(node)?, &request).map(|_| None)
             };
             Ok((admitted, last_entry(&store)?))
         });
-        let (admitted, last) = judged.await.map_err(unavailable)?;
+        let (admitted, last) = checked.await.map_err(unavailable)?;
+
         match admitted {
-            Ok(place) => {
-                if is_known {
+            Ok(guard) => {
+                if is_key_known {
                     self.net.note_address(node, &address, true);
                 }
-                let (leaving, trust, standing) =
-                    (self.leaving.clone(), self.trust.clone(), self.status.clone());
-                let members = (self.member_table.clone(), self.net.clone(), self.status.clone());
-                let last = last.as_ref().map(wire::log_id).unwrap_or_default();
-                let counts = move || {
-                    trust.verifies(&certificates, clock::now()) && (is_known || !standing.borrow().quorum)
+
+                let trust = self.trust.clone();
+                let status = self.status.clone();
+                let is_certificate_accepted = move || {
+                    trust.verifies(&certificates, clock::now()) && (is_key_known || !status.borrow().quorum)
                 };
-                drop(tokio::spawn(keep_stream_open(place, (node, last), to, members, leaving, counts)));
+                let open = OpenStream {
+                    node,
+                    last: last.as_ref().map(wire::log_id).unwrap_or_default(),
+                    replies,
+                    members: self.member_table.clone(),
+                    net: self.net.clone(),
+                    status: self.status.clone(),
+                    leaving: self.leaving.clone(),
+                };
+                drop(tokio::spawn(keep_stream_open(guard, open, is_certificate_accepted)));
             }
             Err(refusal) => {
                 let verdict = refusal.verdict();
-                // One that takes part was faster than its own word: it asks again.
+                // An admitted process can get here too, if its log grew after it sent the introduction. It then
+                // retries.
                 tracing::info!(node, ?verdict, "a process of this node is not admitted");
-                to.send(Ok(*refusal)).await.map_err(unavailable)?;
+                replies.send(Ok(*refusal)).await.map_err(unavailable)?;
             }
         }
         Ok(stream)
@@ -99,50 +117,65 @@ fn verdict_reply(verdict: Verdict) -> Result<AttendReply, Status> {
     Ok(AttendReply { verdict: verdict.into(), ..AttendReply::default() })
 }
 
-/// Keeps a stream open until this process stops, the peer disconnects or is removed, or `counts` finds that
-/// its certificate is no longer accepted. In that case the peer reconnects with a valid one. `last` is the
-/// end of the local log.
+/// The stream to an admitted peer, and the sources of what is sent on it.
+struct OpenStream {
+    node: u64,
+    /// The end of the local log when the stream was opened.
+    last: LogId,
+    replies: mpsc::Sender<Result<AttendReply, Status>>,
+    members: MemberTable,
+    net: RpcClient,
+    status: watch::Receiver<RaftStatus>,
+    leaving: watch::Receiver<bool>,
+}
+
+/// Keeps a stream open until this process stops, the peer disconnects or is removed, or its certificate is no
+/// longer accepted. In that case the peer reconnects with a valid one.
 async fn keep_stream_open(
-    place: Option<AdmittedStreamGuard>,
-    (node, last): (u64, LogId),
-    to: mpsc::Sender<Result<AttendReply, Status>>,
-    (members, net, standing): (MemberTable, RpcClient, watch::Receiver<RaftStatus>),
-    mut leaving: watch::Receiver<bool>,
-    counts: impl Fn() -> bool,
+    guard: Option<AdmittedStreamGuard>,
+    stream: OpenStream,
+    is_certificate_accepted: impl Fn() -> bool,
 ) {
-    let ended = async {
-        let (mut look, mut told) = (tokio::time::interval(MEMBERSHIP_POLL_INTERVAL), None);
+    let OpenStream { node, last, replies, members, net, status, mut leaving } = stream;
+
+    let send_updates = async {
+        let mut ticks = tokio::time::interval(MEMBERSHIP_POLL_INTERVAL);
+        let mut last_sent: Option<AttendReply> = None;
         loop {
-            look.tick().await;
+            ticks.tick().await;
             if members.is_removed(node).unwrap_or(false) {
                 return Some(Verdict::Removed);
             }
-            if !counts() {
+            if !is_certificate_accepted() {
                 return None;
             }
-            let voters = standing.borrow().voters_if_leading();
+
+            let voters = status.borrow().voters_if_leading();
             let welcome = AttendReply { moved: net.moved_members(), voters, ..Default::default() };
-            if told.as_ref() != Some(&welcome) {
-                // Its log grows, and so does what the other knows of it.
-                let last = told.replace(welcome.clone()).is_none().then_some(last);
-                if to.send(Ok(AttendReply { last, ..welcome })).await.is_err() {
+            if last_sent.as_ref() != Some(&welcome) {
+                // Only the first welcome carries `last`. The log grows, and so does the peer's record of it, so the
+                // old value would later look like a rollback.
+                let is_first = last_sent.replace(welcome.clone()).is_none();
+                let last = is_first.then_some(last);
+                if replies.send(Ok(AttendReply { last, ..welcome })).await.is_err() {
                     return None;
                 }
             }
         }
     };
+
     let end = tokio::select! {
-        () = to.closed() => StreamEnd::Closed(None),
-        left = leaving.wait_for(|leaving| *leaving) => StreamEnd::Closed(left.ok().map(|_| Verdict::Leaving)),
-        verdict = ended => StreamEnd::Closed(verdict),
-        Some(()) = OptionFuture::from(place.as_ref().map(AdmittedStreamGuard::contested)) => StreamEnd::Contested,
+        () = replies.closed() => StreamEnd::Closed(None),
+        result = leaving.wait_for(|leaving| *leaving) => StreamEnd::Closed(result.ok().map(|_| Verdict::Leaving)),
+        verdict = send_updates => StreamEnd::Closed(verdict),
+        Some(()) = OptionFuture::from(guard.as_ref().map(AdmittedStreamGuard::contested)) => StreamEnd::Contested,
     };
 
     match end {
         StreamEnd::Closed(None) => {}
-        StreamEnd::Closed(Some(verdict)) => drop(to.send(verdict_reply(verdict)).await),
+        StreamEnd::Closed(Some(verdict)) => drop(replies.send(verdict_reply(verdict)).await),
         StreamEnd::Contested => {
-            drop(to);
+            drop(replies);
             let _ = tokio::time::timeout(REDIAL_GRACE, leaving.wait_for(|leaving| *leaving)).await;
         }
     }

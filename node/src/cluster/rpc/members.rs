@@ -25,6 +25,7 @@ impl MemberTable {
         if view.get(Table::Members, &node.to_be_bytes()).map_err(unavailable)?.is_some() {
             return Ok(false);
         }
+
         let applied = wire::decode_log_id("the applied mark", view.meta(key::APPLIED).map_err(unavailable)?);
         let Some(applied) = applied.map_err(unavailable)? else { return Ok(false) };
         // The first node is in the tables from the bootstrap entry on, which is not entry 1.
@@ -42,42 +43,53 @@ pub(crate) fn unavailable(error: impl std::fmt::Display) -> Status {
 pub(crate) struct AddressOverrides(Mutex<HashMap<u64, AddressOverride>>);
 
 struct AddressOverride {
-    now: String,
-    /// What the tables named then: once they name something else, that counts.
-    before: String,
-    /// By the member's own word, not another's.
-    own: bool,
+    address: String,
+    /// The address in the tables when this one was reported. Once the tables have another one, that wins.
+    stored_address: String,
+    /// Whether the member itself reported the address.
+    is_self_reported: bool,
 }
 
 impl AddressOverrides {
-    /// Records a member's address, as reported by the member itself (`own`) or by another. `row` is its row
+    /// Records a member's address, as reported by the member itself (`is_self_reported`) or by another. `row` is its row
     /// in the tables.
-    pub(crate) fn record(&self, row: &Member, now: &str, own: bool) {
-        let mut moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !own && moved.get(&row.id).is_some_and(|known| known.own) {
+    pub(crate) fn record(&self, row: &Member, address: &str, is_self_reported: bool) {
+        let mut overrides = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_self_reported && overrides.get(&row.id).is_some_and(|existing| existing.is_self_reported) {
             return;
         }
-        if now.is_empty() || now == row.address {
-            moved.remove(&row.id);
+
+        if address.is_empty() || address == row.address {
+            overrides.remove(&row.id);
         } else {
-            let place = AddressOverride { now: now.to_owned(), before: row.address.clone(), own };
-            moved.insert(row.id, place);
+            let entry = AddressOverride {
+                address: address.to_owned(),
+                stored_address: row.address.clone(),
+                is_self_reported,
+            };
+            overrides.insert(row.id, entry);
         }
     }
 
     /// The member's row with its last reported address.
     pub(crate) fn resolve(&self, row: Member) -> Member {
-        let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match moved.get(&row.id) {
-            Some(place) if place.before == row.address => Member { address: place.now.clone(), ..row },
+        let overrides = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match overrides.get(&row.id) {
+            Some(entry) if entry.stored_address == row.address => {
+                Member { address: entry.address.clone(), ..row }
+            }
             _ => row,
         }
     }
 
     /// The members that themselves reported another address, with that address.
     pub(crate) fn self_reported(&self) -> HashMap<u64, String> {
-        let moved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        moved.iter().filter(|(_, place)| place.own).map(|(node, place)| (*node, place.now.clone())).collect()
+        let overrides = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        overrides
+            .iter()
+            .filter(|(_, entry)| entry.is_self_reported)
+            .map(|(node, entry)| (*node, entry.address.clone()))
+            .collect()
     }
 }
 
@@ -86,19 +98,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_own_word_counts_until_the_tables_name_another_place() {
+    fn self_reported_address_wins_until_the_tables_have_a_new_one() {
         let row = |address: &str| Member { id: 2, address: address.into(), ..Member::default() };
-        let moved = AddressOverrides::default();
-        let at = |address: &str| moved.resolve(row(address)).address;
-        moved.record(&row("a:1"), "b:1", false);
+        let overrides = AddressOverrides::default();
+        let resolved = |address: &str| overrides.resolve(row(address)).address;
+
+        overrides.record(&row("a:1"), "b:1", false);
         assert!(
-            at("a:1") == "b:1" && moved.self_reported().is_empty(),
-            "others are told what it said itself"
+            resolved("a:1") == "b:1" && overrides.self_reported().is_empty(),
+            "only self-reported addresses are passed on"
         );
-        moved.record(&row("a:1"), "c:1", true);
-        moved.record(&row("a:1"), "b:1", false);
-        assert_eq!((at("a:1"), at("d:1"), moved.self_reported().len()), ("c:1".into(), "d:1".into(), 1));
-        moved.record(&row("c:1"), "c:1", true);
-        assert!(moved.self_reported().is_empty());
+
+        overrides.record(&row("a:1"), "c:1", true);
+        overrides.record(&row("a:1"), "b:1", false);
+        assert_eq!(
+            (resolved("a:1"), resolved("d:1"), overrides.self_reported().len()),
+            ("c:1".into(), "d:1".into(), 1)
+        );
+
+        overrides.record(&row("c:1"), "c:1", true);
+        assert!(overrides.self_reported().is_empty());
     }
 }

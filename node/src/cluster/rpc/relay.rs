@@ -25,10 +25,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn open(relay: Channel, first: RelayChunk) -> io::Result<DuplexStream> {
     let (outgoing, queued) = mpsc::channel(MAX_QUEUED_CHUNKS);
     outgoing.send(first).await.map_err(io::Error::other)?;
+
     let mut client = RaftClient::new(relay);
     let incoming = client.relay(ReceiverStream::new(queued)).await;
-    // Not the status itself, which callers would take for the target's answer.
+    // The status is wrapped, because callers would take it for the target's reply.
     let incoming = incoming.map_err(|status| io::Error::other(format!("relay: {}", status.message())))?;
+
     let (near, far) = tokio::io::duplex(CHUNK_BYTES);
     tokio::spawn(async move {
         let _connection = client;
@@ -45,6 +47,7 @@ pub(super) async fn forward(
 ) -> Result<ReceiverStream<RelayChunk>, Status> {
     let target = net::connect(address, CONNECT_TIMEOUT).await?;
     target.set_nodelay(true)?;
+
     let (outgoing, queued) = mpsc::channel(MAX_QUEUED_CHUNKS);
     tokio::spawn(async move {
         tokio::select! {
@@ -63,20 +66,21 @@ async fn copy_both_ways(
     let (mut reader, mut writer) = tokio::io::split(stream);
     let inward = async {
         loop {
-            writer.write_all(&incoming.message().await.ok()??.data).await.ok()?;
+            let chunk = incoming.message().await.ok()??;
+            writer.write_all(&chunk.data).await.ok()?;
         }
     };
+
     let outward = async {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES);
             reader.read_buf(&mut buffer).await.ok().filter(|bytes| *bytes > 0)?;
-            outgoing
-                .send(RelayChunk { data: buffer.split().freeze(), ..RelayChunk::default() })
-                .await
-                .ok()?;
+            let chunk = RelayChunk { data: buffer.split().freeze(), ..RelayChunk::default() };
+            outgoing.send(chunk).await.ok()?;
         }
     };
+
     tokio::select! {
         ended = inward => ended,
         ended = outward => ended,

@@ -23,27 +23,27 @@ pub(crate) const RENDER_TIMEOUT: Duration = Duration::from_secs(180);
 /// Another node's request to render a page.
 #[derive(Debug)]
 pub(crate) struct PeerRenderRequest {
-    /// Which, as the other node says it.
+    /// The page to render, as the other node sent it.
     pub(crate) page: proto::ShowRequest,
-    /// Closed when nobody waits for it any more.
+    /// Closed when the other node stops waiting.
     pub(crate) reply: oneshot::Sender<proto::ShowReply>,
 }
 
 /// The queue of other nodes' render requests.
 pub(crate) struct PeerRenderQueue {
     sender: mpsc::Sender<PeerRenderRequest>,
-    queue: Mutex<Option<mpsc::Receiver<PeerRenderRequest>>>,
+    receiver: Mutex<Option<mpsc::Receiver<PeerRenderRequest>>>,
 }
 
 impl PeerRenderQueue {
     pub(crate) fn new() -> PeerRenderQueue {
-        let (enter, queue) = mpsc::channel(MAX_QUEUED_RENDERS);
-        PeerRenderQueue { sender: enter, queue: Mutex::new(Some(queue)) }
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_RENDERS);
+        PeerRenderQueue { sender, receiver: Mutex::new(Some(receiver)) }
     }
 
     /// Hands the receiving end to the task that renders. `None` after the first call.
     pub(crate) fn take_receiver(&self) -> Option<mpsc::Receiver<PeerRenderRequest>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// The sending end, for the RPC server.
@@ -59,13 +59,14 @@ pub(crate) struct PeerRenderHandle(mpsc::Sender<PeerRenderRequest>);
 impl PeerRenderHandle {
     /// Queues the request and waits for the page. Dropping the future cancels the rendering.
     pub(crate) async fn render(&self, page: proto::ShowRequest) -> Result<proto::ShowReply, Status> {
-        let (reply, shown) = oneshot::channel();
-        let nobody = || Status::unavailable("this node shows no pages");
-        self.0.try_send(PeerRenderRequest { page, reply }).map_err(|refused| match refused {
+        let (reply, rendered) = oneshot::channel();
+        let no_renderer = || Status::unavailable("this node shows no pages");
+
+        self.0.try_send(PeerRenderRequest { page, reply }).map_err(|error| match error {
             TrySendError::Full(_) => Status::resource_exhausted("too many pages wait here"),
-            TrySendError::Closed(_) => nobody(),
+            TrySendError::Closed(_) => no_renderer(),
         })?;
-        shown.await.map_err(|_| nobody())
+        rendered.await.map_err(|_| no_renderer())
     }
 }
 
@@ -77,21 +78,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_has_no_time_is_told_from_who_shows_nothing() {
-        let counter = PeerRenderQueue::new();
-        let door = counter.handle();
-        let asked: Vec<_> = (0..MAX_QUEUED_RENDERS)
+    async fn full_queue_and_missing_renderer_give_different_status_codes() {
+        let queue = PeerRenderQueue::new();
+        let handle = queue.handle();
+
+        let waiting: Vec<_> = (0..MAX_QUEUED_RENDERS)
             .map(|_| {
-                let mut page = Box::pin(door.render(proto::ShowRequest::default()));
+                let mut page = Box::pin(handle.render(proto::ShowRequest::default()));
                 assert!(page.as_mut().now_or_never().is_none(), "it waits for its turn");
                 page
             })
             .collect();
-        let one_more = door.render(proto::ShowRequest::default()).await.unwrap_err();
+
+        let one_more = handle.render(proto::ShowRequest::default()).await.unwrap_err();
         assert_eq!(one_more.code(), Code::ResourceExhausted);
-        drop(counter.take_receiver());
-        assert_eq!(door.render(proto::ShowRequest::default()).await.unwrap_err().code(), Code::Unavailable);
-        for page in asked {
+
+        drop(queue.take_receiver());
+        assert_eq!(handle.render(proto::ShowRequest::default()).await.unwrap_err().code(), Code::Unavailable);
+        for page in waiting {
             assert_eq!(page.await.unwrap_err().code(), Code::Unavailable);
         }
     }

@@ -56,7 +56,7 @@ pub(crate) struct LeaderContact(Arc<Mutex<Option<LeaderMessage>>>);
 struct LeaderMessage {
     from: u64,
     at: Instant,
-    /// How much later than usual the next may come.
+    /// How much later than usual the next message may come.
     pause: Duration,
 }
 
@@ -96,13 +96,13 @@ pub(crate) struct RaftService {
     pub(crate) spool: Spool,
     pub(crate) member_table: MemberTable,
     pub(crate) raft: Raft,
-    /// Told where members are.
+    /// Learns the addresses that members report.
     pub(crate) net: RpcClient,
     pub(crate) incoming_snapshot: IncomingSnapshot,
     pub(crate) space_check: SnapshotSpaceCheck,
     pub(crate) releases: ReleaseCache,
     pub(crate) leader_contact: LeaderContact,
-    /// True from when this process stops.
+    /// True once this process is stopping.
     pub(crate) leaving: watch::Receiver<bool>,
     /// Whether this process may take part itself.
     pub(crate) admission: watch::Sender<AdmissionState>,
@@ -110,11 +110,11 @@ pub(crate) struct RaftService {
     pub(crate) incarnations: IncarnationTable,
     /// Takes the peers' render requests.
     pub(crate) render_queue: PeerRenderHandle,
-    /// The pace that the leader sets, and what is measured here.
+    /// The heartbeat interval that the leader sets, and this node's measurements.
     pub(crate) timing: RaftTiming,
-    /// For members that lack one.
+    /// The cluster keys, for members that lack one.
     pub(crate) keys: ClusterKeys,
-    /// Whose certificates count now; that of a connection may be of before.
+    /// The CAs that are trusted now. A connection may have been accepted under an earlier one.
     pub(crate) trust: Arc<TrustStore>,
     /// Whether this node has a quorum.
     pub(crate) status: watch::Receiver<RaftStatus>,
@@ -126,9 +126,10 @@ fn missing_field(what: &str) -> Status {
 
 /// Whether the presented certificate has the public key in the member's row.
 pub(crate) fn presents_known_key(certificates: &[CertificateDer<'_>], member: &Member) -> bool {
-    let shown = certificates.first().and_then(|leaf| tls::parse_cert(leaf)).map(|(said, _)| said.public_key);
-    let same = |der: &[u8]| tls::parse_cert(der).map(|(said, _)| said.public_key) == shown;
-    shown.is_some() && rotation::matches_certificate(member, same)
+    let presented_key =
+        certificates.first().and_then(|leaf| tls::parse_cert(leaf)).map(|(info, _)| info.public_key);
+    let has_same_key = |der: &[u8]| tls::parse_cert(der).map(|(info, _)| info.public_key) == presented_key;
+    presented_key.is_some() && rotation::matches_certificate(member, has_same_key)
 }
 
 impl RaftService {
@@ -152,6 +153,7 @@ impl RaftService {
         if !self.trust.verifies(&certificates, clock::now()) {
             return Err(Status::unauthenticated("the certificate is of a CA that counts no longer"));
         }
+
         let uri = tls::uri_of(leaf).ok_or_else(|| Status::unauthenticated("a certificate without a node"))?;
         self.check_envelope(&uri, envelope)
     }
@@ -164,12 +166,14 @@ impl RaftService {
         envelope: Option<&proto::Envelope>,
     ) -> Result<Member, Status> {
         self.authorize(request, envelope)?;
+
         let from = envelope.map_or(0, |envelope| envelope.from);
         let view = self.store.view().map_err(unavailable)?;
-        // Of one that our tables have not reached yet nobody here can say whether it is he; another member can, or this
-        // one soon. A number above ours costs a thief of the CA's key nothing to write into a certificate.
+        // A sender that the local tables do not have yet cannot be verified, so it must retry, here or at another
+        // member. Accepting it is unsafe: with a stolen CA key, anyone can make a certificate for a higher node id.
         let member = rows::member(&view, NodeId(from)).map_err(unavailable)?;
         let member = member.ok_or_else(|| Status::unavailable("this node does not know you yet"))?;
+
         if !presents_known_key(&request.peer_certs().unwrap_or_default(), &member) {
             return Err(Status::permission_denied(format!("node {from} is known by another certificate")));
         }
@@ -182,10 +186,11 @@ impl RaftService {
         if member.certificate_der.is_empty() {
             return Err(Status::unavailable("your certificate is not known here yet"));
         }
+
         let row = rotation::row(&self.store.view().map_err(unavailable)?).map_err(unavailable)?;
-        let wanted = rotation::required_keys(&row).into_iter().find(|(number, _)| *number == generation);
-        let here = wanted.filter(|(_, hash)| self.keys.has(generation, hash));
-        match here.and_then(|_| self.keys.key(generation)) {
+        let required = rotation::required_keys(&row).into_iter().find(|(number, _)| *number == generation);
+        let held = required.filter(|(_, hash)| self.keys.has(generation, hash));
+        match held.and_then(|_| self.keys.key(generation)) {
             Some(key) => Ok(proto::ClusterKeyReply { key: Bytes::copy_from_slice(key.as_slice()) }),
             None => Err(Status::unavailable("it does not have that key")),
         }
@@ -209,6 +214,7 @@ impl RaftService {
 
     fn check_envelope(&self, uri: &str, envelope: Option<&proto::Envelope>) -> Result<u64, Status> {
         let envelope = envelope.ok_or_else(|| missing_field("an envelope"))?;
+
         if uri != node_uri(&self.cluster_id, envelope.from) {
             return Err(Status::permission_denied(format!(
                 "the certificate is not of node {}",
@@ -249,18 +255,18 @@ impl RaftService {
     async fn receive_snapshot(
         &self,
         mut parts: Streaming<proto::SnapshotPart>,
-        staging: SnapshotStaging,
+        mut staging: SnapshotStaging,
     ) -> Result<StagedSnapshot, Status> {
-        let mut staging = staging;
         loop {
             let part = tokio::time::timeout(SNAPSHOT_IDLE_TIMEOUT, parts.message())
                 .await
                 .map_err(|_| Status::deadline_exceeded("the snapshot stands still"))??;
+
             match part.and_then(|part| part.part) {
                 Some(Part::Rows(rows)) => {
-                    let headroom = self.space_check.clone();
+                    let space_check = self.space_check.clone();
                     staging = run_blocking(move || {
-                        headroom.check(0)?;
+                        space_check.check(0)?;
                         staging.add(&rows)?;
                         Ok(staging)
                     })
@@ -290,10 +296,14 @@ impl Service for RaftService {
         request: Request<proto::ProbeRequest>,
     ) -> Result<Response<proto::ProbeReply>, Status> {
         self.authorize(&request, request.get_ref().envelope.as_ref())?;
-        // A report moves work, so it needs the member's own key.
-        let is_known = self.authorize_by_key(&request, request.get_ref().envelope.as_ref()).is_ok();
+
+        // A health report can move work, so it is ignored unless the sender presents the member's own key.
+        let has_member_key = self.authorize_by_key(&request, request.get_ref().envelope.as_ref()).is_ok();
         let mut request = request.into_inner();
-        request.report.take_if(|_| !is_known);
+        if !has_member_key {
+            request.report = None;
+        }
+
         Ok(Response::new(self.answer_probe(request)))
     }
 
@@ -304,10 +314,10 @@ impl Service for RaftService {
         let (metadata, extensions, mut chunks) = request.into_parts();
         let first = chunks.message().await?.ok_or_else(|| missing_field("a target"))?;
         self.authorize_by_key(&Request::from_parts(metadata, extensions, ()), first.envelope.as_ref())?;
+
         let target = self.net.member(first.target).ok_or_else(|| unavailable("the target is no member"))?;
-        Ok(Response::new(
-            relay::forward(&target.address, chunks, self.leaving.clone()).await?.map(Ok).boxed(),
-        ))
+        let returned = relay::forward(&target.address, chunks, self.leaving.clone()).await?;
+        Ok(Response::new(returned.map(Ok).boxed()))
     }
 
     async fn pull_results(
@@ -344,10 +354,13 @@ impl Service for RaftService {
 
     async fn look(&self, request: Request<proto::LookRequest>) -> Result<Response<proto::LookReply>, Status> {
         let envelope = request.get_ref().envelope.as_ref();
-        // Before it says of somebody that he was removed.
-        self.check_own_rollback(self.authenticate(&request, envelope)?)?;
+        let from = self.authenticate(&request, envelope)?;
+        // The rollback check comes first, because rolled-back tables could report a member as removed.
+        self.check_own_rollback(from)?;
         self.authorize(&request, envelope)?;
-        let (version, quorum) = (env!("CARGO_PKG_VERSION").to_owned(), self.status.borrow().quorum);
+
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let quorum = self.status.borrow().quorum;
         Ok(Response::new(proto::LookReply { at_ms: clock::now().0, version, quorum }))
     }
 
@@ -356,11 +369,12 @@ impl Service for RaftService {
         request: Request<proto::AppendRequest>,
     ) -> Result<Response<proto::AppendReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+
         let request = request.into_inner();
         let proto::AppendRequest { beat_ms, pause_ms, commit_delay_ms, .. } = request;
         let from = request.envelope.as_ref().map_or(0, |envelope| envelope.from);
         let rpc = append_request(request)?;
-        self.check_log_divergence((from, rpc.vote), rpc.prev_log_id.as_ref(), &rpc.entries).await?;
+        self.check_log_divergence(from, rpc.vote, rpc.prev_log_id.as_ref(), &rpc.entries).await?;
 
         use proto::append_reply::Result as Kind;
         let beat_before_ms = self.timing.heartbeat.beat_ms();
@@ -372,12 +386,10 @@ impl Service for RaftService {
 
         let mut is_settled = false;
         if kind != Kind::HigherVote {
-            self.timing.heartbeat.set(followed_beat_ms(
-                beat_ms,
-                beat_before_ms,
-                self.timing.heartbeat.beat_ms(),
-            ));
+            let beat_now_ms = self.timing.heartbeat.beat_ms();
+            self.timing.heartbeat.set(followed_beat_ms(beat_ms, beat_before_ms, beat_now_ms));
             self.timing.record_commit_delay(commit_delay_ms);
+
             let mut health = self.net.health();
             is_settled = health.handle_leader_message(pause_ms, clock::monotonic_millis());
             self.leader_contact.record(from, health.announced_pause_ms());
@@ -417,6 +429,7 @@ impl Service for RaftService {
         let first = parts.message().await?.and_then(|part| part.part);
         let Some(Part::Head(head)) = first else { return Err(missing_field("a head")) };
         self.authorize_for_raft(&Request::from_parts(metadata, extensions, ()), head.envelope.as_ref())?;
+
         let vote = head.vote.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
         let from = head.envelope.as_ref().map_or(0, |envelope| envelope.from);
         let meta = SnapshotMeta {
@@ -424,13 +437,16 @@ impl Service for RaftService {
             last_membership: wire::to_stored_membership(head.membership.unwrap_or_default())
                 .map_err(unavailable)?,
         };
-        self.check_log_divergence((from, vote), meta.last_log_id.as_ref(), &[]).await?;
-        let (store, gate) = (self.store.clone(), self.incoming_snapshot.clone());
-        let staging = run_blocking(move || SnapshotStaging::resume(&store, &gate, &head.id, head.rows))
+        self.check_log_divergence(from, vote, meta.last_log_id.as_ref(), &[]).await?;
+
+        let store = self.store.clone();
+        let incoming = self.incoming_snapshot.clone();
+        let staging = run_blocking(move || SnapshotStaging::resume(&store, &incoming, &head.id, head.rows))
             .await
             .map_err(unavailable)?;
         let staged = self.receive_snapshot(parts, staging).await?;
-        self.check_snapshot_divergence((from, vote), meta.last_log_id, staged.family_number()).await?;
+        self.check_snapshot_divergence(from, vote, meta.last_log_id, staged.family_number()).await?;
+
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotPayload::Staged(staged) };
         let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
@@ -442,10 +458,13 @@ impl Service for RaftService {
     ) -> Result<Response<proto::StagedReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         let rows = self.incoming_snapshot.staged_rows(&request.get_ref().id).map_err(unavailable)?;
-        // One that is under way had room when it began. Rows arrive less compressed than they lie at the sender.
+
+        // A resumed snapshot had enough space when it began. A new one needs twice the sender's size, because rows are
+        // less compressed on arrival.
         let bytes = if rows == 0 { request.get_ref().octets.saturating_mul(2) } else { 0 };
-        let headroom = self.space_check.clone();
-        run_blocking(move || headroom.check(bytes)).await.map_err(unavailable)?;
+        let space_check = self.space_check.clone();
+        run_blocking(move || space_check.check(bytes)).await.map_err(unavailable)?;
+
         Ok(Response::new(proto::StagedReply { rows }))
     }
 
@@ -454,6 +473,7 @@ impl Service for RaftService {
         request: Request<proto::TransferRequest>,
     ) -> Result<Response<proto::TransferReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
+
         let request = request.into_inner();
         let from = request.from.as_ref().map(wire::to_vote).ok_or_else(|| missing_field("a vote"))?;
         let last = request.last.as_ref().map(wire::to_log_id);
@@ -462,9 +482,9 @@ impl Service for RaftService {
         }
 
         let rpc = TransferLeaderRequest::<TypeConfig>::new(from, request.to, last);
-        // It waits for the log here, by Raft's clock.
-        let taken = self.timing.heartbeat.scope(self.raft.handle_transfer_leader(rpc)).await;
-        match taken.map_err(unavailable)? {
+        // openraft waits here for the log to catch up, with a timeout that must be scaled.
+        let result = self.timing.heartbeat.scope(self.raft.handle_transfer_leader(rpc)).await;
+        match result.map_err(unavailable)? {
             Ok(()) => Ok(Response::new(proto::TransferReply {})),
             Err(refused) => Err(Status::aborted(refused.to_string())),
         }
@@ -492,7 +512,9 @@ impl Service for RaftService {
         request: Request<proto::ReleasePartRequest>,
     ) -> Result<Response<proto::ReleasePartReply>, Status> {
         self.authorize(&request, request.get_ref().envelope.as_ref())?;
-        let (part, releases) = (request.into_inner(), self.releases.clone());
+
+        let part = request.into_inner();
+        let releases = self.releases.clone();
         let data = run_blocking(move || releases.read(&part.sha256, part.offset, part.length)).await;
         Ok(Response::new(proto::ReleasePartReply { data: data.map_err(unavailable)?.into() }))
     }
@@ -516,14 +538,10 @@ impl Service for RaftService {
     ) -> Result<Response<proto::ProposeReply>, Status> {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
         self.authorize_by_key(&request, request.get_ref().envelope.as_ref())?;
-        let result = match self
-            .raft
-            .client_write(Proposal(stamp_leader_time(
-                &request.into_inner().command,
-                self.timing.cluster_time(NodeId(self.me)),
-            )))
-            .await
-        {
+
+        let command =
+            stamp_leader_time(&request.into_inner().command, self.timing.cluster_time(NodeId(self.me)));
+        let result = match self.raft.client_write(Proposal(command)).await {
             Ok(written) => {
                 let outcome = prost::Message::encode_to_vec(&written.data.0);
                 propose_reply::Result::Outcome(outcome.into())

@@ -38,13 +38,12 @@ pub struct SettingsChange<'a> {
     pub by: &'a str,
     /// The id of a Web Admin job, which runs only once, or empty.
     pub job: &'a str,
-    /// Who asks.
     pub origin: SettingsOrigin,
     /// The text adds to the settings in force, and does not replace them.
     pub merge: bool,
-    /// The text may be empty.
+    /// Allows an empty text.
     pub force: bool,
-    /// Only say what would change.
+    /// Only reports what would change.
     pub dry_run: bool,
     /// The version that the author edited. With another one in force, nothing is changed.
     pub base_version: Option<u64>,
@@ -125,18 +124,21 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<SettingsOutcome, PutSettingsError> {
         let version = self.wait_for_settings(change.base_version.unwrap_or(0), timeout).await?;
-        // A job that is sent again no longer fits the settings that it made.
-        let done: Option<JobRow> =
+
+        // A repeated job is answered at once, because it would conflict with the settings that it has made itself.
+        let job: Option<JobRow> =
             self.view().row(Table::Jobs, change.job.as_bytes()).map_err(SettingsError::from)?;
-        if done.is_some_and(|done| done.rejected.is_empty()) {
+        if job.is_some_and(|job| job.rejected.is_empty()) {
             return Ok(SettingsOutcome {
                 changes: vec!["applied settings".to_owned()],
                 warnings: Vec::new(),
                 version,
             });
         }
+
         if change.dry_run {
-            return Ok(SettingsOutcome { version, ..self.prepare_change(&self.base_settings()?, change)?.1 });
+            let (_, outcome) = self.prepare_change(&self.base_settings()?, change)?;
+            return Ok(SettingsOutcome { version, ..outcome });
         }
         self.commit_settings(change.job, timeout, |base| self.prepare_change(base, change)).await
     }
@@ -156,24 +158,17 @@ impl Cluster {
                 let why = "the cluster keeps no earlier settings before version 9: upgrade every node first";
                 return Err(SettingsError::Refused(why.to_owned()));
             }
+
             let all = history::versions(&base.tables, &base.meta)?;
             let Some(wanted) = all.iter().find(|row| row.version == version) else {
-                let kept = match (all.first(), all.last()) {
-                    (Some(first), Some(last)) if first.version < last.version => {
-                        format!("versions {} to {}", first.version, last.version)
-                    }
-                    (Some(only), _) => format!("only version {}", only.version),
-                    (None, _) => "none".to_owned(),
-                };
-                return Err(SettingsError::Refused(format!(
-                    "there is no version {version} of the settings: `quire settings history` lists {kept}"
-                )));
+                return Err(unknown_version(version, &all));
             };
+
             let text = open_text(&self.keys(), &wanted.toml)?;
             let settings = self.parse_version(&base.meta, wanted)?;
             let warnings = settings::removal_warnings(&base.settings, &settings);
             let action = format!("rollback to version {version}");
-            self.command(base, SettingsRevision { text, settings, warnings }, by, Some(action))
+            self.build_command(base, SettingsRevision { text, settings, warnings }, by, Some(action))
         })
         .await
     }
@@ -194,15 +189,13 @@ impl Cluster {
                     "there are no settings: `quire settings apply FILE`".to_owned(),
                 ));
             }
-            self.command(base, base.in_force().adopt(), by, Some("adopt".to_owned()))
+
+            self.build_command(base, base.in_force().adopt(), by, Some("adopt".to_owned()))
         })
         .await
     }
 
     /// The versions that are kept, oldest first, without their texts. The last one is in force.
-    ///
-    /// # Errors
-    /// When the store fails.
     pub fn settings_history(&self) -> Result<Vec<SettingsVersion>, SettingsError> {
         let tables = self.view();
         let all = history::versions(&tables, &rows::meta(&tables)?)?;
@@ -287,6 +280,7 @@ impl Cluster {
                 "" => self.propose(command, timeout).await,
                 job => self.propose_job(job, command, timeout).await,
             };
+
             match proposed {
                 Ok(committed) => {
                     if !is_numbered {
@@ -307,13 +301,13 @@ impl Cluster {
     fn base_settings(&self) -> Result<BaseSettings, SettingsError> {
         let tables = self.view();
         let meta = rows::meta(&tables)?;
-        let (text, settings, is_unreadable) = match self.settings_of(&meta) {
-            Err(SettingsError::Bad(_)) => (Zeroizing::default(), Arc::default(), true),
-            known => {
-                let settings = known?.unwrap_or_default();
-                (open_text(&self.keys(), &meta.settings_toml)?, settings, false)
-            }
+        let (settings, is_unreadable) = match self.settings_of(&meta) {
+            Err(SettingsError::Bad(_)) => (Arc::default(), true),
+            result => (result?.unwrap_or_default(), false),
         };
+        let text =
+            if is_unreadable { Zeroizing::default() } else { open_text(&self.keys(), &meta.settings_toml)? };
+
         let is_upgraded_site = history::is_upgraded_site(&tables, &meta)?;
         Ok(BaseSettings { tables, meta, text, settings, is_unreadable, is_upgraded_site })
     }
@@ -327,97 +321,135 @@ impl Cluster {
         if let Some(edited) = change.base_version.filter(|edited| *edited != in_force.version) {
             return Err(SettingsError::Conflict { base: edited, current: in_force.version });
         }
+
         let SettingsChange { origin, merge, force, .. } = change;
         let is_site = origin == SettingsOrigin::Site;
-        if base.is_unreadable && (merge || !is_site && settings::has_site_sections(&base.meta.settings_toml))
+        if base.is_unreadable
+            && (merge || (!is_site && settings::has_site_sections(&base.meta.settings_toml)))
         {
             let why = "the settings in force cannot be read: apply a complete file on site";
             return Err(SettingsError::Refused(why.to_owned()));
         }
+
         settings::check_size(change.text)?;
         let mut text = settings::normalize(change.text);
         if !settings::is_blank(&text) {
-            // A sealed secret that does not open here never would. The Web Admin has no business with one that does.
-            let mut open =
+            // A sealed secret that cannot be opened here could never be used. The Web Admin may not supply sealed
+            // secrets at all.
+            let mut open_secret =
                 |path: &str, sealed: &str| open(&self.keys(), path, sealed).ok().filter(|_| is_site);
-            text = Zeroizing::new(settings::open_secrets(&text, &mut open)?);
+            text = Zeroizing::new(settings::open_secrets(&text, &mut open_secret)?);
         }
+
         let file = SettingsFile { text: &text, origin, merge, force, is_edit: change.base_version.is_some() };
-        self.command(base, in_force.revise(file)?, change.by, None)
+        self.build_command(base, in_force.revise(file)?, change.by, None)
     }
 
     /// Makes the command that puts `next` in force. `action` begins its description in the history.
-    fn command(
+    fn build_command(
         &self,
         base: &BaseSettings,
         next: SettingsRevision,
         by: &str,
         action: Option<String>,
     ) -> Result<(PutSettings, SettingsOutcome), SettingsError> {
-        let (tables, meta, before, new) = (&base.tables, &base.meta, &*base.settings, &next.settings);
-        let has_before = meta.settings_index > 0 && !base.is_unreadable;
-        let withheld = credential_scope::credential_warnings(tables, new)?;
-        let is_widened = before.withholds_more_than(new);
-        let sweep_again = base.is_unreadable || has_before && (before.needs_resweep(new) || is_widened);
-        let mut changes = before.changes(new);
-        let adopted = before.adopted_in(new);
-        if !adopted.is_empty() && new.has_site_credentials() {
-            let adopted = settings::name_list(adopted);
-            changes.push(format!(
-                "adopted from the Web Admin, so the site's credentials apply there: {adopted}"
-            ));
-        }
-        let what = describe(action, &changes);
+        let tables = &base.tables;
+        let meta = &base.meta;
+        let old = &*base.settings;
+        let new = &next.settings;
+        let has_old = meta.settings_index > 0 && !base.is_unreadable;
+
+        // Describe the change.
+        let credential_warnings = credential_scope::credential_warnings(tables, new)?;
+        let widens_credentials = old.withholds_more_than(new);
+        let sweep_again = base.is_unreadable || (has_old && (old.needs_resweep(new) || widens_credentials));
+        let mut changes = list_changes(old, new);
+        let description = describe(action, &changes);
         changes.extend(notes(base, new, sweep_again)?);
+
+        // Seal the secrets, unless the text is unchanged.
         let key_generation = rotation::current_generation(&rotation::row(tables)?);
-        let toml = match has_before && *next.text == *base.text {
-            true => meta.settings_toml.clone(),
-            false => seal_text(&self.keys(), key_generation, &next.text)?,
+        let toml = if has_old && *next.text == *base.text {
+            meta.settings_toml.clone()
+        } else {
+            seal_text(&self.keys(), key_generation, &next.text)?
         };
-        let texts = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
+
+        let credentials = if has_old {
+            settings::kept_credential_numbers(&settings::credential_numbers(meta, old), old, new)
+        } else {
+            vec![0; new.snmp.len()]
+        };
+        let has_same_queries = has_old && old.queries_like(new) && !widens_credentials;
+
         let PrivacySettings { name, location, address, mac, send_exposure: _ } = new.privacy;
         let mask = PrivacyMask { name, location, address, mac }.bits();
+        let pseudonym_key = if mask == 0 { Vec::new() } else { cluster_key::random::<32>()?.to_vec() };
+
+        // Fields that the cluster's version does not know yet are left out.
         let is_version_9 = meta.cluster_version >= VERSION_9;
         let mut origins = new.provenance().encode();
-        origins.remote_targets.take_if(|_| meta.cluster_version < VERSION_10);
+        if meta.cluster_version < VERSION_10 {
+            origins.remote_targets = None;
+        }
+
+        let to_strings = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
         let command = PutSettings {
             toml,
             by: by.to_owned(),
-            hide: texts(&new.discovery.hide),
-            exclude: texts(&new.discovery.exclude),
+            hide: to_strings(&new.discovery.hide),
+            exclude: to_strings(&new.discovery.exclude),
             expire_after_ms: new.metering.expire_after_ms + new.metering.hours.longest_pause_ms(),
             sweep_again,
             key_generation,
-            credentials: match has_before {
-                true => settings::kept_credential_numbers(
-                    &settings::credential_numbers(meta, before),
-                    before,
-                    new,
-                ),
-                false => vec![0; new.snmp.len()],
-            },
-            asks_like: if has_before && before.queries_like(new) && !is_widened {
-                meta.settings_index
-            } else {
-                0
-            },
+            credentials,
+            asks_like: if has_same_queries { meta.settings_index } else { 0 },
             waits: new.alerts.iter().filter_map(alert::long_rule_hash).collect(),
             mask,
-            pseudonym_key: if mask == 0 { Vec::new() } else { cluster_key::random::<32>()?.to_vec() }.into(),
+            pseudonym_key: pseudonym_key.into(),
             base_index: is_version_9.then_some(meta.settings_index),
-            what: if is_version_9 { what } else { String::new() },
+            what: if is_version_9 { description } else { String::new() },
             origins: is_version_9.then_some(origins),
         };
+
         let version = history::current_version(meta) + u64::from(history::is_new_version(meta, &command));
-        Ok((command, SettingsOutcome { changes, warnings: [next.warnings, withheld].concat(), version }))
+        let warnings = [next.warnings, credential_warnings].concat();
+        Ok((command, SettingsOutcome { changes, warnings, version }))
     }
 }
 
-/// What to know beside the changes themselves.
+/// The error for a rollback to a version that is not among the `kept` ones.
+fn unknown_version(version: u64, kept: &[SettingsVersion]) -> SettingsError {
+    let kept = match (kept.first(), kept.last()) {
+        (Some(first), Some(last)) if first.version < last.version => {
+            format!("versions {} to {}", first.version, last.version)
+        }
+        (Some(only), _) => format!("only version {}", only.version),
+        (None, _) => "none".to_owned(),
+    };
+    SettingsError::Refused(format!(
+        "there is no version {version} of the settings: `quire settings history` lists {kept}"
+    ))
+}
+
+/// The differences between two versions of the settings, one a line.
+fn list_changes(old: &Settings, new: &Settings) -> Vec<String> {
+    let mut changes = old.changes(new);
+
+    let adopted = old.adopted_in(new);
+    if !adopted.is_empty() && new.has_site_credentials() {
+        let adopted = settings::name_list(adopted);
+        changes.push(format!("adopted from the Web Admin, so the site's credentials apply there: {adopted}"));
+    }
+    changes
+}
+
+/// The notes that follow the changes in an outcome.
 fn notes(base: &BaseSettings, new: &Settings, sweep_again: bool) -> Result<Vec<String>, SettingsError> {
     let mut notes = base.settings.notes(new, &base.meta.upstream_mode);
     let warnings = segments::warnings(&rows::segments(&base.tables)?, &new.discovery);
     notes.extend(warnings.iter().map(|warning| format!("note: {warning}")));
+
     if base.is_unreadable {
         notes.push("note: the settings until now cannot be read, so they count as none".to_owned());
     }

@@ -37,13 +37,13 @@ impl RpcClient {
         self.0.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the next calls of these classes connect anew. Calls under way end on the old connections.
+    /// Makes later calls of these classes to `node` use new connections. Calls in progress finish on the old ones.
     pub(crate) fn disconnect(&self, node: u64, classes: impl Fn(TrafficClass) -> bool) {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.retain(|(peer, class), _| *peer != node || !classes(*class));
     }
 
-    /// Makes the liveness stream to a node connect anew.
+    /// Makes the liveness stream to a node reconnect.
     pub(crate) fn redial(&self, node: u64) {
         let _ = self.0.redials.send(node);
     }
@@ -60,16 +60,18 @@ impl RpcClient {
         let Ok(peer) = self.client_for(route.peer.0, None, TrafficClass::of_probe(route.via)) else {
             return false;
         };
+
         let request = ProbeRequest {
             envelope: peer.envelope(),
             report,
             padding: padding(PROBE_PADDING_BYTES),
             reply_padding_bytes: PROBE_PADDING_BYTES,
         };
-        let asked = clock::monotonic();
+
+        let sent_at = clock::monotonic();
         match peer.client().probe(request).await.map(tonic::Response::into_inner) {
             Ok(reply) => {
-                self.0.timing.record_peer_clock(route.peer, asked, reply.at_ms);
+                self.0.timing.record_peer_clock(route.peer, sent_at, reply.at_ms);
                 if let Some(report) = reply.report {
                     self.health().handle_report(route.peer, report, clock::monotonic_millis());
                 }
@@ -94,11 +96,8 @@ impl RpcClient {
     ) -> Result<TestNetworkReply, Status> {
         let via = self.health().paths.relay_to(node);
         let peer = self.client_for(node.0, None, TrafficClass::of_probe(via))?;
-        Ok(peer
-            .client()
-            .test_network(TestNetworkRequest { envelope: peer.envelope(), ..tests })
-            .await?
-            .into_inner())
+        let request = TestNetworkRequest { envelope: peer.envelope(), ..tests };
+        Ok(peer.client().test_network(request).await?.into_inner())
     }
 
     /// Tests the direct links to the members that this node probes, with packets as large as the interfaces allow.
@@ -106,13 +105,15 @@ impl RpcClient {
         let report = self.health().own_report(clock::monotonic_millis());
         let peers: Vec<Member> =
             report.reachable.iter().chain(&report.unreachable).filter_map(|id| self.member(*id)).collect();
+
         let tests = futures::stream::iter(peers).map(|peer| self.test_link(peer));
         tests.buffered(MAX_CONCURRENT_LINK_TESTS).collect().await
     }
 
     async fn test_link(&self, peer: Member) -> LinkTest {
-        /// What every IPv4 path carries.
+        /// The segment size that every IPv4 path carries.
         const SMALLEST_SEGMENT_BYTES: u32 = 536;
+
         let verdict = if self.exchange(&peer, None, LARGE_PADDING_BYTES, LARGE_PADDING_BYTES).await {
             Verdict::Works
         } else {
@@ -136,6 +137,7 @@ impl RpcClient {
             let tcp = net::connect_with_segment(&peer.address, CONNECT_TIMEOUT, max_segment).await?;
             tcp.set_nodelay(true)?;
             let stream = handshake(Either::Left(tcp), &self.0.connector, &server_name(peer.id)).await?;
+
             let envelope = Some(self.envelope(peer.id, &peer.incarnation));
             let request = ProbeRequest {
                 envelope,
@@ -145,6 +147,7 @@ impl RpcClient {
             };
             RaftClient::new(channel_over(stream).await?).probe(request).await
         };
+
         let reply = tokio::time::timeout(LINK_TEST_TIMEOUT, exchange).await;
         reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.code() == Code::Unimplemented))
     }

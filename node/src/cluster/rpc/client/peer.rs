@@ -43,7 +43,7 @@ pub(crate) struct PeerClient {
     target: u64,
     peer: RaftPeer,
     class: TrafficClass,
-    /// An answer that is measured has not come yet.
+    /// Whether a request that is being measured still waits for its reply.
     measuring: Arc<AtomicBool>,
 }
 
@@ -52,7 +52,7 @@ impl PeerClient {
         PeerClient { net, target, peer, class, measuring: Arc::default() }
     }
 
-    /// Over the connection of the moment.
+    /// A gRPC client on the current connection.
     pub(crate) fn client(&self) -> RaftClient<Channel> {
         RaftClient::new(self.net.channel(self.target, self.class, &self.peer.address))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -101,22 +101,25 @@ impl PeerClient {
         }
     }
 
-    /// Runs a call with a timeout, in a task of its own, so that the timeout and an answer that comes too late for Raft
-    /// are both measured. `said` is what the answer says of the peer's disk and clock.
-    async fn measured<T: Send + 'static>(
+    /// Runs a call with a timeout, in a task of its own, so that both the timeout and a reply that is too late for
+    /// Raft are measured. `measurements_of` extracts the peer's disk latency and clock time from the reply.
+    async fn call_and_measure<T: Send + 'static>(
         &self,
         action: RPCTypes,
         time_limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>> + Send + 'static,
-        said: fn(&T) -> PeerMeasurements,
+        measurements_of: fn(&T) -> PeerMeasurements,
     ) -> RpcResult<T> {
         let timing = self.net.0.timing.clone();
         let target = self.target;
-        let asked = clock::monotonic();
-        // One at a time: a pause of the peer is one slow answer, not one for each question that waited.
+        let sent_at = clock::monotonic();
+
+        // Only one request is measured at a time, so a pause of the peer counts as one slow reply, not as one for each
+        // request that waited.
         let measuring = self.measuring.clone();
-        let counts = !measuring.swap(true, Ordering::Relaxed);
-        let asking = tokio::spawn(async move {
+        let is_measured = !measuring.swap(true, Ordering::Relaxed);
+
+        let task = tokio::spawn(async move {
             let mut call = std::pin::pin!(tokio::time::timeout(MEASUREMENT_TIMEOUT.max(time_limit), call));
             let reply = match tokio::time::timeout(time_limit, &mut call).await {
                 Ok(reply) => reply,
@@ -125,16 +128,18 @@ impl PeerClient {
                     call.await
                 }
             };
-            if counts {
+
+            if is_measured {
                 measuring.store(false, Ordering::Relaxed);
             }
             let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))?;
-            if counts {
-                timing.record_reply(target, asked, said(reply.get_ref()));
+            if is_measured {
+                timing.record_reply(target, sent_at, measurements_of(reply.get_ref()));
             }
             Ok(reply)
         });
-        let reply = async move { asking.await.map_err(|_| Status::cancelled("this node is stopping"))? };
+
+        let reply = async move { task.await.map_err(|_| Status::cancelled("this node is stopping"))? };
         self.with_timeout(action, time_limit, reply).await
     }
 
@@ -142,8 +147,9 @@ impl PeerClient {
     async fn query_staged_rows(&self, id: &str) -> RpcResult<u64> {
         let mut client = self.client();
         let store = self.net.0.store.clone();
-        // Where it is not known, the peer still looks before each batch.
+        // If the size is unknown, 0 is sent. The peer still checks its disk space before each batch.
         let (bytes, _) = run_blocking(move || Ok(store.table_sizes()?)).await.unwrap_or_default();
+
         let request = proto::StagedRequest { envelope: self.envelope(), id: id.to_owned(), octets: bytes };
         match tokio::time::timeout(APPEND_TIMEOUT, client.staged(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().rows),
@@ -184,6 +190,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<AppendResult<TypeConfig>> {
         self.ensure_not_resigned()?;
+
         let peer = NodeId(self.target);
         let sent_at = clock::monotonic_millis();
         let content = HeartbeatContent {
@@ -208,14 +215,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             pause_ms: content.pause_ms,
             commit_delay_ms: timing.commit_delay_ms(),
         };
-        let for_link = Duration::from_secs(request.encoded_len() as u64 / MIN_BYTES_PER_SECOND);
+
+        let transmission_time = Duration::from_secs(request.encoded_len() as u64 / MIN_BYTES_PER_SECOND);
         let mut client = self.client();
         let call = async move { client.append(request).await };
         let reply = if rpc.entries.is_empty() {
             let timeout = to_real_duration(option.hard_ttl());
-            self.measured(RPCTypes::AppendEntries, timeout, call, |reply| reply.into()).await?
+            self.call_and_measure(RPCTypes::AppendEntries, timeout, call, |reply| reply.into()).await?
         } else {
-            let timeout = APPEND_TIMEOUT + for_link + timing.append_delay(self.target);
+            let timeout = APPEND_TIMEOUT + transmission_time + timing.append_delay(self.target);
             self.with_timeout(RPCTypes::AppendEntries, timeout, call).await?
         };
 
@@ -224,8 +232,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Kind::Success => {
                 let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
                 let last_index = last.map_or(0, |id| id.index);
-                self.net.0.outgoing_snapshot.acknowledged(self.target, last_index, content.committed);
-                // It commits no further than the message reaches.
+                self.net.0.outgoing_snapshot.record_ack(self.target, last_index, content.committed);
+
+                // The peer commits no entry beyond the last one of this message.
                 let content = HeartbeatContent { committed: content.committed.min(last_index), ..content };
                 self.net.health().handle_accepted(peer, content, sent_at, reply.is_settled);
                 Ok(last)
@@ -245,14 +254,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ensure_not_resigned()?;
+
         let mut client = self.client();
-        let ballot = self.vote_request(&rpc);
-        let call = async move { client.vote(ballot).await };
-        vote_response(
-            &self
-                .measured(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call, |reply| reply.into())
-                .await?,
-        )
+        let request = self.vote_request(&rpc);
+        let call = async move { client.vote(request).await };
+        let timeout = to_real_duration(option.soft_ttl());
+        let reply = self.call_and_measure(RPCTypes::Vote, timeout, call, |reply| reply.into()).await?;
+        vote_response(&reply)
     }
 
     async fn pre_vote(
@@ -261,14 +269,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ensure_not_resigned()?;
+
         let mut client = self.client();
-        let ballot = self.vote_request(&rpc);
-        let call = async move { client.pre_vote(ballot).await };
-        vote_response(
-            &self
-                .measured(RPCTypes::Vote, to_real_duration(option.soft_ttl()), call, |reply| reply.into())
-                .await?,
-        )
+        let request = self.vote_request(&rpc);
+        let call = async move { client.pre_vote(request).await };
+        let timeout = to_real_duration(option.soft_ttl());
+        let reply = self.call_and_measure(RPCTypes::Vote, timeout, call, |reply| reply.into()).await?;
+        vote_response(&reply)
     }
 
     async fn full_snapshot(
@@ -278,31 +285,39 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let SnapshotPayload::View(outgoing) = snapshot.snapshot else {
+        let SnapshotPayload::View(view) = snapshot.snapshot else {
             let reason = "a received snapshot is not there to be sent";
             return Err(StreamingError::Network(NetworkError::from_string(reason)));
         };
-        let shelf = self.net.0.outgoing_snapshot.clone();
-        let reading = shelf.reader_from(self.target, &outgoing, self.query_staged_rows(&outgoing.id).await?);
+
+        let outgoing = self.net.0.outgoing_snapshot.clone();
+        let staged_rows = self.query_staged_rows(&view.id).await?;
+        let reader = outgoing.reader_from(self.target, &view, staged_rows);
         let head = proto::SnapshotHead {
             envelope: self.envelope(),
             vote: Some(wire::vote(&vote)),
             last: snapshot.meta.last_log_id.as_ref().map(wire::log_id),
             membership: Some(wire::stored_membership(&snapshot.meta.last_membership)),
-            id: outgoing.id.clone(),
-            rows: reading.rows(),
+            id: view.id.clone(),
+            rows: reader.rows(),
         };
+
         let (parts, stream) = tokio::sync::mpsc::channel(4);
-        let sending = tokio::spawn(stream_snapshot(head, reading, parts));
+        let feeder = tokio::spawn(stream_snapshot(head, reader, parts));
         let mut client = self.client();
         let call = client.snapshot(tokio_stream::wrappers::ReceiverStream::new(stream));
         let reply = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             reply = call => reply.map_err(|status| Self::to_rpc_error(&status).into()),
         };
-        sending.abort();
+        feeder.abort();
+
         if reply.is_ok() {
-            shelf.arrived(self.target, &outgoing.id, snapshot.meta.last_log_id.map_or(0, |last| last.index));
+            outgoing.record_delivery(
+                self.target,
+                &view.id,
+                snapshot.meta.last_log_id.map_or(0, |last| last.index),
+            );
         }
         let vote = vote_of(reply?.into_inner().vote).map_err(StreamingError::from)?;
         Ok(SnapshotResponse::new(vote))
@@ -321,6 +336,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             last: rpc.last_log_id().map(wire::log_id),
             reason,
         };
+
         let mut client = self.client();
         let call = client.transfer_leader(request);
         self.with_timeout(RPCTypes::TransferLeader, to_real_duration(option.soft_ttl()), call).await?;
@@ -331,7 +347,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 /// Feeds a snapshot into its stream, with at most four batches queued. Stops when the receiver is dropped.
 async fn stream_snapshot(
     head: proto::SnapshotHead,
-    mut reading: SnapshotReader,
+    mut reader: SnapshotReader,
     parts: tokio::sync::mpsc::Sender<proto::SnapshotPart>,
 ) {
     use proto::snapshot_part::Part;
@@ -339,21 +355,22 @@ async fn stream_snapshot(
     if parts.send(part(Part::Head(head))).await.is_err() {
         return;
     }
+
     loop {
-        let page = run_blocking(move || Ok((reading.next()?, reading))).await;
+        let page = run_blocking(move || Ok((reader.next()?, reader))).await;
         match page {
-            Ok((Some(rows), rest)) => {
-                reading = rest;
+            Ok((Some(rows), returned)) => {
+                reader = returned;
                 if parts.send(part(Part::Rows(rows))).await.is_err() {
                     return;
                 }
             }
-            Ok((None, rest)) => {
-                let _ = parts.send(part(Part::End(rest.end()))).await;
+            Ok((None, returned)) => {
+                let _ = parts.send(part(Part::End(returned.end()))).await;
                 return;
             }
             Err(reason) => {
-                // The stream ends without its end, so the receiver refuses it.
+                // Without the `End` part, the receiver refuses the snapshot.
                 tracing::warn!(%reason, "read a snapshot to send");
                 return;
             }

@@ -28,14 +28,14 @@ const EXPIRED_ERROR_TEXTS: [&str; 2] = ["certificate expired", "CertificateExpir
 /// A member's reply to a probe.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberProbe {
-    /// From the question to the answer, handshake not counted.
+    /// The round-trip time, without the TLS handshake.
     pub(crate) took: Duration,
-    /// Its clock less this node's.
+    /// How far the member's clock is ahead of this node's.
     pub(crate) ahead_ms: i64,
-    /// Of its program.
+    /// The member's release.
     pub(crate) version: String,
-    /// Whether it leads a majority, or follows who does. `None`: it told the time alone, because by one of both clocks
-    /// certificates have ended.
+    /// Whether the member has a quorum, as leader or follower. `None` if it could report only its time, because a
+    /// certificate has expired by one of the two clocks.
     pub(crate) quorum: Option<bool>,
 }
 
@@ -51,70 +51,89 @@ pub(crate) fn is_removed_error(error: &io::Error) -> bool {
 impl RpcClient {
     /// Probes these members concurrently, each at the address that it last reported.
     pub(crate) async fn probe_members(&self, members: Vec<Member>) -> Vec<MemberProbeResult> {
-        let each = members.into_iter().map(|member| async move {
-            let member = self.0.moved.resolve(member);
+        let probes = members.into_iter().map(|member| async move {
+            let member = self.0.address_overrides.resolve(member);
             // A slow first lookup must not make a member look dead.
             if let Err(error) = net::socket_addresses(&member.address).await {
                 return (member, Err(error));
             }
-            let looked = tokio::time::timeout(PROBE_TIMEOUT, self.probe(&member)).await;
-            (member, looked.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"))))
+
+            let result = tokio::time::timeout(PROBE_TIMEOUT, self.probe(&member)).await;
+            (member, result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"))))
         });
-        futures::future::join_all(each).await
+        futures::future::join_all(probes).await
     }
 
     async fn probe(&self, member: &Member) -> io::Result<MemberProbe> {
         let error = match self.request_status(member).await {
-            Err(error) if EXPIRED_ERROR_TEXTS.iter().any(|sign| error.to_string().contains(sign)) => error,
-            looked => return looked,
+            Err(error) if EXPIRED_ERROR_TEXTS.iter().any(|text| error.to_string().contains(text)) => error,
+            result => return result,
         };
-        // Who runs renews its certificate long before it ends.
+
+        // A running node renews its certificate long before it expires, so a wrong clock is the likely cause.
         match self.request_time(member).await {
-            Ok(look) if look.ahead_ms.unsigned_abs() > MAX_CLOCK_SKEW_MS => Ok(look),
+            Ok(probe) if probe.ahead_ms.unsigned_abs() > MAX_CLOCK_SKEW_MS => Ok(probe),
             _ => Err(error),
         }
     }
 
     async fn request_status(&self, member: &Member) -> io::Result<MemberProbe> {
         let mut stream = dial(&member.address, &self.0.connector, &server_name(member.id)).await?;
-        // That it refuses this node's certificate comes behind the handshake, in place of its first word.
-        let word = tokio::time::timeout(CONNECT_TIMEOUT, stream.inner_mut().fill_buf()).await;
-        if word.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.is_empty() {
+        // If the member refuses this node's certificate, its alert arrives after the handshake, in place of the first
+        // data.
+        let first_bytes = tokio::time::timeout(CONNECT_TIMEOUT, stream.inner_mut().fill_buf()).await;
+        if first_bytes.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.is_empty() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+
         let channel = channel_over(stream).await?;
         let request = proto::LookRequest { envelope: Some(self.envelope(member.id, &member.incarnation)) };
-        let asked = async move { RaftClient::new(channel).look(request).await };
-        let (took, ahead_ms, reply) = timed(asked, |reply: &proto::LookReply| reply.at_ms).await?;
+        let call = async move { RaftClient::new(channel).look(request).await };
+        let TimedReply { reply, took, ahead_ms } =
+            time_call(call, |reply: &proto::LookReply| reply.at_ms).await?;
         Ok(MemberProbe { took, ahead_ms, version: reply.version, quorum: Some(reply.quorum) })
     }
 
     /// Asks only for the time, ignoring the certificates' validity periods.
     async fn request_time(&self, member: &Member) -> io::Result<MemberProbe> {
         let connector = self.0.connector.ignoring_expiry();
-        let channel = channel_over(dial(&member.address, &connector, &server_name(member.id)).await?).await?;
-        let asked = async move { DoorClient::new(channel).clock(proto::ClockRequest {}).await };
-        let (took, ahead_ms, _) = timed(asked, |reply: &proto::ClockReply| reply.at_ms).await?;
+        let stream = dial(&member.address, &connector, &server_name(member.id)).await?;
+        let channel = channel_over(stream).await?;
+
+        let call = async move { DoorClient::new(channel).clock(proto::ClockRequest {}).await };
+        let TimedReply { took, ahead_ms, .. } =
+            time_call(call, |reply: &proto::ClockReply| reply.at_ms).await?;
         Ok(MemberProbe { took, ahead_ms, version: member.version.clone(), quorum: None })
     }
 }
 
-/// How long an answer took, by how much the clock is ahead that told the time in it, and the answer.
-async fn timed<T>(
-    asked: impl Future<Output = Result<Response<T>, Status>>,
+/// A reply, its round-trip time, and how far the peer's clock is ahead of this node's.
+struct TimedReply<T> {
+    reply: T,
+    took: Duration,
+    ahead_ms: i64,
+}
+
+/// Runs a call and measures it. `at_ms` extracts the peer's wall-clock time from the reply.
+async fn time_call<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
     at_ms: fn(&T) -> u64,
-) -> io::Result<(Duration, i64, T)> {
-    let (now, started) = (clock::now().0, clock::monotonic());
-    let answered = tokio::time::timeout(CONNECT_TIMEOUT, asked).await;
+) -> io::Result<TimedReply<T>> {
+    let sent_at_ms = clock::now().0;
+    let started = clock::monotonic();
+    let response = tokio::time::timeout(CONNECT_TIMEOUT, call).await;
     let took = clock::monotonic().saturating_duration_since(started);
-    let reply = answered.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map_err(|status| {
-        let removed = status.code() == Code::PermissionDenied;
-        let kind = if removed { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
+
+    let response = response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
+    let response = response.map_err(|status| {
+        let is_removed = status.code() == Code::PermissionDenied;
+        let kind = if is_removed { io::ErrorKind::PermissionDenied } else { io::ErrorKind::Other };
         io::Error::new(kind, status.message().to_owned())
     })?;
-    let reply = reply.into_inner();
-    // Half of the way there, half back.
-    let here = now + u64::try_from(took.as_millis() / 2).unwrap_or(0);
-    let ahead_ms = i64::try_from(i128::from(at_ms(&reply)) - i128::from(here)).unwrap_or(i64::MAX);
-    Ok((took, ahead_ms, reply))
+    let reply = response.into_inner();
+
+    // The peer is assumed to have read its clock halfway through the round trip.
+    let local_ms = sent_at_ms + u64::try_from(took.as_millis() / 2).unwrap_or(0);
+    let ahead_ms = i64::try_from(i128::from(at_ms(&reply)) - i128::from(local_ms)).unwrap_or(i64::MAX);
+    Ok(TimedReply { reply, took, ahead_ms })
 }

@@ -11,12 +11,12 @@ use super::{RpcClient, TrafficClass};
 const LOG_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl RpcClient {
-    /// Shares the connection of rendered pages, on which nothing of Raft waits.
+    /// Fetches the last lines of a member's log. It uses the connection for rendered pages, so it cannot delay Raft.
     pub(crate) async fn recent_log(&self, target: u64) -> Result<Vec<String>, Status> {
-        let link = self.client_for(target, None, TrafficClass::Render)?;
-        let mut client = link.client();
-        let asked = client.recent_log(RecentLogRequest { envelope: link.envelope() });
-        let reply = tokio::time::timeout(LOG_TIMEOUT, asked).await;
+        let peer = self.client_for(target, None, TrafficClass::Render)?;
+        let mut client = peer.client();
+        let call = client.recent_log(RecentLogRequest { envelope: peer.envelope() });
+        let reply = tokio::time::timeout(LOG_TIMEOUT, call).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner().lines)
     }
 }

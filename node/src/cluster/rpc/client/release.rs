@@ -11,12 +11,12 @@ use super::{RpcClient, TrafficClass};
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RpcClient {
-    /// Shares the connection of rendered pages, on which nothing of Raft waits.
+    /// Fetches a part of a release's file. It uses the connection for rendered pages, so it cannot delay Raft.
     pub(crate) async fn release_part(&self, target: u64, part: ReleasePartRequest) -> Result<Bytes, Status> {
-        let link = self.client_for(target, None, TrafficClass::Render)?;
-        let mut client = link.client();
-        let asked = client.release_part(ReleasePartRequest { envelope: link.envelope(), ..part });
-        let reply = tokio::time::timeout(PART_TIMEOUT, asked).await;
+        let peer = self.client_for(target, None, TrafficClass::Render)?;
+        let mut client = peer.client();
+        let call = client.release_part(ReleasePartRequest { envelope: peer.envelope(), ..part });
+        let reply = tokio::time::timeout(PART_TIMEOUT, call).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner().data)
     }
 }
