@@ -21,7 +21,6 @@ use ipnet::IpNet;
 use quire_coordinator::discovery::routers::RouterView;
 use quire_coordinator::network::ip_set::{self, IpSet};
 use quire_proto::address::{self, ScanTarget};
-use quire_proto::reading::Reading;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc};
@@ -50,21 +49,22 @@ pub(crate) struct DiscoverOptions {
     pub(crate) rate: u32,
     pub(crate) timeout: Duration,
     pub(crate) retries: u8,
-    /// Silent and unreachable /24s get all repeats, too.
+    /// Silent and unreachable /24s get all retries too.
     pub(crate) thorough: bool,
-    /// Ask the silent for their SNMPv3 engine, too, with no credential for it: what wants one is reported.
+    /// Also sends SNMPv3's engine discovery to silent addresses when no user is given, and reports those that need
+    /// one.
     pub(crate) find_engines: bool,
     pub(crate) read: bool,
-    /// Ports of the devices' own pages; none asks for no pages.
+    /// The ports of the devices' web pages. If empty, no pages are read.
     pub(crate) http: Vec<u16>,
-    /// The ports were named, so every page family is tried at a device of unknown make.
+    /// The operator named the ports, so every page family is tried at a device of unknown make.
     pub(crate) http_named: bool,
-    /// Addresses that are silent to SNMP are asked by IPP and HTTP.
+    /// Addresses that are silent to SNMP are queried by IPP and HTTP.
     pub(crate) without_snmp: bool,
     pub(crate) ipp: bool,
-    /// How many routers away from this machine's own links to look; `None`: at the targets only.
+    /// How many routers away from this host's own links to search. With `None`, only the targets are searched.
     pub(crate) hops: Option<u32>,
-    /// List the printers that hang on this machine, too.
+    /// Also lists the printers that are attached to this host.
     pub(crate) local: bool,
 }
 
@@ -78,7 +78,7 @@ impl DiscoverOptions {
         }
     }
 
-    /// How long the last silent address is waited for after its second pass has begun.
+    /// How long the scan waits for the last silent address after that address's second pass has begun.
     pub(crate) fn final_wait(&self) -> Duration {
         Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
     }
@@ -100,12 +100,13 @@ impl DiscoverOptions {
 struct MultiPortHosts(Vec<IpSet>);
 
 impl MultiPortHosts {
-    fn of(targets: &[ScanTarget], port: u16) -> MultiPortHosts {
-        let mut ports: BTreeMap<u16, IpSet> = BTreeMap::new();
-        targets
-            .iter()
-            .for_each(|target| ports.entry(target.port().unwrap_or(port)).or_default().insert_hosts(target));
-        MultiPortHosts(if ports.len() > 1 { ports.into_values().collect() } else { Vec::new() })
+    fn of(targets: &[ScanTarget], default_port: u16) -> MultiPortHosts {
+        let mut by_port: BTreeMap<u16, IpSet> = BTreeMap::new();
+        for target in targets {
+            by_port.entry(target.port().unwrap_or(default_port)).or_default().insert_hosts(target);
+        }
+
+        MultiPortHosts(if by_port.len() > 1 { by_port.into_values().collect() } else { Vec::new() })
     }
 
     fn contains(&self, ip: IpAddr) -> bool {
@@ -117,11 +118,10 @@ impl MultiPortHosts {
 pub(crate) enum DiscoverEvent {
     /// A device as the JSON of `docs/api.md`. Devices come last, each once, in the order of their addresses.
     Device(Value),
-    /// Something a human should know, once.
+    /// A message for the operator, sent once.
     Remark(String),
-    /// A segment that was found, and what becomes of it.
+    /// A segment that was found, and whether it is scanned.
     Segment(String),
-    /// How far the search is.
     Progress(DiscoverProgress),
 }
 
@@ -136,10 +136,10 @@ pub(crate) struct DiscoverSummary {
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     pub(crate) seconds: f64,
-    /// Packets that this machine did not send: it has no way there, or forbids it itself.
+    /// Packets that this host could not send: it has no route, or blocks them itself.
     #[serde(skip)]
     pub(crate) packets_unsent: u64,
-    /// Packets received that are no SNMP, or no answer to what was asked.
+    /// Received packets that are not SNMP, or match no request.
     #[serde(skip)]
     pub(crate) packets_odd: u64,
 }
@@ -148,48 +148,49 @@ pub(crate) struct DiscoverSummary {
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
 pub(crate) struct DiscoverEstimate {
-    /// Addresses that would be asked.
+    /// Addresses that would be probed.
     pub(crate) addresses: u64,
-    /// Packets if nobody answers and no network asks for a slower pace.
+    /// Packets if no address answers and no network asks for a slower pace.
     pub(crate) packets_at_most: u64,
-    /// Packets if everybody answers the first question.
+    /// Packets if every address answers its first probe.
     pub(crate) packets_at_least: u64,
-    /// Seconds for these packets at the rate, and for waiting in vain; reading devices comes on top.
+    /// Seconds for `packets_at_most` at the rate, including timeouts. The reads of devices come on top.
     pub(crate) seconds_at_most: f64,
     /// Seconds at the rate until every address has had its first probe, which nearly all printers answer.
     pub(crate) first_pass_seconds: f64,
     /// SNMP packets to an address that does not answer, and to one of a /24 in which none does.
     pub(crate) packets_per_silent_address: u32,
     pub(crate) packets_per_address_of_silent_network: u32,
-    /// Addresses among them that are excluded.
+    /// Addresses of the targets that are excluded.
     pub(crate) excluded: u64,
-    /// TCP ports that devices which leave something open are asked on for their pages.
+    /// TCP ports at which web pages are read from devices whose SNMP reading has gaps.
     pub(crate) http_ports: Vec<u16>,
-    /// Whether they are asked over IPP.
+    /// Whether such devices are queried by IPP.
     pub(crate) ipp: bool,
     /// TCP ports that are tried at every address that is silent to SNMP. The packets and seconds above include that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) without_snmp_ports: Vec<u16>,
-    /// What would be explored before, with `--hops`. The numbers above have this machine's own links; what routers name comes
-    /// on top.
+    /// What `--hops` would explore first. The numbers above include this host's own links, but not the segments that
+    /// routers name.
     pub(crate) explore: Option<hops::HopEstimate>,
 }
 
-/// Addresses to ask, each once: in order, but [`likely_hosts`] first.
+/// The addresses to probe, each once: in the order of the targets, but [`likely_hosts`] first.
 fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send + use<> {
     let exclude = IpSet::of(&options.exclude);
-    let port = options.port;
-    // Ports apart, what earlier targets named. Ranges, so that a /8 costs no more than an address.
-    let mut asked: BTreeMap<u16, IpSet> = BTreeMap::new();
+    let default_port = options.port;
     let mut targets = likely_hosts(&options.targets);
     targets.extend(options.targets.iter().filter(|target| target.count() > 1).cloned());
+
+    // By port: the addresses of earlier targets. They are kept as ranges, so a /8 costs no more than one address.
+    let mut seen_by_port: BTreeMap<u16, IpSet> = BTreeMap::new();
     targets
         .into_iter()
         .flat_map(move |target| {
-            let port = target.port().unwrap_or(port);
-            let before = asked.entry(port).or_default();
-            let earlier = before.clone();
-            before.insert_hosts(&target);
+            let port = target.port().unwrap_or(default_port);
+            let seen = seen_by_port.entry(port).or_default();
+            let earlier = seen.clone();
+            seen.insert_hosts(&target);
             target.hosts().filter(move |ip| !earlier.contains(*ip)).map(move |ip| SocketAddr::new(ip, port))
         })
         .filter(move |peer| !exclude.contains(peer.ip()))
@@ -199,7 +200,7 @@ fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send +
 /// that recently answered this host's ARP or ND.
 fn likely_hosts(targets: &[ScanTarget]) -> Vec<ScanTarget> {
     let neighbours = routes::neighbours();
-    let within = |target: &ScanTarget| {
+    let neighbours_within = |target: &ScanTarget| {
         let mut hosts = IpSet::default();
         hosts.insert_hosts(target);
         let port = target.port();
@@ -209,12 +210,13 @@ fn likely_hosts(targets: &[ScanTarget]) -> Vec<ScanTarget> {
             .map(move |ip| ScanTarget::Host(*ip, port))
             .collect::<Vec<_>>()
     };
+
     let (single, wide): (Vec<_>, Vec<_>) = targets.iter().partition(|target| target.count() <= 1);
-    single.into_iter().cloned().chain(wide.into_iter().flat_map(within)).collect()
+    single.into_iter().cloned().chain(wide.into_iter().flat_map(neighbours_within)).collect()
 }
 
-/// How many sockets would be asked, and how many are excluded; not by walking through them.
-fn count(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u64) {
+/// How many socket addresses would be probed, and how many are excluded. It does not iterate over them.
+fn count_addresses(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u64) {
     let (named, excluded) = ip_set::count_targets(targets, options.port, &options.exclude);
     (named - excluded, excluded)
 }
@@ -224,35 +226,41 @@ pub(crate) fn explain(options: &DiscoverOptions) -> DiscoverEstimate {
     explain_from(options, routes::own_view)
 }
 
-/// The same on a machine with these links and routes.
-fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> DiscoverEstimate {
-    let explore = options.hops.map(|most| hops::plan(options, most, &own()));
+/// [`explain`] on a host with the links and routes that `own_view` returns.
+fn explain_from(options: &DiscoverOptions, own_view: impl FnOnce() -> RouterView) -> DiscoverEstimate {
+    let explore = options.hops.map(|max_hops| hops::plan(options, max_hops, &own_view()));
     let targets = explore.as_ref().map_or(&options.targets, |plan| &plan.targets);
-    let (addresses, excluded) = count(targets, options);
+    let (addresses, excluded) = count_addresses(targets, options);
+
     let engine = options.snmp_options();
-    let transmissions = Sweep::packets_when_silent(&options.credentials, &engine);
-    let packets_at_most = addresses.saturating_mul(u64::from(transmissions));
-    // The last address is waited for after its last packet; without a rate each windowful of addresses is.
+    let packets_per_silent_address = Sweep::packets_when_silent(&options.credentials, &engine);
+    let packets_in_silent_network = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
+    let snmp_packets = addresses.saturating_mul(u64::from(packets_per_silent_address));
+
+    // The last address times out after its last packet. Without a rate limit, each window of addresses does.
     let timeout = Sweep::duration_when_silent(&options.credentials, &engine).as_secs_f64();
     let windows = addresses.div_ceil(engine.window as u64) as f64;
-    let seconds =
-        |packets: u64| if options.rate > 0 { packets as f64 / f64::from(options.rate) } else { 0.0 };
-    let sending = seconds(packets_at_most);
-    let sparse = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
+    let earlier_timeouts = (windows - 1.0).max(0.0) * timeout;
+    let last_timeout = if addresses > 0 { timeout } else { 0.0 };
+    let snmp_seconds = sending_seconds(snmp_packets, options.rate).max(earlier_timeouts) + last_timeout;
+
     let without_snmp_ports =
         if options.without_snmp { web_probe::probed_ports(&options.web_options()) } else { Vec::new() };
     let (tcp_packets, tcp_seconds) = estimate_tcp(addresses, without_snmp_ports.len() as u64, options.rate);
+
     DiscoverEstimate {
         addresses,
-        packets_at_most: packets_at_most.saturating_add(tcp_packets),
+        packets_at_most: snmp_packets.saturating_add(tcp_packets),
         packets_at_least: addresses,
-        first_pass_seconds: seconds(addresses),
-        packets_per_silent_address: transmissions,
-        packets_per_address_of_silent_network: if options.thorough { transmissions } else { sparse },
+        first_pass_seconds: sending_seconds(addresses, options.rate),
+        packets_per_silent_address,
+        packets_per_address_of_silent_network: if options.thorough {
+            packets_per_silent_address
+        } else {
+            packets_in_silent_network
+        },
         without_snmp_ports,
-        seconds_at_most: sending.max((windows - 1.0).max(0.0) * timeout)
-            + if addresses > 0 { timeout } else { 0.0 }
-            + tcp_seconds,
+        seconds_at_most: snmp_seconds + tcp_seconds,
         excluded,
         http_ports: options.http.clone(),
         ipp: options.ipp,
@@ -260,10 +268,15 @@ fn explain_from(options: &DiscoverOptions, own: impl FnOnce() -> RouterView) -> 
     }
 }
 
+/// The time to send this many packets at `rate` a second. 0 without a rate limit.
+fn sending_seconds(packets: u64, rate: u32) -> f64 {
+    if rate > 0 { packets as f64 / f64::from(rate) } else { 0.0 }
+}
+
 /// The packets and seconds that it takes to try so many TCP ports at addresses that drop everything.
 fn estimate_tcp(addresses: u64, ports: u64, rate: u32) -> (u64, f64) {
     let packets = addresses.saturating_mul(ports * u64::from(web_probe::PACKETS_PER_ATTEMPT));
-    let sending = if rate > 0 { packets as f64 / f64::from(rate) } else { 0.0 };
+    let sending = sending_seconds(packets, rate);
     let rounds = addresses.div_ceil(web_probe::MAX_CONCURRENT_PROBES as u64) as f64;
     (packets, sending + rounds * ports as f64 * web_probe::CONNECT_TIMEOUT.as_secs_f64())
 }
@@ -276,29 +289,30 @@ const MAX_CONCURRENT_READS: usize = 1_000;
 /// worst.
 const MAX_CONCURRENT_VISITS: usize = 64;
 
-/// Runs the pass; findings go to `tell`. It ends early once `stop` is cancelled, with what was found until then.
-///
-/// # Errors
-/// When no socket can be had.
+/// Runs the scan and sends its output to `events`. If `stop` is cancelled, it ends early with the devices found so
+/// far. Fails if the SNMP sockets cannot be opened.
 pub(crate) async fn run(
     options: DiscoverOptions,
-    tell: mpsc::Sender<DiscoverEvent>,
+    events: mpsc::Sender<DiscoverEvent>,
     stop: CancellationToken,
 ) -> anyhow::Result<DiscoverSummary> {
     let started = clock::monotonic();
     let snmp = Snmp::bind(options.snmp_options()).await.context("open the SNMP sockets")?;
     let browser = if options.http.is_empty() { None } else { ScanBrowser::create() };
-    let mut pass = Scan::new(&options, browser.as_ref(), tell);
-    let ended = tokio::select! {
+    let mut scan = Scan::new(&options, browser.as_ref(), events);
+
+    let result = tokio::select! {
         biased;
         () = stop.cancelled() => Ok(()),
-        ended = pass.execute(&snmp, options) => ended,
+        result = scan.execute(&snmp, options) => result,
     };
+
     if let Some(browser) = browser {
         browser.close().await;
     }
-    pass.emit_devices().await;
-    ended?;
+    scan.emit_devices().await;
+    result?;
+
     let stats = snmp.stats();
     Ok(DiscoverSummary {
         packets_sent: stats.packets_sent.saturating_sub(stats.send_errors),
@@ -308,8 +322,18 @@ pub(crate) async fn run(
         seconds: clock::monotonic().duration_since(started).as_secs_f64(),
         packets_unsent: stats.send_errors,
         packets_odd: stats.malformed + stats.mismatched,
-        ..pass.summary
+        ..scan.summary
     })
+}
+
+/// Starts both passes over all targets.
+fn start_sweep(snmp: &Snmp, options: &DiscoverOptions) -> mpsc::Receiver<SweepEvent> {
+    let live = likely_hosts(&options.targets).iter().flat_map(ScanTarget::hosts).collect();
+    let passes = SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
+
+    let credentials = options.credentials.clone();
+    let sweep = Sweep { peers: Box::new(peers(options)), credentials, oids: device::probe_oids() };
+    snmp.sweep_in_passes(sweep, passes)
 }
 
 /// State of a running scan.
@@ -318,46 +342,47 @@ struct Scan {
     summary: DiscoverSummary,
     progress: DiscoverProgress,
     read: bool,
-    asking: Arc<WebReadOptions>,
+    web_options: Arc<WebReadOptions>,
     multi_port: MultiPortHosts,
     visits: Arc<Semaphore>,
-    /// Who answered, whatever it was.
+    /// Every address that answered in any way.
     responders: BTreeSet<SocketAddr>,
-    /// Who told something by SNMP, printer or not.
+    /// The addresses that gave SNMP data, whether they are printers or not.
     answered: BTreeSet<IpAddr>,
     sightings: Vec<AddressSighting>,
     /// Why TLS failed, by address.
     web_problems: BTreeMap<IpAddr, String>,
-    /// All that is asked.
-    asked: IpSet,
-    found: hops::HopResult,
+    /// The addresses of all targets.
+    target_hosts: IpSet,
+    hop_result: hops::HopResult,
     scripts: ProfileRegistry,
-    /// Of SNMPv3.
+    /// The SNMPv3 users among the credentials.
     users: Vec<Arc<Credential>>,
-    engines: LockoutGuard,
+    lockout_guard: LockoutGuard,
 }
 
 type ReadTasks = JoinSet<TaskOutcome>;
 
 /// The result of a task for an address that responded.
 enum TaskOutcome {
-    Read(SocketAddr, Vec<ScannedPrinter>, WebFindings),
-    Admitted(SocketAddr, UsmLoginOutcome),
+    Read { peer: SocketAddr, printers: Vec<ScannedPrinter>, findings: WebFindings },
+    UsersTried { peer: SocketAddr, login: UsmLoginOutcome },
 }
 
 impl Scan {
     fn new(
         options: &DiscoverOptions,
         browser: Option<&ScanBrowser>,
-        tell: mpsc::Sender<DiscoverEvent>,
+        events: mpsc::Sender<DiscoverEvent>,
     ) -> Scan {
         let users = options.credentials.iter().filter(|credential| credential.user().is_some());
+
         Scan {
-            events: tell,
+            events,
             summary: DiscoverSummary::default(),
             progress: DiscoverProgress::default(),
             read: options.read,
-            asking: Arc::new(WebReadOptions {
+            web_options: Arc::new(WebReadOptions {
                 browser: browser.map(ScanBrowser::handle),
                 ..options.web_options()
             }),
@@ -367,65 +392,81 @@ impl Scan {
             answered: BTreeSet::new(),
             sightings: Vec::new(),
             web_problems: BTreeMap::new(),
-            asked: IpSet::default(),
-            found: hops::HopResult::default(),
+            target_hosts: IpSet::default(),
+            hop_result: hops::HopResult::default(),
             scripts: ProfileRegistry::built_in(),
             users: users.cloned().collect(),
-            engines: LockoutGuard::default(),
+            lockout_guard: LockoutGuard::default(),
         }
     }
 
     /// Queries routers, sweeps the addresses, then tries the web pages of those that ignore SNMP.
     async fn execute(&mut self, snmp: &Snmp, mut options: DiscoverOptions) -> anyhow::Result<()> {
-        if let Some(most) = options.hops {
-            self.found = hops::explore(snmp, &self.engines, &options, most, &self.events).await?;
-            options.targets = self.found.targets(std::mem::take(&mut options.targets));
-            // A router that answered is no printer, and one that refused a user must not be asked by it again.
-            options.exclude.extend(self.found.routers.iter().copied().map(IpNet::from));
+        if let Some(max_hops) = options.hops {
+            self.hop_result =
+                hops::explore(snmp, &self.lockout_guard, &options, max_hops, &self.events).await?;
+            options.targets = self.hop_result.targets(std::mem::take(&mut options.targets));
+            // A router that answered is not a printer, and one that refused a user must not get that user again.
+            options.exclude.extend(self.hop_result.routers.iter().copied().map(IpNet::from));
         }
-        self.progress = DiscoverProgress::new(count(&options.targets, &options).0);
+
+        let (addresses, _) = count_addresses(&options.targets, &options);
+        self.progress = DiscoverProgress::new(addresses);
         self.emit_progress().await;
         self.multi_port = MultiPortHosts::of(&options.targets, options.port);
-        options.targets.iter().for_each(|target| self.asked.insert_hosts(target));
-        let (credentials, oids) = (options.credentials.clone(), device::probe_oids());
-        let live = likely_hosts(&options.targets).iter().flat_map(ScanTarget::hosts).collect();
-        let passes =
-            SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
-        let mut events =
-            snmp.sweep_in_passes(Sweep { peers: Box::new(peers(&options)), credentials, oids }, passes);
+        options.targets.iter().for_each(|target| self.target_hosts.insert_hosts(target));
+
+        let sweep_events = start_sweep(snmp, &options);
         if options.local {
             self.find_local_printers().await;
         }
-        let mut reads = JoinSet::new();
-        let mut sweeping = true;
-        loop {
-            tokio::select! {
-                event = events.recv(), if sweeping && reads.len() < MAX_CONCURRENT_READS => match event {
-                    Some(event) => self.handle(snmp, event, &mut reads).await,
-                    None => sweeping = false,
-                },
-                Some(done) = reads.join_next(), if !reads.is_empty() => {
-                    match done.context("read a device")? {
-                        TaskOutcome::Read(peer, printers, findings) => {
-                            self.add_web_problem(peer.ip(), findings).await;
-                            for ScannedPrinter { index, reading, is_complete } in printers {
-                                self.add_sighting((peer, index), reading, !is_complete);
-                            }
-                        }
-                        TaskOutcome::Admitted(peer, came) => self.on_users_tried(snmp, peer, came, &mut reads).await,
-                    }
-                    self.emit_progress().await;
-                }
-                else => break,
-            }
-        }
+        self.drain(snmp, sweep_events).await?;
+
         if options.without_snmp {
             self.visit_silent(snmp, peers(&options)).await?;
         }
         Ok(())
     }
 
-    async fn handle(&mut self, snmp: &Snmp, event: SweepEvent, reads: &mut ReadTasks) {
+    /// Handles the sweep's events, and the results of the tasks that they start, until none is left.
+    async fn drain(
+        &mut self,
+        snmp: &Snmp,
+        mut sweep_events: mpsc::Receiver<SweepEvent>,
+    ) -> anyhow::Result<()> {
+        let mut reads = ReadTasks::new();
+        let mut is_sweeping = true;
+
+        loop {
+            tokio::select! {
+                event = sweep_events.recv(), if is_sweeping && reads.len() < MAX_CONCURRENT_READS => match event {
+                    Some(event) => self.handle_event(snmp, event, &mut reads).await,
+                    None => is_sweeping = false,
+                },
+                Some(joined) = reads.join_next(), if !reads.is_empty() => {
+                    let outcome = joined.context("read a device")?;
+                    self.handle_outcome(snmp, outcome, &mut reads).await;
+                }
+                else => return Ok(()),
+            }
+        }
+    }
+
+    async fn handle_outcome(&mut self, snmp: &Snmp, outcome: TaskOutcome, reads: &mut ReadTasks) {
+        match outcome {
+            TaskOutcome::Read { peer, printers, findings } => {
+                self.add_web_problem(peer.ip(), findings).await;
+                for printer in printers {
+                    self.add_sighting(peer, printer);
+                }
+            }
+            TaskOutcome::UsersTried { peer, login } => self.on_users_tried(snmp, peer, login, reads).await,
+        }
+
+        self.emit_progress().await;
+    }
+
+    async fn handle_event(&mut self, snmp: &Snmp, event: SweepEvent, reads: &mut ReadTasks) {
         match event {
             SweepEvent::Answered { peer, answer, .. } if self.is_broadcast_reply(peer, answer.from) => {}
             SweepEvent::NeedsCredentials { peer, from, .. } if self.is_broadcast_reply(peer, from) => {}
@@ -452,17 +493,18 @@ impl Scan {
     /// True if the probed address seems to be a subnet's broadcast address. The responder is probed at its
     /// own address.
     fn is_broadcast_reply(&self, peer: SocketAddr, from: SocketAddr) -> bool {
-        ip_set::may_be_broadcast_for(peer.ip(), from.ip()) && self.asked.contains(from.ip())
+        ip_set::may_be_broadcast_for(peer.ip(), from.ip()) && self.target_hosts.contains(from.ip())
     }
 
-    /// Each user once at an engine, whichever of its addresses comes first.
+    /// Starts a task that tries the users. Each is tried once at an engine, at whichever of its addresses comes first.
     fn try_users(&self, snmp: &Snmp, peer: SocketAddr, engine_id: Bytes, reads: &mut ReadTasks) {
-        let (snmp, engines, users) = (snmp.clone(), self.engines.clone(), self.users.clone());
+        let snmp = snmp.clone();
+        let lockout_guard = self.lockout_guard.clone();
+        let users = self.users.clone();
+
         reads.spawn(async move {
-            TaskOutcome::Admitted(
-                peer,
-                engines.try_users(&snmp, UsmRound::default(), peer, &engine_id, &users).await,
-            )
+            let login = lockout_guard.try_users(&snmp, UsmRound::default(), peer, &engine_id, &users).await;
+            TaskOutcome::UsersTried { peer, login }
         });
     }
 
@@ -470,13 +512,13 @@ impl Scan {
         &mut self,
         snmp: &Snmp,
         peer: SocketAddr,
-        admission: UsmLoginOutcome,
+        login: UsmLoginOutcome,
         reads: &mut ReadTasks,
     ) {
-        if let Some((credential, answer)) = admission.accepted {
+        if let Some((credential, answer)) = login.accepted {
             self.on_responder(snmp, peer, credential, answer, reads);
         }
-        for (user, reason) in admission.refused {
+        for (user, reason) in login.refused {
             self.emit(DiscoverEvent::Remark(format!("{}: user {user}: {reason}", peer.ip()))).await;
         }
     }
@@ -493,6 +535,7 @@ impl Scan {
     ) {
         self.responders.insert(peer);
         self.answered.insert(peer.ip());
+
         if device::classify_probe(&answer.response.varbinds) == DeviceClass::NotPrinter {
             return;
         }
@@ -500,27 +543,32 @@ impl Scan {
             && let Some(reading) =
                 device::reading_from_probe(device::protocol_of(&credential), &answer.response.varbinds)
         {
-            return self.add_sighting((peer, 0), reading, false);
+            return self.add_sighting(peer, ScannedPrinter { index: 0, reading, is_complete: true });
         }
-        let (snmp, visits) = (snmp.clone(), self.visits.clone());
-        let asking = match self.multi_port.contains(peer.ip()) {
-            true => Arc::default(),
-            false => self.asking.clone(),
+
+        // The default options read no pages.
+        let web_options =
+            if self.multi_port.contains(peer.ip()) { Arc::default() } else { self.web_options.clone() };
+        let read = ResponderRead {
+            snmp: snmp.clone(),
+            peer,
+            credential,
+            scripts: self.scripts.clone(),
+            web_options,
+            visits: self.visits.clone(),
         };
-        let read = ResponderRead { snmp, peer, credential, scripts: self.scripts.clone(), asking, visits };
         reads.spawn(async move {
             let (printers, findings) = read.run(&answer.response.varbinds).await;
-            TaskOutcome::Read(peer, printers, findings)
+            TaskOutcome::Read { peer, printers, findings }
         });
     }
 
     /// Adds the printers on this host's USB and parallel ports, under the loopback address.
     async fn find_local_printers(&mut self) {
-        let (ip, at) = (IpAddr::V4(Ipv4Addr::LOCALHOST), clock::now());
-        for found in local::find(&LocalSources::default()).await {
-            let local::LocalPrinter { key, reading } = found;
+        let at = clock::now();
+        for local::LocalPrinter { key, reading } in local::find(&LocalSources::default()).await {
             self.sightings.push(AddressSighting {
-                ip,
+                ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
                 hops: Some(0),
                 endpoint: key,
                 is_local: true,
@@ -531,17 +579,15 @@ impl Scan {
         }
     }
 
-    fn add_sighting(&mut self, (peer, index): (SocketAddr, u32), reading: Reading, is_half: bool) {
-        let (ip, hops) = (peer.ip(), self.found.hops_to(peer.ip()));
-        let (place, at) = (address::format_endpoint(peer, index), clock::now());
+    fn add_sighting(&mut self, peer: SocketAddr, printer: ScannedPrinter) {
         self.sightings.push(AddressSighting {
-            ip,
-            hops,
-            endpoint: place,
+            ip: peer.ip(),
+            hops: self.hop_result.hops_to(peer.ip()),
+            endpoint: address::format_endpoint(peer, printer.index),
             is_local: false,
-            is_partial: is_half,
-            at,
-            reading,
+            is_partial: !printer.is_complete,
+            at: clock::now(),
+            reading: printer.reading,
         });
     }
 
@@ -554,6 +600,7 @@ impl Scan {
                 let remark = format!("{ip}: stopped answering; its values are incomplete");
                 self.emit(DiscoverEvent::Remark(remark)).await;
             }
+
             let mut json = device.json(self.read);
             let ip = json["address"].as_str().and_then(|address| address.parse().ok());
             if let Some(problem) = ip.and_then(|ip: IpAddr| self.web_problems.get(&ip)) {
@@ -563,37 +610,44 @@ impl Scan {
         }
     }
 
-    /// Asks the addresses that gave no SNMP data by IPP and HTTP.
+    /// Queries the addresses that gave no SNMP data by IPP and HTTP.
     async fn visit_silent(
         &mut self,
         snmp: &Snmp,
         mut peers: impl Iterator<Item = SocketAddr>,
     ) -> anyhow::Result<()> {
         let probe = Arc::new(WebProbe::at_full_rate(snmp.clone()));
-        let (mut reads, mut visited) = (JoinSet::new(), BTreeSet::new());
-        // Counted anew from the addresses that are done.
+        let mut reads = JoinSet::new();
+        let mut visited = BTreeSet::new();
+        // The progress of this step starts with the addresses that SNMP has finished.
         let mut done = self.answered.len() as u64;
+
         loop {
             if reads.len() < MAX_CONCURRENT_READS
                 && let Some(peer) = peers.next()
             {
+                // An address with several SNMP ports is visited only once.
                 let ip = peer.ip();
                 if !self.answered.contains(&ip) && (!self.multi_port.contains(ip) || visited.insert(ip)) {
-                    let (probe, asking) = (probe.clone(), self.asking.clone());
-                    reads.spawn(async move { (peer, probe.read(ip, &asking).await) });
+                    let probe = probe.clone();
+                    let web_options = self.web_options.clone();
+                    reads.spawn(async move { (peer, probe.read(ip, &web_options).await) });
                 }
                 continue;
             }
+
             let Some(read) = reads.join_next().await else { return Ok(()) };
             let (peer, (reading, findings)) = read.context("read a device's pages")?;
             done += 1;
             self.progress.set_without_snmp(done);
             self.emit_progress().await;
+
             if let Some(mut reading) = reading {
                 self.responders.insert(peer);
                 let unread = &findings.unread_counters;
                 device::script::omit_unread_counters(&mut reading, unread, |_| false);
-                self.add_sighting((peer, 0), reading, findings.is_cut_short || !unread.is_empty());
+                let is_complete = !findings.is_cut_short && unread.is_empty();
+                self.add_sighting(peer, ScannedPrinter { index: 0, reading, is_complete });
             }
             self.add_web_problem(peer.ip(), findings).await;
         }
@@ -613,9 +667,9 @@ impl Scan {
         self.emit(DiscoverEvent::Progress(self.progress)).await;
     }
 
-    async fn emit(&self, finding: DiscoverEvent) {
-        // The caller has gone: the pass goes on to its end, which is near.
-        drop(self.events.send(finding).await);
+    async fn emit(&self, event: DiscoverEvent) {
+        // If the caller is gone, the scan runs on to its end, which is near.
+        drop(self.events.send(event).await);
     }
 }
 

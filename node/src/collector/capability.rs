@@ -37,10 +37,11 @@ async fn sync_member_row(cluster: &Cluster) -> anyhow::Result<()> {
                 tracing::debug!(%error, "what this node has is not committed; it is said again");
             }
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn capability_names(browser: bool) -> Vec<String> {
-    browser.then(|| CHROMIUM.to_owned()).into_iter().collect()
+fn capability_names(has_browser: bool) -> Vec<String> {
+    if has_browser { vec![CHROMIUM.to_owned()] } else { Vec::new() }
 }

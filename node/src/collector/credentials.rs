@@ -1,8 +1,8 @@
 //! Conversion of the settings' credentials into those of the SNMP engine, with their numbers in the tables.
 //!
-//! Rows name a credential by its number (`Meta.credentials`). A number reveals nothing about the credential,
-//! stays while the credential is unchanged and is never reused, so other changes of the settings cost no
-//! device its proven user.
+//! Rows refer to a credential by its number (`Meta.credentials`). A number reveals nothing about the credential, stays
+//! the same while the credential is unchanged, and is never reused. So a device keeps its proven user when other
+//! settings change.
 //!
 //! Invariant: outside the [`CredentialScope`], a task does not have the credentials that were entered on site.
 
@@ -27,15 +27,17 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
         SnmpCredential::V1(_) => 1,
         SnmpCredential::V3(_) => 2,
     };
+
     let numbers = settings::credential_numbers(meta, settings).into_iter().chain(std::iter::repeat(0));
     let mut configured: Vec<(&SnmpCredential, u32)> = settings.snmp.iter().zip(numbers).collect();
     configured.sort_by_key(|(credential, _)| rank(credential));
+
     configured
         .into_iter()
         .filter_map(|(credential, number)| match convert(credential) {
             Ok(credential) => Some((Arc::new(credential), number)),
             Err(error) => {
-                // Settings are checked before they are committed, so a newer version wrote these.
+                // Settings are checked before they are committed, so a newer version must have written these.
                 tracing::warn!(%error, "a credential of the settings is left out");
                 None
             }
@@ -48,23 +50,25 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
 pub(super) struct RestrictedAccess {
     settings: Arc<Settings>,
     credentials: Arc<Vec<Arc<Credential>>>,
-    numbers: Arc<Vec<u32>>,
+    credential_numbers: Arc<Vec<u32>>,
 }
 
 impl RestrictedAccess {
-    /// Selects from the result of [`numbered`].
+    /// Leaves out the site's credentials from `all` and `numbers`, which are the result of [`numbered`].
     pub(super) fn new(settings: &Settings, meta: &Meta, all: &[Arc<Credential>], numbers: &[u32]) -> Self {
-        let in_order = settings::credential_numbers(meta, settings).into_iter().enumerate();
-        let open: Vec<u32> = in_order
+        let allowed_numbers: Vec<u32> = settings::credential_numbers(meta, settings)
+            .into_iter()
+            .enumerate()
             .filter(|(index, _)| !settings.is_site_credential(*index))
             .map(|(_, number)| number)
             .collect();
+
         let pairs = all.iter().cloned().zip(numbers.iter().copied());
-        let (credentials, numbers) = pairs.filter(|(_, number)| open.contains(number)).unzip();
+        let (credentials, numbers) = pairs.filter(|(_, number)| allowed_numbers.contains(number)).unzip();
         RestrictedAccess {
             settings: Arc::new(settings.without_site_credentials()),
             credentials: Arc::new(credentials),
-            numbers: Arc::new(numbers),
+            credential_numbers: Arc::new(numbers),
         }
     }
 }
@@ -75,20 +79,27 @@ impl TaskContext {
         if is_allowed {
             return self.clone();
         }
-        let RestrictedAccess { settings, credentials, numbers } = &*self.restricted;
-        let (settings, credentials, numbers) = (settings.clone(), credentials.clone(), numbers.clone());
-        TaskContext { settings, credentials, numbers, is_restricted: true, ..self.clone() }
+
+        TaskContext {
+            settings: self.restricted.settings.clone(),
+            credentials: self.restricted.credentials.clone(),
+            credential_numbers: self.restricted.credential_numbers.clone(),
+            is_restricted: true,
+            ..self.clone()
+        }
     }
 
-    /// The context for reading a known device. `elsewhere` says that it may not be at its address.
-    pub(super) fn for_read(&self, device: &DeviceRow, elsewhere: bool) -> TaskContext {
-        // A device at a port that the site has given up goes on with the site's credential that it has.
-        let has_site_credential = !elsewhere
+    /// The context for reading a known device. `may_be_elsewhere` says that it may not be at its address.
+    pub(super) fn for_read(&self, device: &DeviceRow, may_be_elsewhere: bool) -> TaskContext {
+        // A device that uses a site credential keeps it, even if the scope no longer includes the device's port.
+        let has_site_credential = !may_be_elsewhere
             && self.credential(device.credential).is_some()
-            && !self.restricted.numbers.contains(&device.credential);
-        self.restricted_unless(address::socket(&device.address).is_some_and(|peer| {
+            && !self.restricted.credential_numbers.contains(&device.credential);
+
+        let is_allowed = address::socket(&device.address).is_some_and(|peer| {
             self.scope.allows(peer) || has_site_credential && self.scope.allows_address(peer.ip())
-        }))
+        });
+        self.restricted_unless(is_allowed)
     }
 }
 
@@ -107,7 +118,7 @@ impl ScopedCredentials {
         ScopedCredentials { all, ..ScopedCredentials::default() }
     }
 
-    /// Groups devices by the credentials that they may be offered.
+    /// Splits peers into those inside and outside the scope, each group with the credentials that it may be offered.
     pub(super) fn partition(
         self,
         peers: impl IntoIterator<Item = SocketAddr>,
@@ -116,7 +127,7 @@ impl ScopedCredentials {
         [(inside, self.all), (outside, self.restricted)]
     }
 
-    /// Those that a router may be offered.
+    /// The credentials that a router may be offered.
     pub(super) fn for_router(&self, peer: SocketAddr) -> Vec<Arc<Credential>> {
         if self.scope.allows_router(peer) { self.all.clone() } else { self.restricted.clone() }
     }
@@ -138,15 +149,19 @@ impl CredentialCache {
     }
 
     fn converted(&mut self, settings: &Arc<Settings>) -> ScopedCredentials {
-        if let Some((_, made)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, settings)) {
-            return made.clone();
+        if let Some((cached_settings, cached)) = &self.0
+            && Arc::ptr_eq(cached_settings, settings)
+        {
+            return cached.clone();
         }
+
         let (all, numbers) = numbered(settings, &Meta::default());
         let restricted =
             RestrictedAccess::new(settings, &Meta::default(), &all, &numbers).credentials.to_vec();
-        let made = ScopedCredentials { all, restricted, scope: Arc::default() };
-        self.0 = Some((settings.clone(), made.clone()));
-        made
+        let converted = ScopedCredentials { all, restricted, scope: Arc::default() };
+
+        self.0 = Some((settings.clone(), converted.clone()));
+        converted
     }
 }
 
@@ -154,11 +169,11 @@ fn convert(credential: &SnmpCredential) -> Result<Credential, snmp::BadCredentia
     match credential {
         SnmpCredential::V1(community) => Credential::v1(community.expose()),
         SnmpCredential::V2c(community) => Credential::v2c(community.expose()),
-        SnmpCredential::V3(user) => v3(user),
+        SnmpCredential::V3(user) => convert_v3(user),
     }
 }
 
-fn v3(user: &V3User) -> Result<Credential, snmp::BadCredential> {
+fn convert_v3(user: &V3User) -> Result<Credential, snmp::BadCredential> {
     Credential::v3(UsmConfig {
         user: &user.user,
         auth: user.auth.as_ref().map(|(protocol, pass)| (*protocol, pass.expose())),
@@ -177,28 +192,32 @@ mod tests {
     }
 
     #[test]
-    fn a_user_asks_in_its_context() {
+    fn v3_user_keeps_its_context_name() {
         let text = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\ncontext = \"MFP\"\npermission = \"ours\"\n";
-        let made = from_settings(&Settings::parse(text).unwrap());
-        assert!(matches!(&*made[0], Credential::V3(user) if user.context() == "MFP"));
+        let credentials = from_settings(&Settings::parse(text).unwrap());
+
+        assert!(matches!(&*credentials[0], Credential::V3(user) if user.context() == "MFP"));
     }
 
     #[test]
-    fn credentials_are_made_once_for_the_settings_in_force() {
+    fn credentials_are_cached_until_the_settings_change() {
         let settings = |community: &str| {
             let text = format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{community}\"\n");
             Arc::new(Settings::parse(&text).unwrap())
         };
-        let (mut made, old, new) = (CredentialCache::default(), settings("a"), settings("b"));
-        let first = made.converted(&old).all;
-        assert!(Arc::ptr_eq(&first[0], &made.converted(&old).all[0]));
-        assert!(
-            matches!(&*made.converted(&new).all[0], Credential::V2c(community) if community.as_bytes() == b"b")
-        );
+        let mut cache = CredentialCache::default();
+        let old = settings("a");
+        let new = settings("b");
+
+        let first = cache.converted(&old).all;
+        assert!(Arc::ptr_eq(&first[0], &cache.converted(&old).all[0]));
+
+        let changed = cache.converted(&new).all;
+        assert!(matches!(&*changed[0], Credential::V2c(community) if community.as_bytes() == b"b"));
     }
 
     #[test]
-    fn keys_are_extended_as_the_settings_say() {
+    fn privacy_key_extension_follows_the_settings() {
         let extension = |more: &str| {
             let text = format!(
                 "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\npermission = \"p\"\nauth = \"sha\"\n\
@@ -208,6 +227,7 @@ mod tests {
             let Credential::V3(user) = &*credentials[0] else { panic!("{credentials:?}") };
             user.key_extension()
         };
+
         assert_eq!(extension(""), Some(snmp::KeyExtension::Blumenthal));
         assert_eq!(extension("priv_extension = \"reeder\""), Some(snmp::KeyExtension::Reeder));
     }

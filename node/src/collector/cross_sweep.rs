@@ -29,18 +29,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The state of this node's cross-sweeps.
 pub(super) struct CrossSweeps {
-    /// The turn that was taken last. Those from before this process started are left out.
+    /// The last turn that was taken. Turns that were due before this process started are skipped.
     last: CrossSweepTurn,
     next_poll_at: Instant,
-    /// At most one.
     current: Option<RunningCrossSweep>,
+    /// Holds at most one task: that of `current`.
     pub(super) task: JoinSet<TaskOutcome>,
 }
 
 /// A cross-sweep in progress.
 struct RunningCrossSweep {
     turn: CrossSweepTurn,
-    /// Of its owner's grant.
+    /// The epoch of the owner's grant.
     epoch: u64,
     stop: CancellationToken,
 }
@@ -52,25 +52,27 @@ impl CrossSweeps {
     }
 
     pub(super) fn stop(&self) {
-        if let Some(visit) = &self.current {
-            visit.stop.cancel();
+        if let Some(running) = &self.current {
+            running.stop.cancel();
         }
     }
 
     /// Stops the cross-sweep if its unit was granted anew or dropped.
     pub(super) fn stop_if_regranted(&self, tables: &impl TableRead) -> Result<(), TableError> {
-        let Some(visit) = &self.current else { return Ok(()) };
-        let unit: Option<UnitRow> = tables.row(Table::Units, visit.turn.unit.as_bytes())?;
-        if unit.is_none_or(|unit| unit.epoch != visit.epoch) {
+        let Some(running) = &self.current else { return Ok(()) };
+
+        let unit: Option<UnitRow> = tables.row(Table::Units, running.turn.unit.as_bytes())?;
+        if unit.is_none_or(|unit| unit.epoch != running.epoch) {
             self.stop();
         }
         Ok(())
     }
 
     /// Records the end of a cross-sweep. One that was stopped starts again if it is still due.
-    pub(super) fn finish(&mut self, ended: TaskOutcome) {
-        if let Some(visit) = self.current.take().filter(|_| ended != TaskOutcome::Stopped) {
-            self.last = visit.turn;
+    pub(super) fn finish(&mut self, outcome: TaskOutcome) {
+        let Some(running) = self.current.take() else { return };
+        if outcome != TaskOutcome::Stopped {
+            self.last = running.turn;
         }
     }
 }
@@ -78,20 +80,24 @@ impl CrossSweeps {
 impl Collector {
     /// Starts the next cross-sweep that is due at `now`, unless this node is sweeping a unit of its own.
     pub(super) fn start_cross_sweep(&mut self, now: Millis) {
-        let busy = self.cross_sweeps.current.is_some() || !self.sweeps.is_empty();
-        if busy || clock::monotonic() < self.cross_sweeps.next_poll_at || !self.may_start() {
+        let is_busy = self.cross_sweeps.current.is_some() || !self.sweeps.is_empty();
+        if is_busy || clock::monotonic() < self.cross_sweeps.next_poll_at || !self.may_start() {
             return;
         }
-        let quorum = self.cluster.watch_status().borrow().quorum;
-        if !quorum {
+        let has_quorum = self.cluster.watch_status().borrow().quorum;
+        if !has_quorum {
             return;
         }
+
         match self.due_cross_sweep(now) {
-            Ok(Some((visit, sweep))) => {
-                let (tools, stop, unit) = (self.tools.clone(), visit.stop.clone(), visit.turn.unit.clone());
-                self.cross_sweeps.current = Some(visit);
+            Ok(Some((running, sweep))) => {
+                let context = self.context.clone();
+                let stop = running.stop.clone();
+                let unit = running.turn.unit.clone();
+
+                self.cross_sweeps.current = Some(running);
                 self.cross_sweeps.task.spawn(async move {
-                    catch_panic(unit, sweep.run(&tools, &stop)).await.unwrap_or(TaskOutcome::Failed)
+                    catch_panic(unit, sweep.run(&context, &stop)).await.unwrap_or(TaskOutcome::Failed)
                 });
             }
             Ok(None) => {
@@ -106,15 +112,20 @@ impl Collector {
     }
 
     fn due_cross_sweep(&self, now: Millis) -> Result<Option<(RunningCrossSweep, UnitSweep)>, TableError> {
-        let (tables, me, settings) = (self.cluster.view(), self.cluster.me().id, &self.tools.settings);
-        let since = (&self.cross_sweeps.last, now);
-        let Some(turn) = planner::next_cross_sweep(&tables, settings, me, since)? else { return Ok(None) };
+        let tables = self.cluster.view();
+        let me = self.cluster.me().id;
+        let next =
+            planner::next_cross_sweep(&tables, &self.context.settings, me, (&self.cross_sweeps.last, now))?;
+        let Some(turn) = next else { return Ok(None) };
         let Some(row) = tables.row::<UnitRow>(Table::Units, turn.unit.as_bytes())? else { return Ok(None) };
-        // The row says how far it is from its owner.
-        let way: Option<ReachRow> = tables.row(Table::Reach, &rows::reach_key(me, &row.segment))?;
-        let hops =
-            way.and_then(|way| way.reach).and_then(|reach| topology::reach_of_unit(&reach, &row.prefix).0);
-        let visit = RunningCrossSweep { turn, epoch: row.epoch, stop: CancellationToken::new() };
-        Ok(Some((visit, UnitSweep::cross_sweep(&self.tools, UnitRow { hops, ..row })?)))
+
+        // The unit's row has the hop count from its owner, so look up the one from this node.
+        let reach_row: Option<ReachRow> = tables.row(Table::Reach, &rows::reach_key(me, &row.segment))?;
+        let reach = reach_row.and_then(|reach_row| reach_row.reach);
+        let hops = reach.and_then(|reach| topology::reach_of_unit(&reach, &row.prefix).0);
+
+        let running = RunningCrossSweep { turn, epoch: row.epoch, stop: CancellationToken::new() };
+        let sweep = UnitSweep::cross_sweep(&self.context, UnitRow { hops, ..row })?;
+        Ok(Some((running, sweep)))
     }
 }

@@ -34,21 +34,20 @@ pub(super) struct DisplacedDevices {
     next_pass_at: Instant,
     /// The last device that the current pass has reached. `None` at its start.
     cursor: Option<DeviceId>,
-    /// For devices that this pass found were queried without success: the time of their last reading, by
-    /// queried unit.
+    /// By unit: the time of the last reading of each device that was queried there without success, as found in this
+    /// pass.
     unanswered: BTreeMap<UnitId, Vec<Millis>>,
 }
 
-/// How this node has looked for a device.
+/// Where and how often this node has queried a displaced device.
 #[derive(Default)]
 struct SearchState {
-    /// Where it was asked for, the latest place last.
-    asked: Vec<String>,
-    times: u32,
+    /// The most recently queried address is last.
+    queried: Vec<String>,
+    query_count: u32,
 }
 
 impl DisplacedDevices {
-    /// Nobody yet.
     pub(super) fn new() -> DisplacedDevices {
         DisplacedDevices {
             devices: BTreeMap::new(),
@@ -60,11 +59,12 @@ impl DisplacedDevices {
 
     /// The next devices of the current pass. Empty at its end, after which a new pass begins.
     fn next_batch(&mut self) -> Vec<DeviceId> {
-        let behind = self.cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.devices.range::<DeviceId, _>((behind, Bound::Unbounded));
-        let next: Vec<DeviceId> = next.take(BATCH_SIZE).map(|(id, _)| id.clone()).collect();
-        self.cursor = next.last().cloned();
-        next
+        let start = self.cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let remaining = self.devices.range::<DeviceId, _>((start, Bound::Unbounded));
+        let batch: Vec<DeviceId> = remaining.take(BATCH_SIZE).map(|(id, _)| id.clone()).collect();
+
+        self.cursor = batch.last().cloned();
+        batch
     }
 
     pub(super) fn insert(&mut self, id: DeviceId) {
@@ -82,16 +82,20 @@ impl DisplacedDevices {
     /// Records that a device is now queried at this address. Does nothing for a device that is not displaced.
     pub(super) fn record_query(&mut self, id: &DeviceId, address: &str) {
         if let Some(search) = self.devices.get_mut(id) {
-            search.asked.retain(|before| before != address);
-            search.asked.push(address.to_owned());
-            search.times = search.times.saturating_add(1);
+            search.queried.retain(|other| other != address);
+            search.queried.push(address.to_owned());
+            search.query_count = search.query_count.saturating_add(1);
         }
     }
 
-    /// The sort key of a candidate address: `None`, which sorts first, if never queried; then the longest
-    /// ago.
+    /// The sort key of a candidate address. One that was never queried has `None` and sorts first; the others follow
+    /// from the least recently queried.
     fn query_order(&self, id: &DeviceId, address: &str) -> Option<usize> {
-        self.devices.get(id)?.asked.iter().position(|before| before == address)
+        self.devices.get(id)?.queried.iter().position(|other| other == address)
+    }
+
+    fn was_queried(&self, id: &DeviceId, address: &str) -> bool {
+        self.query_order(id, address).is_some()
     }
 }
 
@@ -113,14 +117,16 @@ impl Collector {
         if now < self.displaced.next_pass_at {
             return Ok(());
         }
-        let next = self.displaced.next_batch();
-        if next.is_empty() {
+
+        let batch = self.displaced.next_batch();
+        if batch.is_empty() {
             self.displaced.next_pass_at = now + PASS_INTERVAL;
             self.sweep_for_displaced(clock::now());
             return Ok(());
         }
+
         let tables = self.cluster.view();
-        next.into_iter().try_for_each(|id| self.schedule_search(&tables, id, clock::now()))
+        batch.into_iter().try_for_each(|id| self.schedule_search(&tables, id, clock::now()))
     }
 
     /// Schedules a read at the next candidate address, if the device is displaced and this node can query it.
@@ -131,41 +137,45 @@ impl Collector {
             self.scheduler.remove_device(&id);
             return Ok(());
         };
-        let read_at = Millis(row.metered_at_ms);
-        let places = self.read_targets(tables, row)?;
-        let is_asked =
-            |lost: &DisplacedDevices, device: &DeviceRow| lost.query_order(&id, &device.address).is_some();
-        if let Some((_, unit)) = places.iter().find(|(device, _)| is_asked(&self.displaced, device)) {
-            self.displaced.unanswered.entry(unit.clone()).or_default().push(read_at);
+
+        let last_read_at = Millis(row.metered_at_ms);
+        let targets = self.read_targets(tables, row)?;
+        let queried = targets.iter().find(|(device, _)| self.displaced.was_queried(&id, &device.address));
+        if let Some((_, unit)) = queried {
+            self.displaced.unanswered.entry(unit.clone()).or_default().push(last_read_at);
         }
-        let Some((device, unit)) = places.into_iter().next() else {
+
+        let Some((device, unit)) = targets.into_iter().next() else {
             self.scheduler.remove_device(&id);
             return Ok(());
         };
-        let mut misses = self.displaced.devices.get(&id).map_or(0, |search| search.times);
-        if !is_asked(&self.displaced, &device) {
-            // What the roster does not know has its turn at once.
+        let misses = if self.displaced.was_queried(&id, &device.address) {
+            self.displaced.devices.get(&id).map_or(0, |search| search.query_count)
+        } else {
+            // Query a new candidate at once: the scheduler does that for a device that it does not know.
             self.scheduler.remove_device(&id);
-            misses = 0;
-        }
-        let (metered_at, asked_at) = (Millis(0), Millis(0));
-        self.scheduler
-            .set_device(&OwnedDevice { id, unit, metered_at, misses, asked_at, is_in_dip: false }, now);
+            0
+        };
+
+        let owned =
+            OwnedDevice { id, unit, metered_at: Millis(0), misses, asked_at: Millis(0), is_in_dip: false };
+        self.scheduler.set_device(&owned, now);
         Ok(())
     }
 
     /// Sweeps a unit early if the pass found that several devices were queried there without success.
     fn sweep_for_displaced(&mut self, now: Millis) {
-        for (unit, read_at) in std::mem::take(&mut self.displaced.unanswered) {
-            let is_due = self.units.get(&unit).is_some_and(|row| displaced::is_sweep_due(row, &read_at, now));
+        for (unit, last_reads) in std::mem::take(&mut self.displaced.unanswered) {
+            let is_due =
+                self.units.get(&unit).is_some_and(|row| displaced::is_sweep_due(row, &last_reads, now));
             if is_due && self.scheduler.sweep_early(&unit, now) {
                 tracing::info!(%unit, "several devices have lost their addresses: the unit is swept early");
             }
         }
     }
 
-    /// The device's row with the address at which this node reads it, and the unit. `None` if this node does
-    /// not.
+    /// The device's row, with the address at which this node should read it, and that address's unit. `None` if this
+    /// node does not read the device.
     pub(super) fn read_target(
         &self,
         tables: &DbView,
@@ -174,20 +184,24 @@ impl Collector {
         Ok(self.read_targets(tables, device)?.into_iter().next())
     }
 
-    /// The same for every candidate address: first those never queried, then those queried longest ago.
+    /// Like `read_target`, for every candidate address: first those never queried, then the least recently queried.
     fn read_targets(
         &self,
         tables: &DbView,
         device: DeviceRow,
     ) -> Result<Vec<(DeviceRow, UnitId)>, TableError> {
-        let (id, mut own) = (DeviceId::from(device.id.clone()), Vec::new());
-        for device in displaced::candidates(tables, device)? {
-            let unit = self.unit_of(tables, &device)?;
-            let unit = unit.filter(|_| may_contact(&device.address, &self.tools.settings.discovery.exclude));
-            own.extend(unit.map(|unit| (device, unit)));
+        let id = DeviceId::from(device.id.clone());
+        let mut targets = Vec::new();
+        for candidate in displaced::candidates(tables, device)? {
+            if let Some(unit) = self.unit_of(tables, &candidate)?
+                && may_contact(&candidate.address, &self.context.settings.discovery.exclude)
+            {
+                targets.push((candidate, unit));
+            }
         }
-        own.sort_by_key(|(device, _)| self.displaced.query_order(&id, &device.address));
-        Ok(own)
+
+        targets.sort_by_key(|(candidate, _)| self.displaced.query_order(&id, &candidate.address));
+        Ok(targets)
     }
 }
 
@@ -196,27 +210,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_is_asked_for_where_it_was_not_yet_and_then_at_each_place_in_turn() {
-        let (mut lost, id) = (DisplacedDevices::new(), DeviceId::from("one".to_owned()));
-        lost.insert(id.clone());
-        let mut asked = Vec::new();
+    fn new_candidate_addresses_are_queried_first_then_all_in_turn() {
+        let mut devices = DisplacedDevices::new();
+        let id = DeviceId::from("one".to_owned());
+        devices.insert(id.clone());
+
+        let mut queried = Vec::new();
         for _ in 0..5 {
-            let next = ["a", "b", "c"].into_iter().min_by_key(|place| lost.query_order(&id, place)).unwrap();
-            lost.record_query(&id, next);
-            asked.push(next);
+            let candidates = ["a", "b", "c"].into_iter();
+            let next = candidates.min_by_key(|address| devices.query_order(&id, address)).unwrap();
+            devices.record_query(&id, next);
+            queried.push(next);
         }
-        assert_eq!(asked, ["a", "b", "c", "a", "b"]);
+
+        assert_eq!(queried, ["a", "b", "c", "a", "b"]);
     }
 
     #[test]
-    fn a_look_comes_to_every_device_and_to_few_at_a_time() {
-        let (mut lost, most) = (DisplacedDevices::new(), 2 * BATCH_SIZE + 1);
-        let ids: Vec<DeviceId> = (0..most).map(|n| DeviceId::from(format!("{n:09}"))).collect();
-        ids.iter().for_each(|id| lost.insert(id.clone()));
+    fn each_pass_returns_every_displaced_device_in_bounded_batches() {
+        let mut devices = DisplacedDevices::new();
+        let count = 2 * BATCH_SIZE + 1;
+        let ids: Vec<DeviceId> = (0..count).map(|n| DeviceId::from(format!("{n:09}"))).collect();
+        ids.iter().for_each(|id| devices.insert(id.clone()));
+
         for _ in 0..2 {
-            let goes: Vec<Vec<DeviceId>> = (0..4).map(|_| lost.next_batch()).collect();
-            assert_eq!(goes.iter().map(Vec::len).collect::<Vec<_>>(), [BATCH_SIZE, BATCH_SIZE, 1, 0]);
-            assert_eq!(goes.concat(), ids);
+            let batches: Vec<Vec<DeviceId>> = (0..4).map(|_| devices.next_batch()).collect();
+            assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [BATCH_SIZE, BATCH_SIZE, 1, 0]);
+            assert_eq!(batches.concat(), ids);
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) use login::RouterLogin;
 /// How often the tables and the kernel are polled. Reading the kernel's tables takes about 100 microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Routers that this node asks at the same time, each with one request in flight.
+/// Routers that this node queries at the same time, each with one request in flight.
 const MAX_CONCURRENT_ROUTERS: usize = 8;
 
 /// Live addresses on this node's links that are stored, at 18 bytes each. A router has the same limit.
@@ -65,19 +65,20 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct RouterExplorer {
     cluster: Cluster,
     snmp: Snmp,
-    engines: LockoutGuard,
+    lockout_guard: LockoutGuard,
     credentials: credentials::CredentialCache,
-    /// `None`: not asked, for want of a quorum.
+    /// A query has no report if the router's users could not be tried for lack of a quorum.
     queries: JoinSet<(IpAddr, Option<RouterReport>)>,
     /// Routers that are being queried, or whose answers await their commit: at most
     /// [`MAX_CONCURRENT_ROUTERS`].
     busy: BTreeSet<IpAddr>,
-    /// When those were asked whose answers are committed, and which this node's tables may not show yet.
+    /// The query times of routers whose answers are committed, but may not be in this node's tables yet.
     committed: BTreeMap<IpAddr, u64>,
-    answered: Vec<RouterReport>,
-    /// What the last look that had nothing to do depended on.
-    idle: Option<PollInputs>,
-    /// Routers and segments beyond the bounds that were told of.
+    /// Answers that await their commit.
+    answers: Vec<RouterReport>,
+    /// The inputs of the last poll, if it had nothing to do. Polls with equal inputs are skipped.
+    idle_inputs: Option<PollInputs>,
+    /// The number of routers and segments over the limits, as last logged.
     left_out: u32,
 }
 
@@ -87,8 +88,8 @@ struct PollInputs {
     explored_index: u64,
     settings_index: u64,
     round: Millis,
-    /// Nodes that may ask.
-    able: Vec<u64>,
+    /// Nodes that may query routers.
+    eligible_nodes: Vec<u64>,
     own: RouterView,
 }
 
@@ -100,42 +101,43 @@ struct ExploreState {
     zone: String,
     routers: Vec<RouterRow>,
     segments: Vec<SegmentRow>,
-    /// Nodes of the zone that may ask, this one included.
+    /// The own views of the zone's nodes that may query routers, this one included.
     origins: BTreeMap<NodeId, RouterView>,
-    /// By the leader's clock, as all times of the tables: else those whose clocks differ would ask routers in turn, again and
-    /// again.
+    /// By the leader's clock, like all times in the tables. Otherwise nodes whose clocks differ would query routers in
+    /// turn, endlessly.
     now: Millis,
+    /// When the current round began.
     round: Millis,
 }
 
 impl RouterExplorer {
-    /// Of the node behind `cluster`.
-    pub(super) fn new(cluster: Cluster, snmp: Snmp, engines: LockoutGuard) -> Self {
+    pub(super) fn new(cluster: Cluster, snmp: Snmp, lockout_guard: LockoutGuard) -> Self {
         RouterExplorer {
             cluster,
             snmp,
-            engines,
+            lockout_guard,
             credentials: credentials::CredentialCache::default(),
             queries: JoinSet::new(),
             busy: BTreeSet::new(),
             committed: BTreeMap::new(),
-            answered: Vec::new(),
-            idle: None,
+            answers: Vec::new(),
+            idle_inputs: None,
             left_out: 0,
         }
     }
 
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut look = tokio::time::interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                _ = look.tick() => {}
-                Some(done) = self.queries.join_next(), if !self.queries.is_empty() => {
-                    match done.context("ask a router")? {
-                        (_, Some(report)) => self.answered.push(report),
+                _ = tick.tick() => {}
+                Some(joined) = self.queries.join_next(), if !self.queries.is_empty() => {
+                    match joined.context("ask a router")? {
+                        (_, Some(report)) => self.answers.push(report),
                         (router, None) => drop(self.busy.remove(&router)),
                     }
                 }
@@ -148,100 +150,121 @@ impl RouterExplorer {
         if !self.cluster.watch_status().borrow().quorum || !self.commit_answers().await {
             return Ok(());
         }
+
         let me = self.cluster.me().id;
         let own = own_view();
-        let Some((scene, inputs)) = load_state(&self.cluster, &own, self.idle.as_ref())? else {
+        let Some((state, inputs)) = load_state(&self.cluster, &own, self.idle_inputs.as_ref())? else {
             return Ok(());
         };
-        if scene.own_view_changed(me, &own) {
-            self.report(ReportExploration {
-                own: Some(segments::from_view(&own)),
-                ..ReportExploration::default()
-            })
-            .await;
-            // The next look sees it in the tables.
+        if state.own_view_changed(me, &own) {
+            let report =
+                ReportExploration { own: Some(segments::from_view(&own)), ..ReportExploration::default() };
+            self.report(report).await;
+            // The next poll finds the view in the tables.
             return Ok(());
         }
-        let survey = routers::survey(me, &scene.origins, &scene.known_routers(), &scene.bounds());
+
+        let survey = routers::survey(me, &state.origins, &state.known_routers(), &state.limits());
         if survey.done && survey.map.left_out > self.left_out {
             self.left_out = survey.map.left_out;
             tracing::warn!(left_out = self.left_out, "more routers or segments than are explored");
         }
         if !survey.ask.is_empty() {
-            let credentials = self.credentials.get(&self.cluster, &scene.settings)?;
-            self.query_routers(&scene, &survey.ask, &credentials);
+            let credentials = self.credentials.get(&self.cluster, &state.settings)?;
+            self.query_routers(&state, &survey.ask, &credentials);
         }
-        let reported = self.report_segments(&scene, &survey.map, survey.done).await;
-        self.idle = (reported && survey.ask.is_empty() && self.busy.is_empty()).then_some(inputs);
+
+        let is_reported = self.report_segments(&state, &survey.map, survey.done).await;
+        let is_idle = is_reported && survey.ask.is_empty() && self.busy.is_empty();
+        self.idle_inputs = is_idle.then_some(inputs);
         Ok(())
     }
 
+    /// Starts queries of those `routers` that are not being queried already, up to the limit.
     fn query_routers(
         &mut self,
-        scene: &ExploreState,
+        state: &ExploreState,
         routers: &[IpAddr],
         credentials: &credentials::ScopedCredentials,
     ) {
-        let settings_index = scene.meta.settings_index;
-        let shown = |router: &IpAddr, at: u64| {
-            scene.routers.iter().any(|row| row.asked_at_ms >= at && row.address == router.to_string())
+        let is_applied = |router: &IpAddr, asked_at_ms: u64| {
+            state
+                .routers
+                .iter()
+                .any(|row| row.asked_at_ms >= asked_at_ms && row.address == router.to_string())
         };
-        let now = scene.now.0;
-        self.committed.retain(|router, at| now < *at + APPLY_TIMEOUT_MS && !shown(router, *at));
+        self.committed.retain(|router, asked_at_ms| {
+            state.now.0 < *asked_at_ms + APPLY_TIMEOUT_MS && !is_applied(router, *asked_at_ms)
+        });
+
         for router in routers {
-            let waits = self.committed.contains_key(router);
-            if waits || self.busy.len() >= MAX_CONCURRENT_ROUTERS || !self.busy.insert(*router) {
+            if self.committed.contains_key(router) || self.busy.len() >= MAX_CONCURRENT_ROUTERS {
                 continue;
             }
-            let peer = SocketAddr::new(*router, scene.settings.discovery.port);
-            let router = *router;
-            let before = scene.refusal(router);
-            let login = RouterLogin {
-                cluster: self.cluster.clone(),
-                snmp: self.snmp.clone(),
-                engines: self.engines.clone(),
-                peer,
-                credentials: credentials.for_router(peer),
-                round: UsmRound { settings_index, began: scene.round },
-            };
-            // The reader of its neighbour table may have used this round's attempt.
-            let row = scene.routers.iter().find(|row| row.address == router.to_string());
-            let accepted = row
-                .filter(|row| row.tried_round_ms >= scene.round.0)
-                .and_then(|row| login.accepted_user(row));
-            self.queries.spawn(async move {
-                let asked = login.read_router(accepted);
-                // Said to be silent, it is not asked again in this round.
-                let answer = catch_panic(router, asked).await.unwrap_or(RouterOutcome::Silent);
-                let mut report = RouterReport {
-                    address: router.to_string(),
-                    asked_at_ms: now,
-                    settings_index,
-                    ..RouterReport::default()
-                };
-                match answer {
-                    RouterOutcome::View(view) => report.view = Some(segments::from_view(&view)),
-                    RouterOutcome::Refused(user, reason) => report.refusal = format!("user {user}: {reason}"),
-                    // What the node found that tried them, so that no sweep offers them there again.
-                    RouterOutcome::NotTried(UsmPermission::AlreadyTried) => report.refusal = before,
-                    RouterOutcome::NotTried(UsmPermission::Granted | UsmPermission::Undecided) => {
-                        return (router, None);
-                    }
-                    RouterOutcome::Silent => {}
-                }
-                (router, Some(report))
-            });
+            if self.busy.insert(*router) {
+                self.start_query(state, *router, credentials);
+            }
         }
+    }
+
+    fn start_query(
+        &mut self,
+        state: &ExploreState,
+        router: IpAddr,
+        credentials: &credentials::ScopedCredentials,
+    ) {
+        let settings_index = state.meta.settings_index;
+        let peer = SocketAddr::new(router, state.settings.discovery.port);
+        let login = RouterLogin {
+            cluster: self.cluster.clone(),
+            snmp: self.snmp.clone(),
+            lockout_guard: self.lockout_guard.clone(),
+            peer,
+            credentials: credentials.for_router(peer),
+            round: UsmRound { settings_index, began: state.round },
+        };
+
+        // The `NeighbourWatcher` may have used this round's attempt.
+        let row = state.routers.iter().find(|row| row.address == router.to_string());
+        let accepted_user =
+            row.filter(|row| row.tried_round_ms >= state.round.0).and_then(|row| login.accepted_user(row));
+        let last_refusal = state.last_refusal(router);
+        let asked_at_ms = state.now.0;
+
+        self.queries.spawn(async move {
+            // After a panic the router is reported as silent, so it is not queried again in this round.
+            let query = login.read_router(accepted_user);
+            let outcome = catch_panic(router, query).await.unwrap_or(RouterOutcome::Silent);
+
+            let mut report = RouterReport {
+                address: router.to_string(),
+                asked_at_ms,
+                settings_index,
+                ..RouterReport::default()
+            };
+            match outcome {
+                RouterOutcome::View(view) => report.view = Some(segments::from_view(&view)),
+                RouterOutcome::Refused(user, reason) => report.refusal = format!("user {user}: {reason}"),
+                // Keep the result of the node that tried the users, so that no sweep offers them there again.
+                RouterOutcome::NotTried(UsmPermission::AlreadyTried) => report.refusal = last_refusal,
+                RouterOutcome::NotTried(UsmPermission::Granted | UsmPermission::Undecided) => {
+                    return (router, None);
+                }
+                RouterOutcome::Silent => {}
+            }
+            (router, Some(report))
+        });
     }
 
     /// Commits the routers' answers. False if that must wait; the routers are not queried again meanwhile.
     async fn commit_answers(&mut self) -> bool {
-        while let Some(report) = self.answered.last() {
+        while let Some(report) = self.answers.last() {
             let routers = vec![report.clone()];
             if !self.report(ReportExploration { routers, ..ReportExploration::default() }).await {
                 return false;
             }
-            let Some(report) = self.answered.pop() else { break };
+
+            let Some(report) = self.answers.pop() else { break };
             if !report.refusal.is_empty() {
                 tracing::warn!(router = %report.address, reason = %report.refusal, "credentials refused");
             }
@@ -253,24 +276,29 @@ impl RouterExplorer {
         true
     }
 
-    /// Reports this node's ways that changed, and forgets old ones; true when the tables have them all.
-    async fn report_segments(&self, scene: &ExploreState, map: &NetworkMap, done: bool) -> bool {
+    /// Reports this node's changed paths to segments, and has expired ones removed. Returns true if the survey is
+    /// done and all its paths are committed.
+    async fn report_segments(&self, state: &ExploreState, map: &NetworkMap, is_survey_done: bool) -> bool {
         let me = self.cluster.me().id;
-        let mut news = scene.changed_segments(me, map, done);
-        let all = news.len();
-        // As many as fit into one entry; the next look goes on.
-        news.truncate(MAX_SEGMENTS_PER_ENTRY);
-        let forget_before_ms = if done { scene.forget_before(me) } else { 0 };
-        if all == 0 && forget_before_ms == 0 {
-            return done;
+        let mut changed = state.changed_segments(me, map, is_survey_done);
+        let forget_before_ms = if is_survey_done { state.forget_before(me) } else { 0 };
+        if changed.is_empty() && forget_before_ms == 0 {
+            return is_survey_done;
         }
-        for segment in &news {
+
+        // The next poll reports those that do not fit into this log entry.
+        let fits = changed.len() <= MAX_SEGMENTS_PER_ENTRY;
+        changed.truncate(MAX_SEGMENTS_PER_ENTRY);
+        for segment in &changed {
             tracing::info!(segment = %segment.prefix, hops = segment.hops, via = ?segment.chain, "segment found");
         }
-        let report = ReportExploration { segments: news, forget_before_ms, ..ReportExploration::default() };
-        self.report(report).await && all <= MAX_SEGMENTS_PER_ENTRY && done
+
+        let report =
+            ReportExploration { segments: changed, forget_before_ms, ..ReportExploration::default() };
+        self.report(report).await && fits && is_survey_done
     }
 
+    /// Proposes a report as this node's, and returns whether it was committed.
     async fn report(&self, report: ReportExploration) -> bool {
         let report = ReportExploration { node: self.cluster.me().id.0, ..report };
         let committed = self.cluster.propose(Kind::ReportExploration(report), COMMIT_TIMEOUT).await;
@@ -281,18 +309,18 @@ impl RouterExplorer {
     }
 }
 
-/// This node's links, without what is of this machine alone, and the first of its neighbours.
+/// This node's links, without those internal to the host, and its first [`MAX_OWN_NEIGHBOURS`] neighbours.
 fn own_view() -> RouterView {
     let mut own = routes::own_view();
     own.neighbours = own.neighbours.into_iter().take(MAX_OWN_NEIGHBOURS).collect();
     own
 }
 
-/// Reads the tables. `None` if this node has nothing to explore, or nothing has changed since it was `idle`.
+/// Reads the tables. `None` if this node has nothing to explore, or if the inputs still equal `idle_inputs`.
 fn load_state(
     cluster: &Cluster,
     own: &RouterView,
-    idle: Option<&PollInputs>,
+    idle_inputs: Option<&PollInputs>,
 ) -> anyhow::Result<Option<(ExploreState, PollInputs)>> {
     let settings = match cluster.settings() {
         Ok(Some(settings)) => settings,
@@ -303,54 +331,70 @@ fn load_state(
         }
     };
     let Some(hops) = settings.discovery.hops else { return Ok(None) };
-    let (tables, me) = (cluster.view(), cluster.me());
+
+    let tables = cluster.view();
+    let me = cluster.me();
     let meta = rows::meta(&tables)?;
     let members = rows::members(&tables)?;
-    let able = |id: u64| {
-        let heard = id == me.id.0 || rows::node_liveness(&meta, id).is_some();
+    let is_eligible = |id: u64| {
+        let is_alive = id == me.id.0 || rows::node_liveness(&meta, id).is_some();
         let member = members.iter().find(|member| member.id == id && member.zone == me.zone);
-        member.is_some_and(|member| NodeView::of(member, heard, Millis(0)).is_eligible())
+        member.is_some_and(|member| NodeView::of(member, is_alive, Millis(0)).is_eligible())
     };
-    if !able(me.id.0) {
+    if !is_eligible(me.id.0) {
         return Ok(None);
     }
-    // Neighbours are hints for sweeps (`sweep_hints`), and make up most of a router's answer.
+
+    // Leave out the neighbours: only sweeps use them (`sweep_hints`), and they are most of a router's answer.
     let own = RouterView { neighbours: BTreeSet::new(), ..own.clone() };
-    let now = Some(Millis(meta.claim_renewed_at_ms)).filter(|now| now.0 > 0).unwrap_or_else(clock::now);
+    let now = if meta.claim_renewed_at_ms > 0 { Millis(meta.claim_renewed_at_ms) } else { clock::now() };
     let round = round_start(&settings.discovery.schedule, meta.explore_asked_at_ms, now);
     let inputs = PollInputs {
         explored_index: meta.explored_index,
         settings_index: meta.settings_index,
         round,
-        able: members.iter().map(|member| member.id).filter(|id| able(*id)).collect(),
+        eligible_nodes: members.iter().map(|member| member.id).filter(|id| is_eligible(*id)).collect(),
         own: own.clone(),
     };
-    if idle == Some(&inputs) {
+    if idle_inputs == Some(&inputs) {
         return Ok(None);
     }
-    let mut routers = rows::routers(&tables)?;
-    routers.retain(|row| row.zone == me.zone);
-    routers.iter_mut().filter_map(|row| row.view.as_mut()).for_each(|view| view.neighbours.clear());
+
+    let routers = routers_without_neighbours(&tables, &me.zone)?;
+    // A row without an address holds a node's own view.
     let mut origins: BTreeMap<NodeId, RouterView> = routers
         .iter()
-        .filter(|row| row.address.is_empty() && able(row.node))
+        .filter(|row| row.address.is_empty() && is_eligible(row.node))
         .filter_map(|row| Some((NodeId(row.node), segments::to_view(row.view.as_ref()?))))
         .collect();
     origins.insert(me.id, own);
+
     let mut segments = rows::segments(&tables)?;
     segments.retain(|row| row.zone == me.zone);
-    // Routers are asked, and tell, by these.
+
+    // Routers are queried, and their answers reported, under this index.
     let meta = Meta { settings_index: rows::query_settings_index(&meta), ..meta };
     let zone = me.zone.clone();
-    Ok(Some((ExploreState { settings, hops, meta, zone, routers, segments, origins, now, round }, inputs)))
+    let state = ExploreState { settings, hops, meta, zone, routers, segments, origins, now, round };
+    Ok(Some((state, inputs)))
 }
 
-/// When the current round began: at a slot of the schedule, or at a request. A request from a clock that is
-/// ahead waits for its time, because no earlier report would count for that round and so would be repeated
-/// endlessly.
+fn routers_without_neighbours(tables: &DbView, zone: &str) -> anyhow::Result<Vec<RouterRow>> {
+    let mut routers = rows::routers(tables)?;
+    routers.retain(|row| row.zone == zone);
+
+    for view in routers.iter_mut().filter_map(|row| row.view.as_mut()) {
+        view.neighbours.clear();
+    }
+    Ok(routers)
+}
+
+/// When the current round began: at a slot of the schedule, or at an operator's request. A request from a clock that
+/// is ahead starts no round before its time. Otherwise no report until then would count for that round, and each would
+/// be repeated endlessly.
 pub(super) fn round_start(schedule: &Schedule, asked_at_ms: u64, now: Millis) -> Millis {
-    let asked = Some(Millis(asked_at_ms)).filter(|asked| *asked <= now);
-    schedule.last_slot(now).max(asked).unwrap_or_default()
+    let requested_at = Some(Millis(asked_at_ms)).filter(|requested_at| *requested_at <= now);
+    schedule.last_slot(now).max(requested_at).unwrap_or_default()
 }
 
 impl ExploreState {
@@ -359,27 +403,29 @@ impl ExploreState {
     fn own_view_changed(&self, me: NodeId, own: &RouterView) -> bool {
         let row = self.routers.iter().find(|row| row.address.is_empty() && row.node == me.0);
         let Some(row) = row else { return true };
+
         let mut stored = row.view.as_ref().map(segments::to_view).unwrap_or_default();
         stored.neighbours.clone_from(&own.neighbours);
         stored != *own || row.answered_at_ms < self.round.0
     }
 
     fn known_routers(&self) -> BTreeMap<IpAddr, KnownRouter> {
-        let oldest = self.expiry_cutoff_ms();
-        // What lies in the future was asked when the leader's clock was ahead: nothing waits for that time.
+        let cutoff_ms = self.expiry_cutoff_ms();
+        // A query time in the future comes from a leader whose clock was ahead. Such a router is due now.
         let this_round = self.round.0..=self.now.0.saturating_add(CLOCK_TOLERANCE_MS);
-        let known = |row: &RouterRow| {
+
+        let to_known = |row: &RouterRow| {
             let silent = row.answered_at_ms < row.asked_at_ms;
-            let other_credentials = silent && row.settings_index != self.meta.settings_index;
-            let due = !this_round.contains(&row.asked_at_ms) || other_credentials;
-            let view = row.view.as_ref().filter(|_| row.answered_at_ms >= oldest).map(segments::to_view);
+            let has_new_credentials = silent && row.settings_index != self.meta.settings_index;
+            let due = !this_round.contains(&row.asked_at_ms) || has_new_credentials;
+            let view = row.view.as_ref().filter(|_| row.answered_at_ms >= cutoff_ms).map(segments::to_view);
             Some((row.address.parse().ok()?, KnownRouter { view, due, silent }))
         };
-        self.routers.iter().filter_map(known).collect()
+        self.routers.iter().filter_map(to_known).collect()
     }
 
-    /// What a router said of the users that were tried at it last; something in any case, or a sweep would try them.
-    fn refusal(&self, router: IpAddr) -> String {
+    /// A router's last refusal of SNMPv3 users. Never empty, because a sweep would then try the users again.
+    fn last_refusal(&self, router: IpAddr) -> String {
         let address = router.to_string();
         let row = self.routers.iter().find(|row| row.address == address && !row.refusal.is_empty());
         row.map_or_else(|| "its users were tried by another node".to_owned(), |row| row.refusal.clone())
@@ -390,13 +436,18 @@ impl ExploreState {
         self.now.0.saturating_sub(self.settings.metering.expire_after_ms)
     }
 
-    /// The operator's own segments are in the house, whatever their addresses look like.
-    fn bounds(&self) -> ExplorationLimits {
+    /// The limits of the exploration. Segments that the operator named or accepted belong to the site, whatever their
+    /// addresses are.
+    fn limits(&self) -> ExplorationLimits {
         let discovery = &self.settings.discovery;
-        let here = |zone: &str| zone == ANY_ZONE || zone == self.zone;
-        let named =
-            discovery.segments.iter().filter(|segment| here(&segment.zone)).map(|segment| segment.prefix);
+        let is_own_zone = |zone: &str| zone == ANY_ZONE || zone == self.zone;
+        let named = discovery
+            .segments
+            .iter()
+            .filter(|segment| is_own_zone(&segment.zone))
+            .map(|segment| segment.prefix);
         let accepted = self.segments.iter().filter(|row| row.decision == segments::ACCEPTED);
+
         ExplorationLimits {
             hops: self.hops,
             exclude: discovery.exclude.clone(),
@@ -408,66 +459,73 @@ impl ExploreState {
 
     /// This node's paths to segments, where they differ from the tables. A segment of unknown distance is
     /// withheld while routers remain to be queried, because it may be nearer than it seems.
-    fn changed_segments(&self, me: NodeId, map: &NetworkMap, done: bool) -> Vec<FoundSegment> {
-        let (mut news, heard) = (Vec::new(), self.last_answered(me));
+    fn changed_segments(&self, me: NodeId, map: &NetworkMap, is_survey_done: bool) -> Vec<FoundSegment> {
+        let last_answered = self.last_answered(me);
         let rows: BTreeMap<&str, &SegmentRow> =
             self.segments.iter().map(|row| (row.prefix.as_str(), row)).collect();
-        // What the tables have no room for would be told anew with every look, and change nothing.
-        let full = rows.len() >= routers::MAX_SEGMENTS;
+        let is_table_full = rows.len() >= routers::MAX_SEGMENTS;
+
+        let mut changed = Vec::new();
         for segment in &map.segments {
             let at_least = segment.verdict == SegmentVerdict::DistanceUnknown;
-            if at_least && !done {
+            if at_least && !is_survey_done {
                 continue;
             }
-            let told_by = segment.chain.iter().rev().nth(usize::from(at_least));
-            let told_by = told_by.map(IpAddr::to_string).unwrap_or_default();
+
+            // The router that named the segment. With an unknown distance, that is the last but one of the chain.
+            let source = segment.chain.iter().rev().nth(usize::from(at_least));
+            let source = source.map(IpAddr::to_string).unwrap_or_default();
             let found = FoundSegment {
                 prefix: segment.prefix.to_string(),
                 hops: segment.hops,
                 at_least,
                 chain: segment.chain.iter().map(IpAddr::to_string).collect(),
-                seen_at_ms: heard.get(told_by.as_str()).copied().unwrap_or(0),
+                seen_at_ms: last_answered.get(source.as_str()).copied().unwrap_or(0),
             };
+
             let row = rows.get(found.prefix.as_str());
-            if full && row.is_none() {
+            if is_table_full && row.is_none() {
+                // The table would not take it, so every poll would report it again.
                 continue;
             }
-            let way = row.and_then(|row| row.ways.iter().find(|way| way.node == me.0));
-            if way.and_then(|way| way.found.as_ref()) != Some(&found) {
-                news.push(found);
+
+            let stored = row.and_then(|row| row.ways.iter().find(|path| path.node == me.0));
+            if stored.and_then(|path| path.found.as_ref()) != Some(&found) {
+                changed.push(found);
             }
         }
-        news
+        changed
     }
 
     /// When each router last answered, under each of its addresses. This node's own kernel has the empty
     /// address.
     fn last_answered(&self, me: NodeId) -> BTreeMap<&str, u64> {
-        let mut heard = BTreeMap::new();
+        let mut times = BTreeMap::new();
         for row in self.routers.iter().filter(|row| !row.address.is_empty() || row.node == me.0) {
             let view = row.view.as_ref().filter(|_| !row.address.is_empty());
-            let others = view.into_iter().flat_map(|view| &view.addresses);
-            for address in others.chain([&row.address]) {
-                let last = heard.entry(address.as_str()).or_insert(0);
+            let aliases = view.into_iter().flat_map(|view| &view.addresses);
+            for address in aliases.chain([&row.address]) {
+                let last = times.entry(address.as_str()).or_insert(0);
                 *last = row.answered_at_ms.max(*last);
             }
         }
-        heard
+        times
     }
 
-    /// 0 while none of this node's ways is old.
+    /// The time before which this node's paths are to be removed, or 0 if none has expired.
     fn forget_before(&self, me: NodeId) -> u64 {
-        let oldest = self.expiry_cutoff_ms();
-        let mut mine = self.segments.iter().flat_map(|row| &row.ways).filter(|way| way.node == me.0);
-        let old = mine.any(|way| way.found.as_ref().is_none_or(|found| found.seen_at_ms < oldest));
-        if old { oldest } else { 0 }
+        let cutoff_ms = self.expiry_cutoff_ms();
+        let mut own_paths = self.segments.iter().flat_map(|row| &row.ways).filter(|path| path.node == me.0);
+        let has_expired =
+            own_paths.any(|path| path.found.as_ref().is_none_or(|found| found.seen_at_ms < cutoff_ms));
+        if has_expired { cutoff_ms } else { 0 }
     }
 }
 
 /// What is known about a unit before it is swept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SweepHints {
-    /// Addresses that somebody has spoken with lately: asked first, and of a large IPv6 prefix alone.
+    /// Addresses in neighbour tables. They are probed first, and in a large IPv6 prefix no others are.
     pub(super) live: BTreeSet<IpAddr>,
     /// Routers that were queried already. The sweep skips them.
     pub(super) routers: BTreeSet<IpAddr>,
@@ -475,19 +533,21 @@ pub(super) struct SweepHints {
 
 /// The hints for a prefix, for a node in `zone`. A router counts for `expire_after_ms` after its last answer.
 pub(super) fn sweep_hints(tables: &DbView, zone: &str, prefix: IpNet, expire_after_ms: u64) -> SweepHints {
-    let known = segments::live_addresses(tables, zone, prefix).unwrap_or_default();
-    let own = routes::neighbours().into_iter().filter(|ip| prefix.contains(ip));
-    let rows = rows::routers(tables).unwrap_or_default();
-    let leave =
-        segments::router_addresses(&rows, zone, clock::now().0.saturating_sub(expire_after_ms)).collect();
-    SweepHints { live: known.into_iter().chain(own).collect(), routers: leave }
+    let stored_neighbours = segments::live_addresses(tables, zone, prefix).unwrap_or_default();
+    let own_neighbours = routes::neighbours().into_iter().filter(|ip| prefix.contains(ip));
+
+    let router_rows = rows::routers(tables).unwrap_or_default();
+    let cutoff_ms = clock::now().0.saturating_sub(expire_after_ms);
+    let routers = segments::router_addresses(&router_rows, zone, cutoff_ms).collect();
+
+    SweepHints { live: stored_neighbours.into_iter().chain(own_neighbours).collect(), routers }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn scene(routers: Vec<RouterRow>, segments: Vec<SegmentRow>) -> ExploreState {
+    fn state_with(routers: Vec<RouterRow>, segments: Vec<SegmentRow>) -> ExploreState {
         ExploreState {
             settings: Arc::default(),
             hops: 1,
@@ -502,43 +562,47 @@ mod tests {
     }
 
     #[test]
-    fn a_router_that_was_asked_when_the_leaders_clock_was_ahead_is_asked_again() {
+    fn router_is_due_if_its_query_time_is_before_the_round_or_in_the_future() {
         for (asked_at_ms, due) in [(899_999_999, true), (900_000_000, false), (9_000_000_000, true)] {
             let address = "10.0.0.1".to_owned();
             let row = RouterRow { address, asked_at_ms, answered_at_ms: asked_at_ms, ..RouterRow::default() };
-            let known = scene(vec![row], Vec::new()).known_routers();
+
+            let known = state_with(vec![row], Vec::new()).known_routers();
             assert_eq!(known[&IpAddr::from([10, 0, 0, 1])].due, due, "{asked_at_ms}");
         }
     }
 
     #[test]
-    fn what_the_tables_have_no_room_for_is_not_told_again_and_again() {
-        let told = |kept: usize| {
+    fn new_segment_is_not_reported_when_the_table_is_full() {
+        let reported = |stored: usize| {
             let prefix = |n: usize| format!("10.{}.{}.0/24", n / 256, n % 256);
             let row = |n| SegmentRow { prefix: prefix(n), ..SegmentRow::default() };
-            let scene = scene(Vec::new(), (0..kept).map(row).collect());
+            let state = state_with(Vec::new(), (0..stored).map(row).collect());
             let own_link = |n| routers::ProposedSegment {
                 prefix: prefix(n).parse().unwrap(),
                 hops: 0,
                 chain: Vec::new(),
                 verdict: SegmentVerdict::Accepted,
             };
-            let map = NetworkMap { segments: vec![own_link(0), own_link(kept)], ..NetworkMap::default() };
-            let news = scene.changed_segments(NodeId(1), &map, true);
-            news.into_iter().map(|found| found.prefix).collect::<Vec<_>>()
+            let map = NetworkMap { segments: vec![own_link(0), own_link(stored)], ..NetworkMap::default() };
+
+            let changed = state.changed_segments(NodeId(1), &map, true);
+            changed.into_iter().map(|found| found.prefix).collect::<Vec<_>>()
         };
-        assert_eq!(told(1), ["10.0.0.0/24", "10.0.1.0/24"]);
-        assert_eq!(told(routers::MAX_SEGMENTS), ["10.0.0.0/24"]);
+
+        assert_eq!(reported(1), ["10.0.0.0/24", "10.0.1.0/24"]);
+        assert_eq!(reported(routers::MAX_SEGMENTS), ["10.0.0.0/24"]);
     }
 
     #[test]
-    fn a_request_by_a_clock_that_is_ahead_waits_for_its_time() {
+    fn request_from_the_future_starts_no_round_before_its_time() {
         let schedule = Schedule::parse("every 1h").unwrap();
         let slot = 1_795_345_200_000;
         let round = |asked_at_ms, now| round_start(&schedule, asked_at_ms, Millis(now)).0;
+
         assert_eq!(round(0, slot + 5_000), slot);
         assert_eq!(round(slot + 2_000, slot + 5_000), slot + 2_000);
-        assert_eq!(round(slot + 65_000, slot + 5_000), slot, "not told again every second until then");
+        assert_eq!(round(slot + 65_000, slot + 5_000), slot, "the request is still in the future");
         assert_eq!(round(slot + 65_000, slot + 65_000), slot + 65_000);
     }
 }

@@ -38,99 +38,122 @@ pub(super) type ProbeTargets = BTreeMap<String, Vec<SocketAddr>>;
 /// Selects the addresses that node `me` in `zone` probes now.
 pub(super) fn select_targets(
     tables: &impl TableRead,
-    (me, zone): (u64, &str),
+    me: u64,
+    zone: &str,
     discovery: &DiscoverySettings,
     now_ms: u64,
 ) -> Result<ProbeTargets, TableError> {
-    let (mut doubtful, mut closed) = (BTreeSet::new(), ProbeTargets::new());
+    // Candidates are the segments in which this node has a unit, or some node gets no answer.
+    let mut candidates = BTreeSet::new();
+    let mut needing_credentials = ProbeTargets::new();
     tables.each(Table::Units, &[], |_, unit: UnitRow| {
         if !unit.refused.is_empty() && [zone, ANY_ZONE].contains(&unit.zone.as_str()) {
-            let told = coverage::refusing_addresses(&unit)
+            let agents = coverage::refusing_addresses(&unit)
                 .into_iter()
-                .filter(|ip| !is_excluded(*ip, &discovery.exclude));
-            let told = told.map(|ip| SocketAddr::new(ip, discovery.port)).take(DEVICES_PER_SEGMENT);
-            closed.entry(unit.segment.clone()).or_default().extend(told);
+                .filter(|ip| !is_excluded(*ip, &discovery.exclude))
+                .map(|ip| SocketAddr::new(ip, discovery.port))
+                .take(DEVICES_PER_SEGMENT);
+            needing_credentials.entry(unit.segment.clone()).or_default().extend(agents);
         }
         if unit.node == me {
-            doubtful.insert(unit.segment);
+            candidates.insert(unit.segment);
         }
         true
     })?;
     tables.each(Table::Reach, &[], |_, row: ReachRow| {
-        doubtful.extend(row.reach.filter(|way| way.silent).map(|way| way.segment));
+        candidates.extend(row.reach.filter(|reach| reach.silent).map(|reach| reach.segment));
         true
     })?;
-    let mut witnesses = ProbeTargets::new();
-    for segment in doubtful {
-        let since_ms = now_ms.saturating_sub(FIREWALL_PROBE_INTERVAL_MS);
-        let Some(mut asked) = last_read(tables, (me, zone), &segment, discovery, since_ms)? else { continue };
-        if asked.is_empty() {
-            asked = closed.remove(&segment).unwrap_or_default();
-            asked.truncate(DEVICES_PER_SEGMENT);
+
+    let since_ms = now_ms.saturating_sub(FIREWALL_PROBE_INTERVAL_MS);
+    let mut targets = ProbeTargets::new();
+    for segment in candidates {
+        let Some(mut peers) = last_read_devices(tables, me, zone, &segment, discovery, since_ms)? else {
+            continue;
+        };
+        if peers.is_empty() {
+            peers = needing_credentials.remove(&segment).unwrap_or_default();
+            peers.truncate(DEVICES_PER_SEGMENT);
         }
-        if !asked.is_empty() {
-            witnesses.insert(segment, asked);
+
+        if !peers.is_empty() {
+            targets.insert(segment, peers);
         }
     }
-    Ok(witnesses)
+    Ok(targets)
 }
 
-/// The devices of a segment that were read last, by whomever; `None` where `me` has read one since `since_ms`.
-fn last_read(
+/// The devices of a segment that any node read most recently. `None` if `me` has read one since `since_ms`, so
+/// that no probe is needed.
+fn last_read_devices(
     tables: &impl TableRead,
-    (me, zone): (u64, &str),
+    me: u64,
+    zone: &str,
     segment: &str,
     discovery: &DiscoverySettings,
     since_ms: u64,
 ) -> Result<Option<Vec<SocketAddr>>, TableError> {
     let Ok(prefix) = segment.parse() else { return Ok(None) };
-    let (mut known, mut answered) = (BTreeSet::new(), false);
-    planner::known_devices(tables, (zone, prefix), discovery, |at, row| {
-        answered |= row.node == me && row.metered_at_ms > since_ms;
+
+    let mut newest_first = BTreeSet::new();
+    let mut was_read_by_me = false;
+    planner::known_devices(tables, (zone, prefix), discovery, |peer, row| {
+        was_read_by_me |= row.node == me && row.metered_at_ms > since_ms;
         // The silence of a device without SNMP says nothing about a firewall.
         if !was_read_without_snmp(&row) {
-            known.insert((Reverse(row.metered_at_ms), at));
+            newest_first.insert((Reverse(row.metered_at_ms), peer));
         }
-        !answered
+        !was_read_by_me
     })?;
-    Ok((!answered).then(|| known.into_iter().map(|(_, at)| at).take(DEVICES_PER_SEGMENT).collect()))
+    if was_read_by_me {
+        return Ok(None);
+    }
+
+    Ok(Some(newest_first.into_iter().map(|(_, peer)| peer).take(DEVICES_PER_SEGMENT).collect()))
 }
 
 /// Probes the targets, and returns the segments in which none answered.
 pub(super) async fn probe(
     snmp: Snmp,
     credentials: ScopedCredentials,
-    witnesses: ProbeTargets,
+    targets: ProbeTargets,
 ) -> BTreeSet<String> {
-    let replies = ask(&snmp, credentials, witnesses.values().flatten().copied().collect()).await;
-    // Those that were not asked say nothing of a firewall.
-    let heard = &replies.answered | &replies.unasked;
-    let silent = witnesses.into_iter().filter(|(_, asked)| !asked.iter().any(|peer| heard.contains(peer)));
+    let replies = probe_peers(&snmp, credentials, targets.values().flatten().copied().collect()).await;
+
+    // A skipped address says nothing about a firewall.
+    let not_silent = &replies.answered | &replies.skipped;
+    let silent = targets.into_iter().filter(|(_, peers)| !peers.iter().any(|peer| not_silent.contains(peer)));
     silent.map(|(segment, _)| segment).collect()
 }
 
 struct ProbeReplies {
     answered: BTreeSet<SocketAddr>,
     /// No credential may be offered to these.
-    unasked: BTreeSet<SocketAddr>,
+    skipped: BTreeSet<SocketAddr>,
 }
 
-async fn ask(snmp: &Snmp, credentials: ScopedCredentials, peers: BTreeSet<SocketAddr>) -> ProbeReplies {
-    let (mut answered, mut unasked) = (BTreeSet::new(), BTreeSet::new());
+async fn probe_peers(
+    snmp: &Snmp,
+    credentials: ScopedCredentials,
+    peers: BTreeSet<SocketAddr>,
+) -> ProbeReplies {
+    let mut answered = BTreeSet::new();
+    let mut skipped = BTreeSet::new();
     for (peers, credentials) in credentials.partition(peers) {
         if peers.is_empty() || credentials.is_empty() {
-            unasked.extend(peers);
+            skipped.extend(peers);
             continue;
         }
-        let (peers, oids) = (Box::new(peers.into_iter()), device::probe_oids());
-        let mut events = snmp.sweep(Sweep { peers, credentials, oids });
+
+        let sweep = Sweep { peers: Box::new(peers.into_iter()), credentials, oids: device::probe_oids() };
+        let mut events = snmp.sweep(sweep);
         while let Some(event) = events.recv().await {
             if let SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } = event {
                 answered.insert(peer);
             }
         }
     }
-    ProbeReplies { answered, unasked }
+    ProbeReplies { answered, skipped }
 }
 
 #[cfg(test)]
@@ -152,7 +175,7 @@ mod tests {
     const NOW: u64 = 100 * FIREWALL_PROBE_INTERVAL_MS;
 
     #[test]
-    fn asked_are_devices_that_others_read_last_where_a_node_hears_nobody() {
+    fn last_read_devices_are_probed_in_segments_with_an_own_unit_or_a_silent_path() {
         let discovery = Settings::default().discovery;
         let mut tables = MemoryTables::default();
         let device = |host: u8, port: u16, hours: u64, expired_at_ms: u64| DeviceRow {
@@ -163,13 +186,19 @@ mod tests {
             expired_at_ms,
             ..DeviceRow::default()
         };
-        let snmp = discovery.port;
-        let devices = [(5, snmp, 3, 0), (6, snmp, 0, 0), (7, snmp, 2, 0), (8, snmp, 0, 1), (9, 50_001, 0, 0)];
+        let snmp_port = discovery.port;
+        let devices = [
+            (5, snmp_port, 3, 0),
+            (6, snmp_port, 0, 0),
+            (7, snmp_port, 2, 0),
+            (8, snmp_port, 0, 1),
+            (9, 50_001, 0, 0),
+        ];
         tables.change(|tables| {
             for (host, port, hours, expired_at_ms) in devices {
                 let row = device(host, port, hours, expired_at_ms);
-                let place = rows::address_index_key(ANY_ZONE, &row.address, &row.id);
-                tables.put_bytes(Table::Places, &place, row.id.clone().into());
+                let key = rows::address_index_key(ANY_ZONE, &row.address, &row.id);
+                tables.put_bytes(Table::Places, &key, row.id.clone().into());
                 tables.put(Table::Devices, row.id.as_bytes(), &row);
             }
             for node in [1, 2] {
@@ -177,29 +206,34 @@ mod tests {
                 tables.put(Table::Units, format!("any:10.9.{node}.0/24").as_bytes(), &unit);
             }
         });
-        let asked = |tables: &MemoryTables, me: u64| -> Vec<String> {
-            let whom = select_targets(tables, (me, "hq"), &discovery, NOW).unwrap();
-            whom.values().flatten().map(|at| at.ip().to_string()).collect()
+        let probed_by = |tables: &MemoryTables, me: u64| -> Vec<String> {
+            let targets = select_targets(tables, me, "hq", &discovery, NOW).unwrap();
+            targets.values().flatten().map(|peer| peer.ip().to_string()).collect()
         };
-        assert_eq!(asked(&tables, 1), ["10.9.0.6", "10.9.0.7"]);
-        assert!(asked(&tables, 2).is_empty(), "it has read one just now");
-        assert!(asked(&tables, 3).is_empty(), "it has no units there, and nobody is in doubt");
+
+        assert_eq!(probed_by(&tables, 1), ["10.9.0.6", "10.9.0.7"]);
+        assert!(probed_by(&tables, 2).is_empty(), "node 2 has just read a device");
+        assert!(probed_by(&tables, 3).is_empty(), "node 3 has no unit there, and no path is silent");
+
         let reach = Some(Reach { segment: SEGMENT.to_owned(), silent: true, ..Reach::default() });
         let row = ReachRow { node: 1, reach };
         tables.change(|tables| tables.put(Table::Reach, &rows::reach_key(NodeId(1), SEGMENT), &row));
-        assert_eq!(asked(&tables, 3), asked(&tables, 1));
+        assert_eq!(probed_by(&tables, 3), probed_by(&tables, 1));
     }
 
     #[test]
-    fn where_no_device_is_known_those_are_asked_that_need_credentials() {
-        let (discovery, mut tables) = (Settings::default().discovery, MemoryTables::default());
+    fn agents_that_need_credentials_are_probed_where_no_device_is_known() {
+        let discovery = Settings::default().discovery;
+        let mut tables = MemoryTables::default();
         let prefix = "10.9.1.0/24".to_owned();
         let refused = vec![7, 8, 9];
         let segment = SEGMENT.to_owned();
         let unit = UnitRow { node: 1, zone: "hq".into(), segment, prefix, refused, ..UnitRow::default() };
         tables.change(|tables| tables.put(Table::Units, b"hq:10.9.1.0/24", &unit));
-        let asked = select_targets(&tables, (1, "hq"), &discovery, NOW).unwrap();
-        let hosts: Vec<String> = asked[SEGMENT].iter().map(|at| at.ip().to_string()).collect();
+
+        let targets = select_targets(&tables, 1, "hq", &discovery, NOW).unwrap();
+
+        let hosts: Vec<String> = targets[SEGMENT].iter().map(|peer| peer.ip().to_string()).collect();
         assert_eq!(hosts, ["10.9.1.7", "10.9.1.8"]);
     }
 
@@ -208,24 +242,26 @@ mod tests {
         let auth = Some((AuthProtocol::Sha256, "password"));
         let user =
             Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap());
-        let here = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        // Closed at once.
-        let gone = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let asked = vec![gone, here.local_addr().unwrap()];
-        let whom = [("10.1.0.0/16".to_owned(), asked), ("10.2.0.0/16".to_owned(), vec![gone])].into();
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        // This socket is dropped at once, so nothing answers at its port.
+        let closed = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let peers = vec![closed, socket.local_addr().unwrap()];
+        let targets = [("10.1.0.0/16".to_owned(), peers), ("10.2.0.0/16".to_owned(), vec![closed])].into();
+
         let mut device = V3TestAgent::reporting(&user);
         let answering = async {
             let mut datagram = [0; 2048];
             loop {
-                let (length, from) = here.recv_from(&mut datagram).await.unwrap();
+                let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
                 if let Some(answer) = device.answer(&datagram[..length]) {
-                    here.send_to(&answer, from).await.unwrap();
+                    socket.send_to(&answer, from).await.unwrap();
                 }
             }
         };
+
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         tokio::select! {
-            silent = probe(snmp, ScopedCredentials::everywhere(vec![user]), whom) => assert!(silent.iter().eq(["10.2.0.0/16"])),
+            silent = probe(snmp, ScopedCredentials::everywhere(vec![user]), targets) => assert!(silent.iter().eq(["10.2.0.0/16"])),
             () = answering => (),
         }
     }

@@ -25,44 +25,66 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// Time limit for a commit, after which it is retried.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Units in one entry of the log.
+/// Releases in one log entry.
 const MAX_UNITS_PER_ENTRY: usize = 1_000;
 
 /// The units that one node is handing over or waiting for.
 #[derive(Default)]
 pub struct Handover {
-    /// Units that this node had, with their new epoch, and since when nothing of them runs here.
-    outgoing: BTreeMap<UnitId, (Epoch, Option<Instant>)>,
-    /// Units that this node gets, and since when it waits for them.
-    incoming: BTreeMap<UnitId, (Epoch, Instant)>,
+    outgoing: BTreeMap<UnitId, OutgoingUnit>,
+    incoming: BTreeMap<UnitId, IncomingUnit>,
     proposals: JoinSet<()>,
+}
+
+/// A unit that this node had, and must release to its new owner.
+struct OutgoingUnit {
+    /// The epoch of the new owner's grant.
+    epoch: Epoch,
+    /// Since when none of the unit's tasks has run here.
+    quiet_since: Option<Instant>,
+}
+
+/// A unit that this node was granted, and that its former owner has not released yet.
+struct IncomingUnit {
+    epoch: Epoch,
+    waiting_since: Instant,
+}
+
+impl IncomingUnit {
+    fn is_overdue(&self, now: Instant) -> bool {
+        now >= self.waiting_since + HANDOVER_TIMEOUT
+    }
 }
 
 impl Handover {
     /// How long the new owner waits for the former owner's release.
     pub const TIMEOUT: Duration = HANDOVER_TIMEOUT;
 
-    /// Takes in a unit's row; true when the unit is this node's to work on.
+    /// Updates the handover state from a unit's row, and returns whether this node may work on the unit.
     pub fn is_ours(&mut self, me: u64, id: &UnitId, row: &UnitRow, now: Instant) -> bool {
         let epoch = Epoch(row.epoch);
         if row.from == me && row.node != me {
-            let (known, _) = self.outgoing.entry(id.clone()).or_insert((epoch, None));
-            *known = epoch;
+            let outgoing =
+                self.outgoing.entry(id.clone()).or_insert(OutgoingUnit { epoch, quiet_since: None });
+            outgoing.epoch = epoch;
         } else {
             self.outgoing.remove(id);
         }
-        if row.node != me || row.from == 0 || row.from == me {
+
+        let awaits_release = row.node == me && row.from != 0 && row.from != me;
+        if !awaits_release {
             self.incoming.remove(id);
             return row.node == me;
         }
-        let (awaited, since) = self.incoming.entry(id.clone()).or_insert((epoch, now));
-        if *awaited != epoch {
-            (*awaited, *since) = (epoch, now);
+
+        let incoming = self.incoming.entry(id.clone()).or_insert(IncomingUnit { epoch, waiting_since: now });
+        if incoming.epoch != epoch {
+            *incoming = IncomingUnit { epoch, waiting_since: now };
         }
-        now >= *since + HANDOVER_TIMEOUT
+        incoming.is_overdue(now)
     }
 
-    /// A unit that is in no plan any more.
+    /// Forgets a unit that is no longer in the plan.
     pub fn forget(&mut self, id: &UnitId) {
         self.outgoing.remove(id);
         self.incoming.remove(id);
@@ -74,54 +96,59 @@ impl Handover {
         self.outgoing.clear();
     }
 
-    /// Units whose former owner was waited for long enough.
+    /// The incoming units whose former owner has not released them in time.
     pub fn overdue(&self, now: Instant) -> Vec<UnitId> {
-        let overdue = self.incoming.iter().filter(|(_, (_, since))| now >= *since + HANDOVER_TIMEOUT);
+        let overdue = self.incoming.iter().filter(|(_, unit)| unit.is_overdue(now));
         overdue.map(|(id, _)| id.clone()).collect()
     }
 
-    /// What this node has to say now: that it lets go of units of which nothing ran here for a while, and that it waits no
-    /// longer for others' word. `runs` tells whether something of a unit does.
-    pub fn releases(&mut self, runs: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<Release> {
-        let mut free = self.quiet_units(runs, now);
-        let overdue = self.incoming.iter().filter(|(_, (_, since))| now >= *since + HANDOVER_TIMEOUT);
-        free.extend(overdue.map(|(id, (epoch, _))| (id.clone(), *epoch)));
-        free.truncate(MAX_UNITS_PER_ENTRY);
-        free.iter().map(|(id, epoch)| release(id, *epoch)).collect()
+    /// The releases that this node should propose now: of outgoing units that are quiet, and of incoming units
+    /// that are overdue. `has_tasks` says whether a task of a unit still runs here.
+    pub fn releases(&mut self, has_tasks: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<Release> {
+        let mut units = self.quiet_units(has_tasks, now);
+        let overdue = self.incoming.iter().filter(|(_, unit)| unit.is_overdue(now));
+        units.extend(overdue.map(|(id, unit)| (id.clone(), unit.epoch)));
+
+        units.truncate(MAX_UNITS_PER_ENTRY);
+        units.iter().map(|(id, epoch)| release(id, *epoch)).collect()
     }
 
     /// Proposes the releases that are due, with one log entry in flight at a time.
     pub(super) fn propose_releases(
         &mut self,
         cluster: &Cluster,
-        runs: impl Fn(&UnitId) -> bool,
+        has_tasks: impl Fn(&UnitId) -> bool,
         now: Instant,
     ) {
         while self.proposals.try_join_next().is_some() {}
-        let releases = self.releases(runs, now);
+        let releases = self.releases(has_tasks, now);
         if releases.is_empty() || !self.proposals.is_empty() {
             return;
         }
+
         let cluster = cluster.clone();
         self.proposals.spawn(async move {
-            let said = Kind::Release(Releases { releases });
-            if let Err(error) = cluster.propose(said, COMMIT_TIMEOUT).await {
+            let command = Kind::Release(Releases { releases });
+            if let Err(error) = cluster.propose(command, COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "units not let go of yet; said again");
             }
         });
     }
 
     /// The outgoing units of which no task has run here for [`QUIET_PERIOD`].
-    fn quiet_units(&mut self, runs: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<(UnitId, Epoch)> {
-        for (id, (_, quiet)) in &mut self.outgoing {
-            *quiet = (!runs(id)).then(|| quiet.unwrap_or(now));
+    fn quiet_units(&mut self, has_tasks: impl Fn(&UnitId) -> bool, now: Instant) -> Vec<(UnitId, Epoch)> {
+        for (id, unit) in &mut self.outgoing {
+            unit.quiet_since = if has_tasks(id) { None } else { Some(unit.quiet_since.unwrap_or(now)) };
         }
-        let free = |quiet: &Option<Instant>| quiet.is_some_and(|since| now >= since + QUIET_PERIOD);
-        let free = self.outgoing.iter().filter(|(_, (_, quiet))| free(quiet));
-        free.map(|(id, (epoch, _))| (id.clone(), *epoch)).collect()
+
+        self.outgoing
+            .iter()
+            .filter(|(_, unit)| unit.quiet_since.is_some_and(|since| now >= since + QUIET_PERIOD))
+            .map(|(id, unit)| (id.clone(), unit.epoch))
+            .collect()
     }
 
-    /// True while something has to be looked at without a change of the tables.
+    /// True while a handover is under way. The caller must then poll it, even if the tables do not change.
     pub fn is_pending(&self) -> bool {
         !self.outgoing.is_empty() || !self.incoming.is_empty()
     }
@@ -146,29 +173,36 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_is_worked_on_when_its_last_owner_has_let_go() {
-        let (mut handover, now) = (Handover::default(), Instant::now());
+    fn incoming_unit_is_ours_once_its_former_owner_releases_it() {
+        let mut handover = Handover::default();
+        let now = Instant::now();
+
         assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 7), now));
         assert!(handover.is_pending() && handover.overdue(now).is_empty());
+
         assert!(handover.is_ours(ME, &unit(), &row(ME, 0, 7), now));
         assert!(!handover.is_pending());
     }
 
     #[test]
-    fn silence_is_waited_for_no_longer_than_bounded() {
-        let (mut handover, now) = (Handover::default(), Instant::now());
+    fn incoming_unit_is_ours_after_the_timeout_without_a_release() {
+        let mut handover = Handover::default();
+        let now = Instant::now();
         assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 7), now));
+
         let later = now + HANDOVER_TIMEOUT;
         assert_eq!(handover.overdue(later), [unit()]);
         assert!(handover.is_ours(ME, &unit(), &row(ME, 2, 7), later));
-        assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 8), later), "another grant, another wait");
+        assert!(!handover.is_ours(ME, &unit(), &row(ME, 2, 8), later), "a new grant restarts the wait");
     }
 
     #[test]
-    fn a_unit_is_let_go_of_when_nothing_of_it_has_run_for_a_while() {
-        let (mut handover, now) = (Handover::default(), Instant::now());
+    fn outgoing_unit_is_released_after_a_quiet_period_without_tasks() {
+        let mut handover = Handover::default();
+        let now = Instant::now();
         assert!(!handover.is_ours(ME, &unit(), &row(4, ME, 7), now));
         assert!(handover.quiet_units(|_| true, now).is_empty());
+
         let stopped = now + Duration::from_secs(60);
         assert!(handover.quiet_units(|_| false, stopped).is_empty());
         assert!(handover.quiet_units(|_| true, stopped + QUIET_PERIOD).is_empty(), "it runs again");
@@ -177,10 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_comes_back_is_ours_at_once() {
-        let (mut handover, now) = (Handover::default(), Instant::now());
+    fn outgoing_unit_that_is_granted_back_is_ours_at_once() {
+        let mut handover = Handover::default();
+        let now = Instant::now();
         assert!(!handover.is_ours(ME, &unit(), &row(4, ME, 7), now));
         assert!(handover.is_pending());
+
         assert!(handover.is_ours(ME, &unit(), &row(ME, ME, 8), now));
         assert!(!handover.is_pending());
     }

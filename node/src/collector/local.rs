@@ -28,51 +28,57 @@ use crate::device::local::{self, LocalPrinter, LocalSources};
 /// How often the task checks whether a scan is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The task that finds and reads them.
+/// The task that finds and reads local printers.
 pub(crate) struct LocalPrinters {
     cluster: Cluster,
     reporter: Reporter,
-    places: LocalSources,
+    sources: LocalSources,
 }
 
 impl LocalPrinters {
-    /// For the node behind `cluster`.
     pub(crate) fn new(cluster: Cluster, reporter: Reporter) -> Self {
-        LocalPrinters { cluster, reporter, places: LocalSources::default() }
+        LocalPrinters { cluster, reporter, sources: LocalSources::default() }
     }
 
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut looked: Option<std::time::Instant> = None;
-        let (standing, mut seen, mut answered) = (self.cluster.watch_status(), None, 0);
+        let status = self.cluster.watch_status();
+        let mut last_applied = None;
+        let mut scanned_at: Option<std::time::Instant> = None;
+        let mut served_request_ms = 0;
+
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 _ = tick.tick() => {}
             }
-            // Before anybody applied settings nobody wants anything; those of a newer version are not understood.
+            // Do nothing without settings, or with those of a newer version, which cannot be read.
             let Ok(Some(settings)) = self.cluster.settings() else { continue };
-            let applied = standing.borrow().applied;
-            let asked = match seen.replace(applied) == Some(applied) {
-                true => 0,
-                false => last_read_request(&self.cluster.view(), self.cluster.me())?,
+
+            let applied = status.borrow().applied;
+            let have_tables_changed = last_applied.replace(applied) != Some(applied);
+            let request_ms = if have_tables_changed {
+                last_read_request(&self.cluster.view(), self.cluster.me())?
+            } else {
+                0
             };
-            if settings.discovery.local && (is_due(looked, &settings) || asked > answered) {
-                looked = Some(clock::monotonic());
-                // One look for every question, though the printer may be gone and its row never be newer.
-                answered = answered.max(asked);
+
+            if settings.discovery.local && (is_due(scanned_at, &settings) || request_ms > served_request_ms) {
+                scanned_at = Some(clock::monotonic());
+                // Scan only once for each request: if the printer is gone, its row never shows it as answered.
+                served_request_ms = served_request_ms.max(request_ms);
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
-                    done = self.scan(&settings.discovery.exclude) => done?,
+                    result = self.scan(&settings.discovery.exclude) => result?,
                 }
             }
         }
     }
 
     async fn scan(&self, exclude: &[IpNet]) -> Result<(), TableError> {
-        for found in catch_panic("printers on cables", local::find(&self.places)).await.unwrap_or_default() {
+        for found in catch_panic("printers on cables", local::find(&self.sources)).await.unwrap_or_default() {
             if !is_on_network(&self.cluster.view(), self.cluster.me(), exclude, &found)? {
                 let observation = observation(&self.reporter, self.cluster.me(), &found);
                 self.reporter.report(observation);
@@ -82,8 +88,8 @@ impl LocalPrinters {
     }
 }
 
-/// Whether the printer is a device that is read over its network, which tells more than a cable. Said to be here, it
-/// would not be read there before a sweep meets it again: the cable counts only once the device has left the reports.
+/// Whether the printer is also read over the network, which gives more data than a cable. A report from here would
+/// stop those reads until a sweep finds it again. So the cable counts only once the device has left the reports.
 fn is_on_network(
     tables: &(impl TableRead + ?Sized),
     me: &LocalNode,
@@ -92,17 +98,23 @@ fn is_on_network(
 ) -> Result<bool, TableError> {
     let evidence = DeviceEvidence::new(&found.reading.facts, &me.zone, "");
     for key in evidence.strong_keys() {
-        let shown: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
-        // What so many machines show tells none of them.
-        for face in shown.faces.iter().filter(|_| !shown.common) {
+        let key_row: KeyRow = tables.row(Table::Keys, key.as_bytes())?.unwrap_or_default();
+        if key_row.common {
+            // A key that so many machines share identifies none of them.
+            continue;
+        }
+
+        for face in &key_row.faces {
             let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
             let device: DeviceRow = tables.row(Table::Devices, face.device.as_bytes())?.unwrap_or_default();
-            let one_maker =
+
+            let vendor_matches =
                 face.vendor.is_none() || evidence.vendor.is_none() || face.vendor == evidence.vendor;
-            let planned = tables.get(Table::Units, device.unit.as_bytes())?.is_some();
-            let is_read = planned && device.expired_at_ms == 0 && may_contact(&device.address, exclude);
-            let told = convert::decode(&device.reading);
-            if one_maker && is_read && told.is_ok_and(|reading| !reading.via.contains(&Via::Usb)) {
+            let is_planned = tables.get(Table::Units, device.unit.as_bytes())?.is_some();
+            let is_read = is_planned && device.expired_at_ms == 0 && may_contact(&device.address, exclude);
+            let came_by_network =
+                convert::decode(&device.reading).is_ok_and(|reading| !reading.via.contains(&Via::Usb));
+            if vendor_matches && is_read && came_by_network {
                 return Ok(true);
             }
         }
@@ -125,35 +137,37 @@ fn last_read_request(tables: &(impl TableRead + ?Sized), me: &LocalNode) -> Resu
     Ok(last)
 }
 
-fn is_due(looked: Option<std::time::Instant>, settings: &Settings) -> bool {
+fn is_due(scanned_at: Option<std::time::Instant>, settings: &Settings) -> bool {
     let every = Duration::from_millis(settings.metering.every_ms);
-    looked.is_none_or(|at| clock::monotonic().duration_since(at) >= every)
+    scanned_at.is_none_or(|at| clock::monotonic().duration_since(at) >= every)
         && settings.metering.hours.contains(clock::now())
 }
 
 fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Observation {
-    let (unit, at) = synthetic_address(me, &found.key);
+    let (unit, address) = synthetic_address(me, &found.key);
     let what = What::Reading(convert::encode(&found.reading));
-    let seen = reporter.observation(unit.as_str(), Epoch(0), at, Some(0), what);
-    Observation { local: true, ..seen }
+    let base = reporter.observation(unit.as_str(), Epoch(0), address, Some(0), what);
+    Observation { local: true, ..base }
 }
 
-/// The unit of a node's local printers, which is the node's address alone, and the address given to one of
-/// them.
+/// The unit of a node's local printers, which holds only the node's address, and the address given to the printer with
+/// this key.
 fn synthetic_address(me: &LocalNode, key: &str) -> (UnitId, SocketAddr) {
     let host = me.address.rsplit_once(':').map_or(me.address.as_str(), |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    // A node that is known by a host name has no address of its own to say: where no serial number does, its id tells
-    // its printers from those of other such nodes.
-    let own: Option<IpAddr> = host.parse().ok();
-    let key = match own {
+
+    // All nodes that are known by a host name use the loopback address. So unless the key is a serial number, the
+    // node's id is added to tell their printers apart.
+    let own_ip: Option<IpAddr> = host.parse().ok();
+    let key = match own_ip {
         None if !key.starts_with("serial:") => format!("{key}@{}", me.id.0),
         _ => key.to_owned(),
     };
-    let ip = own.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    let ip = own_ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+
     // FNV-1a, folded to the ports above the well-known ones.
     let hash =
-        key.bytes().fold(0x811c_9dc5_u32, |hash, octet| (hash ^ u32::from(octet)).wrapping_mul(0x0100_0193));
+        key.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     let port = 1024 + u16::try_from(hash % 64_000).unwrap_or(0);
     (UnitId::new(&me.zone, IpNet::from(ip)), SocketAddr::new(ip, port))
 }
@@ -193,23 +207,26 @@ mod tests {
     }
 
     #[test]
-    fn a_printer_is_at_its_node_and_two_are_two() {
+    fn synthetic_address_is_the_nodes_ip_with_a_stable_port_for_each_printer() {
         let (unit, at) = synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A");
         assert_eq!((unit.as_str(), at.ip().to_string()), ("hq:10.0.0.11/32", "10.0.0.11".to_owned()));
+
         assert_eq!(
             synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:A").1,
             at,
-            "the same on every look"
+            "the same on every scan"
         );
         assert_ne!(synthetic_address(&me("hq", "10.0.0.11:7440"), "serial:B").1, at);
+
         assert_eq!(synthetic_address(&me("hq", "[fd00::1]:7440"), "x").0.as_str(), "hq:fd00::1/128");
         assert!(synthetic_address(&me("hq", "vm1.example:7440"), "x").1.ip().is_loopback());
     }
 
     #[test]
-    fn printers_without_serials_are_told_apart_by_their_nodes() {
+    fn printers_without_serial_numbers_get_different_addresses_on_different_nodes() {
         let at =
             |id, key| synthetic_address(&LocalNode { id: NodeId(id), ..me("hq", "vm.example:7440") }, key).1;
+
         assert_ne!(at(1, "usb:1-2"), at(2, "usb:1-2"));
         assert_eq!(at(1, "serial:A"), at(2, "serial:A"), "it was plugged in elsewhere");
     }
@@ -219,17 +236,19 @@ mod tests {
         Reading { facts: facts.into(), via: vec![via], ..Reading::default() }
     }
 
-    /// Whether a printer with the serial number of a device that SNMP read is left to its network, after a change.
-    fn is_left(vendor: &str, change: fn(&mut DeviceRow, &mut KeyRow)) -> bool {
-        let told = reading("HP", "CNB1234567", Via::SnmpV2c);
+    /// `is_on_network` for a USB printer of `vendor` that has the serial number of an HP read by SNMP. `change` edits
+    /// the rows of that HP first.
+    fn is_on_network_after(vendor: &str, change: fn(&mut DeviceRow, &mut KeyRow)) -> bool {
+        let snmp_reading = reading("HP", "CNB1234567", Via::SnmpV2c);
         let mut device = DeviceRow {
             unit: UNIT.into(),
             address: "10.0.0.5:161".into(),
-            reading: convert::encode(&told),
+            reading: convert::encode(&snmp_reading),
             ..DeviceRow::default()
         };
         let mut key = KeyRow { faces: vec!["face".into()], ..KeyRow::default() };
         change(&mut device, &mut key);
+
         let face = FaceRow { device: "device".into(), vendor: Some("hp".into()), ..FaceRow::default() };
         let rows = [
             (Table::Units, UNIT, UnitRow::default().encode_to_vec()),
@@ -239,50 +258,67 @@ mod tests {
         ];
         let mut tables = MemoryTables::default();
         tables.commit(rows.into_iter().map(|(table, key, row)| (table, key.into(), Some(row.into()))));
+
         let found = LocalPrinter { key: String::new(), reading: reading(vendor, "CNB1234567", Via::Usb) };
         let exclude = ["10.0.0.6/32".parse().unwrap()];
         is_on_network(&tables, &me("hq", "10.0.0.11:7440"), &exclude, &found).unwrap()
     }
 
     #[test]
-    fn a_printer_is_left_to_its_network_while_it_is_read_there() {
-        assert!(is_left("HP", |_, _| {}));
-        assert!(!is_left("Kyocera", |_, _| {}), "another maker's number");
-        assert!(!is_left("HP", |_, key| key.common = true));
-        assert!(!is_left("HP", |device, _| device.unit = "any:10.9.0.0/24".into()), "no plan has it");
-        assert!(!is_left("HP", |device, _| device.address = "10.0.0.6:161".into()), "it is excluded");
-        assert!(!is_left("HP", |device, _| device.expired_at_ms = 1));
+    fn usb_printer_is_on_the_network_only_while_the_same_device_is_read_there() {
+        assert!(is_on_network_after("HP", |_, _| {}));
+        assert!(!is_on_network_after("Kyocera", |_, _| {}), "another maker's number");
+        assert!(!is_on_network_after("HP", |_, key| key.common = true));
+        assert!(
+            !is_on_network_after("HP", |device, _| device.unit = "any:10.9.0.0/24".into()),
+            "no plan has it"
+        );
+        assert!(
+            !is_on_network_after("HP", |device, _| device.address = "10.0.0.6:161".into()),
+            "it is excluded"
+        );
+        assert!(!is_on_network_after("HP", |device, _| device.expired_at_ms = 1));
+
         let cable = |device: &mut DeviceRow, _: &mut KeyRow| {
             device.reading = convert::encode(&reading("HP", "CNB1234567", Via::Usb));
         };
-        assert!(!is_left("HP", cable), "it was on a cable last");
+        assert!(!is_on_network_after("HP", cable), "it was on a cable last");
     }
 
-    /// The kernel's files of a printer.
+    /// Creates the sysfs files of a USB printer.
     fn plug(root: &Path, port: &str, serial: &str) {
         let usb = root.join("sys/bus/usb/devices");
         let interface = usb.join(format!("{port}:1.0"));
         for folder in [&interface, &usb.join(port)] {
             std::fs::create_dir_all(folder).unwrap();
         }
+
         std::fs::write(interface.join("bInterfaceClass"), "07\n").unwrap();
         std::fs::write(usb.join(port).join("product"), "HP LaserJet\n").unwrap();
         std::fs::write(usb.join(port).join("serial"), serial).unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_look_reports_no_printer_that_is_read_over_its_network() {
+    async fn scan_skips_a_printer_that_is_read_over_the_network() {
         let dir = tempfile::TempDir::new().unwrap();
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let data_dir = dir.path().join("n1");
         let start = StartOptions { data_dir, name: Some("n1".into()), listen, ..StartOptions::default() };
         let cluster = Cluster::init(start, "site").await.unwrap();
+
         let propose = |kind| cluster.propose(kind, Duration::from_secs(20));
         let claim = propose(Kind::Claim(Claim { node: 1, ..Claim::default() })).await.unwrap().result;
         let Some(Answer::Epoch(claim)) = claim else { panic!("no claim") };
-        let (unit, zone, prefix, segment) = (UNIT.into(), "any".into(), NET.into(), NET.into());
-        let grant = Grant { unit, node: 1, zone, prefix, segment, ..Grant::default() };
+        let grant = Grant {
+            unit: UNIT.into(),
+            node: 1,
+            zone: "any".into(),
+            prefix: NET.into(),
+            segment: NET.into(),
+            ..Grant::default()
+        };
         propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await.unwrap();
+
         let read = Observation {
             seq: 1,
             unit: UNIT.into(),
@@ -297,17 +333,20 @@ mod tests {
         let root = dir.path().join("root");
         plug(&root, "1-1", "CNB1234567");
         plug(&root, "1-2", "CNB7654321");
-        let (cups, ipp_usb) = (dir.path().join("no.sock"), dir.path().join("no-ipp-usb"));
-        let places = LocalSources { cups, cups_port: None, ipp_usb, root };
+        let cups = dir.path().join("no.sock");
+        let ipp_usb = dir.path().join("no-ipp-usb");
+        let sources = LocalSources { cups, cups_port: None, ipp_usb, root };
         let (reporter, _) = Reporter::new(cluster.clone());
-        LocalPrinters { cluster: cluster.clone(), reporter, places }.scan(&[]).await.unwrap();
+
+        LocalPrinters { cluster: cluster.clone(), reporter, sources }.scan(&[]).await.unwrap();
+
         let spooled = cluster.spool().peek(9).unwrap();
         let serial = |stored: Bytes| match Observation::decode(stored).unwrap().what {
             Some(What::Reading(reading)) => convert::decode(&reading).unwrap().facts.serial.clone(),
             _ => None,
         };
-        let told: Vec<Option<String>> = spooled.into_iter().map(serial).collect();
-        assert_eq!(told, [Some("CNB7654321".to_owned())]);
+        let serials: Vec<Option<String>> = spooled.into_iter().map(serial).collect();
+        assert_eq!(serials, [Some("CNB7654321".to_owned())]);
         cluster.shutdown().await;
     }
 }

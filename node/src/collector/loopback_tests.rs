@@ -42,7 +42,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Only a hang can make a test wait so long.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The addresses of a /28, silent, with one port.
+/// UDP sockets at one port on all host addresses of a /28. They never answer.
 struct SilentNetwork {
     port: u16,
     sockets: BTreeMap<u8, UdpSocket>,
@@ -55,15 +55,16 @@ impl SilentNetwork {
             let first = UdpSocket::bind(at(1, 0)).unwrap();
             let port = first.local_addr().unwrap().port();
             let others = (2..15).map(|host| UdpSocket::bind(at(host, port)).map(|socket| (host, socket)));
-            // A port that another program has on one of them is no use.
+            // Try another port if this one is in use at one of the addresses.
             let Ok(mut sockets) = others.collect::<Result<BTreeMap<_, _>, _>>() else { continue };
+
             sockets.insert(1, first);
             sockets.values().for_each(|socket| socket.set_nonblocking(true).unwrap());
             return SilentNetwork { port, sockets };
         }
     }
 
-    /// The packets that each address was sent since the last call.
+    /// How many packets each address received since the last call.
     fn packets(&self) -> Vec<usize> {
         let mut bytes = [0; 2048];
         self.sockets
@@ -72,8 +73,8 @@ impl SilentNetwork {
             .collect()
     }
 
-    /// The addresses that were sent something since the last call.
-    fn heard(&self) -> Vec<u8> {
+    /// The last bytes of the addresses that received a packet since the last call.
+    fn contacted_hosts(&self) -> Vec<u8> {
         self.sockets
             .keys()
             .zip(self.packets())
@@ -83,7 +84,7 @@ impl SilentNetwork {
     }
 }
 
-/// Says something at an address as long as it is asked.
+/// Answers the datagrams at a socket until the future is dropped.
 async fn answer_at(socket: UdpSocket, mut answer: impl FnMut(&[u8]) -> Option<Vec<u8>>) {
     let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
     let mut datagram = [0; 2048];
@@ -95,7 +96,7 @@ async fn answer_at(socket: UdpSocket, mut answer: impl FnMut(&[u8]) -> Option<Ve
     }
 }
 
-/// A node with one unit, and what it takes to collect.
+/// A single-node cluster with one unit, and the collector's tasks once they are started.
 struct Fixture {
     _dir: TempDir,
     cluster: Cluster,
@@ -113,8 +114,9 @@ impl Fixture {
         let data_dir = dir.path().join("n1");
         let start = StartOptions { data_dir, name: Some("n1".into()), listen, ..StartOptions::default() };
         let cluster = Cluster::init(start, "site").await.unwrap();
+
         let unit = UnitId::new("any", prefix.parse().unwrap());
-        let world = Fixture {
+        let fixture = Fixture {
             _dir: dir,
             cluster,
             unit,
@@ -122,30 +124,36 @@ impl Fixture {
             tasks: JoinSet::new(),
             snmp_timeout: Duration::from_millis(500),
         };
-        world.apply(settings).await;
+        fixture.apply_settings(settings).await;
+
         let claim = Kind::Claim(Claim { node: 1, ..Claim::default() });
-        let Some(Answer::Epoch(claim)) = world.propose(claim).await else { panic!("no claim") };
-        let unit = world.unit.to_string();
-        let (prefix, segment) = (prefix.to_owned(), prefix.to_owned());
-        let grant = Grant { unit, node: 1, zone: "any".into(), prefix, segment, ..Grant::default() };
-        world.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await;
-        world
+        let Some(Answer::Epoch(claim)) = fixture.propose(claim).await else { panic!("no claim") };
+        let grant = Grant {
+            unit: fixture.unit.to_string(),
+            node: 1,
+            zone: "any".into(),
+            prefix: prefix.to_owned(),
+            segment: prefix.to_owned(),
+            ..Grant::default()
+        };
+        fixture.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await;
+        fixture
     }
 
     async fn propose(&self, kind: Kind) -> Option<Answer> {
         self.cluster.propose(kind, WAIT_TIMEOUT).await.unwrap().result
     }
 
-    async fn apply(&self, settings: &str) {
+    async fn apply_settings(&self, settings: &str) {
         let (command, _) = self.cluster.seal_settings(settings, "test").unwrap();
         self.propose(Kind::PutSettings(command)).await;
     }
 
-    fn row(&self) -> UnitRow {
+    fn unit_row(&self) -> UnitRow {
         rows::unit(&self.cluster.view(), &self.unit).unwrap().unwrap()
     }
 
-    /// The one device that it has.
+    /// The unit's only device.
     fn device(&self) -> DeviceRow {
         let mut devices = Vec::new();
         let prefix = self.unit.prefix().unwrap();
@@ -161,19 +169,19 @@ impl Fixture {
         rows::meta(&self.cluster.view()).unwrap().settings_index
     }
 
-    /// Starts to commit what is reported; answers what the collector reports to.
-    fn commit(&mut self) -> Reporter {
-        let (reporter, proposer) = Reporter::new(self.cluster.clone());
-        self.tasks.spawn(proposer.run(self.stop.clone()));
+    /// Starts the task that commits the spool, and returns the reporter that fills it.
+    fn start_reporter(&mut self) -> Reporter {
+        let (reporter, committer) = Reporter::new(self.cluster.clone());
+        self.tasks.spawn(committer.run(self.stop.clone()));
         reporter
     }
 
-    async fn collect(&mut self, reporter: Reporter) {
-        let collector = self.collector(reporter).await;
+    async fn start_collector(&mut self, reporter: Reporter) {
+        let collector = self.new_collector(reporter).await;
         self.tasks.spawn(collector.run(self.stop.clone()));
     }
 
-    async fn collector(&self, reporter: Reporter) -> Collector {
+    async fn new_collector(&self, reporter: Reporter) -> Collector {
         let snmp = Snmp::bind(SnmpOptions { timeout: self.snmp_timeout, ..SnmpOptions::default() }).await;
         Collector::new(
             self.cluster.clone(),
@@ -184,32 +192,32 @@ impl Fixture {
         )
     }
 
-    /// Waits until the unit's row is as wanted.
-    async fn until(&self, what: &str, wanted: impl Fn(&UnitRow) -> bool) {
+    /// Waits until the unit's row meets the condition. `what` describes it for the failure message.
+    async fn wait_until(&self, what: &str, condition: impl Fn(&UnitRow) -> bool) {
         let mut changes = self.cluster.changes();
         let waiting = async {
             loop {
                 let _ = changes.take();
-                if wanted(&self.row()) {
+                if condition(&self.unit_row()) {
                     return;
                 }
                 changes.changed().await;
             }
         };
+
         let waited = tokio::time::timeout(HANG_TIMEOUT, waiting).await;
-        assert!(waited.is_ok(), "{what}: {:?}", self.row());
+        assert!(waited.is_ok(), "{what}: {:?}", self.unit_row());
     }
 
-    /// A plan that moves the unit; `hand_over` when who has it is alive.
+    /// Commits a plan that moves the unit to `node`. With `hand_over`, the former owner must release it first.
     async fn grant(&self, node: u64, hand_over: bool) {
         let claim = rows::meta(&self.cluster.view()).unwrap().claim_epoch;
-        let row = self.row();
-        let (unit, zone, prefix, segment) = (row.unit, row.zone, row.prefix, row.segment);
+        let UnitRow { unit, zone, prefix, segment, .. } = self.unit_row();
         let grant = Grant { unit, node, zone, prefix, segment, hand_over, ..Grant::default() };
         self.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await;
     }
 
-    async fn end(mut self) {
+    async fn shutdown(mut self) {
         self.stop.cancel();
         while let Some(ended) = self.tasks.join_next().await {
             ended.unwrap().unwrap();
@@ -224,10 +232,13 @@ fn settings(net: &str, port: u16, more: &str) -> String {
     )
 }
 
-/// A device of the unit that was read two hours ago, by the first credential, which is this user's, with a total if it tells
-/// one; and the unit swept just now.
-async fn known_device(world: &Fixture, address: &str, user: &str, total: Option<(u64, &str)>) {
-    let (unit, epoch, now) = (world.unit.to_string(), world.row().epoch, clock::now().0);
+/// Spools a device that was read two hours ago with the first credential, and a sweep of the unit that has just
+/// finished. The reading came by SNMPv3 unless `user` is empty. `total` is a counter with its source.
+async fn spool_known_device(fixture: &Fixture, address: &str, user: &str, total: Option<(u64, &str)>) {
+    let unit = fixture.unit.to_string();
+    let epoch = fixture.unit_row().epoch;
+    let now = clock::now().0;
+
     let facts = Facts { serial: Some("A1".into()), ..Facts::default() };
     let via = vec![if user.is_empty() { Via::SnmpV2c } else { Via::SnmpV3 }];
     let mut reading = Reading { facts: facts.into(), via, ..Reading::default() };
@@ -240,11 +251,13 @@ async fn known_device(world: &Fixture, address: &str, user: &str, total: Option<
         what: Some(What::Reading(convert::encode(&reading))),
         ..Observation::default()
     };
-    let settings_index = world.settings_index();
+
+    let settings_index = fixture.settings_index();
     let mark = SweepMark { started_at_ms: now, finished: true, settings_index, ..SweepMark::default() };
     let swept = Observation { at_ms: now, what: Some(What::Sweep(mark)), ..Observation::default() };
+
     for observation in [read, swept] {
-        world.cluster.spool().append(Observation { unit: unit.clone(), epoch, ..observation }).unwrap();
+        fixture.cluster.spool().append(Observation { unit: unit.clone(), epoch, ..observation }).unwrap();
     }
 }
 
@@ -252,14 +265,15 @@ fn has_first_pass(row: &UnitRow) -> bool {
     row.sweep.as_ref().and_then(|sweep| sweep.passes).is_some_and(|passes| passes.first_done)
 }
 
-fn finished(row: &UnitRow) -> bool {
+fn is_swept(row: &UnitRow) -> bool {
     row.sweep.as_ref().is_some_and(|sweep| sweep.finished)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sweep_goes_on_where_the_committed_mark_says() {
+async fn sweep_resumes_from_the_committed_mark() {
     let net = SilentNetwork::new([127, 77, 0]);
-    let mut world = Fixture::new("127.77.0.0/28", &settings("127.77.0.0/28", net.port, "")).await;
+    let mut fixture = Fixture::new("127.77.0.0/28", &settings("127.77.0.0/28", net.port, "")).await;
+
     let mut coverage = Coverage::new("127.77.0.0/28".parse().unwrap());
     (1..8).for_each(|host| coverage.cover(Ipv4Addr::new(127, 77, 0, host).into()));
     let started_at = clock::now().0 - 60_000;
@@ -269,175 +283,203 @@ async fn a_sweep_goes_on_where_the_committed_mark_says() {
         done: 7,
         responders: 5,
         covered: Bytes::from(coverage.take_mark()),
-        settings_index: world.settings_index(),
+        settings_index: fixture.settings_index(),
         ..SweepMark::default()
     };
-    let (unit, epoch) = (world.unit.to_string(), world.row().epoch);
+    let unit = fixture.unit.to_string();
+    let epoch = fixture.unit_row().epoch;
     let what = Some(What::Sweep(mark));
     let observation = Observation { unit, epoch, at_ms: clock::now().0, what, ..Observation::default() };
-    world.cluster.spool().append(observation).unwrap();
-    let reporter = world.commit();
-    world.until("the mark to be committed", |row| row.sweep.is_some()).await;
-    world.collect(reporter).await;
-    world.until("swept", finished).await;
-    assert_eq!(net.heard(), (8..15).collect::<Vec<_>>(), "those that were done are not asked again");
-    let sweep = world.row().sweep.unwrap();
+    fixture.cluster.spool().append(observation).unwrap();
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("the mark to be committed", |row| row.sweep.is_some()).await;
+
+    fixture.start_collector(reporter).await;
+    fixture.wait_until("swept", is_swept).await;
+
+    assert_eq!(net.contacted_hosts(), (8..15).collect::<Vec<_>>(), "covered addresses are not probed again");
+    let sweep = fixture.unit_row().sweep.unwrap();
     assert_eq!((sweep.started_at_ms, sweep.done, sweep.responders), (started_at, 14, 5));
-    world.end().await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_exclusion_in_the_middle_of_a_sweep_is_honoured() {
+async fn exclusion_added_during_a_sweep_is_honoured() {
     let net = SilentNetwork::new([127, 77, 1]);
     // Fifty-six packets take some six seconds.
     let slow = settings("127.77.1.0/28", net.port, "rate = 10");
-    let mut world = Fixture::new("127.77.1.0/28", &slow).await;
-    let reporter = world.commit();
-    world.collect(reporter).await;
-    world.until("begun", |row| row.sweep.is_some()).await;
-    world.apply(&settings("127.77.1.0/28", net.port, "rate = 10\nexclude = [\"127.77.1.8/29\"]")).await;
-    let index = world.settings_index();
-    let under = |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
-    world.until("begun anew", under).await;
-    let _ = net.heard();
-    world.until("swept", |row| under(row) && finished(row)).await;
-    assert_eq!(net.heard(), (1..8).collect::<Vec<_>>());
-    assert_eq!(world.row().sweep.unwrap().total, 7);
-    world.end().await;
+    let mut fixture = Fixture::new("127.77.1.0/28", &slow).await;
+    let reporter = fixture.start_reporter();
+    fixture.start_collector(reporter).await;
+    fixture.wait_until("begun", |row| row.sweep.is_some()).await;
+
+    fixture
+        .apply_settings(&settings("127.77.1.0/28", net.port, "rate = 10\nexclude = [\"127.77.1.8/29\"]"))
+        .await;
+    let index = fixture.settings_index();
+    let has_new_settings =
+        |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
+    fixture.wait_until("begun anew", has_new_settings).await;
+    let _ = net.contacted_hosts();
+    fixture.wait_until("swept", |row| has_new_settings(row) && is_swept(row)).await;
+
+    assert_eq!(net.contacted_hosts(), (1..8).collect::<Vec<_>>());
+    assert_eq!(fixture.unit_row().sweep.unwrap().total, 7);
+    fixture.shutdown().await;
 }
 
 /// 127.77.11.4/30 is one of the prefixes that the range consists of.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_address_of_a_range_is_asked() {
+async fn sweep_of_a_range_probes_the_first_and_last_address_of_a_unit() {
     let net = SilentNetwork::new([127, 77, 11]);
-    let mut world = Fixture::new("127.77.11.4/30", &settings("127.77.11.3-8", net.port, "")).await;
-    let reporter = world.commit();
-    world.collect(reporter).await;
-    world.until("swept", finished).await;
-    assert_eq!(net.heard(), [4, 5, 6, 7]);
-    world.end().await;
+    let mut fixture = Fixture::new("127.77.11.4/30", &settings("127.77.11.3-8", net.port, "")).await;
+    let reporter = fixture.start_reporter();
+
+    fixture.start_collector(reporter).await;
+    fixture.wait_until("swept", is_swept).await;
+
+    assert_eq!(net.contacted_hosts(), [4, 5, 6, 7]);
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_exclusion_gives_up_what_is_shown_for_others() {
+async fn new_exclusion_aborts_renders_for_peers() {
     let net = SilentNetwork::new([127, 77, 5]);
-    let mut world = Fixture::new("127.77.5.0/28", &settings("127.77.5.0/28", net.port, "")).await;
-    let reporter = world.commit();
-    let mut collector = world.collector(reporter).await;
+    let mut fixture = Fixture::new("127.77.5.0/28", &settings("127.77.5.0/28", net.port, "")).await;
+    let reporter = fixture.start_reporter();
+    let mut collector = fixture.new_collector(reporter).await;
+
     collector.renders.spawn(async { panic!("a hostile page") });
-    let (shown, given_up) = tokio::sync::oneshot::channel::<()>();
+    let (alive, aborted) = tokio::sync::oneshot::channel::<()>();
     collector.renders.spawn(async move {
         std::future::pending::<()>().await;
-        drop(shown);
+        drop(alive);
     });
-    world.tasks.spawn(collector.run(world.stop.clone()));
-    world.until("begun", |row| row.sweep.is_some()).await;
-    world.apply(&settings("127.77.5.0/28", net.port, "exclude = [\"127.77.5.8/29\"]")).await;
-    assert!(tokio::time::timeout(HANG_TIMEOUT, given_up).await.unwrap().is_err());
-    // And the collector goes on.
-    let index = world.settings_index();
-    let under = |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
-    world.until("swept", |row| under(row) && finished(row)).await;
-    world.end().await;
+    fixture.tasks.spawn(collector.run(fixture.stop.clone()));
+    fixture.wait_until("begun", |row| row.sweep.is_some()).await;
+
+    fixture.apply_settings(&settings("127.77.5.0/28", net.port, "exclude = [\"127.77.5.8/29\"]")).await;
+    assert!(tokio::time::timeout(HANG_TIMEOUT, aborted).await.unwrap().is_err());
+
+    // The collector survives both the panic and the abort.
+    let index = fixture.settings_index();
+    let has_new_settings =
+        |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
+    fixture.wait_until("swept", |row| has_new_settings(row) && is_swept(row)).await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_unit_that_moves_away_is_left_alone_at_once() {
+async fn sweep_stops_when_its_unit_moves_and_resumes_under_the_new_grant() {
     let net = SilentNetwork::new([127, 77, 2]);
     let slow = settings("127.77.2.0/28", net.port, "rate = 10");
-    let mut world = Fixture::new("127.77.2.0/28", &slow).await;
-    let reporter = world.commit();
-    world.collect(reporter).await;
-    world.until("begun", |row| row.sweep.is_some()).await;
-    let row = world.row();
-    world.grant(9, false).await;
-    // It comes back at once: a sweep that still ran under the old grant would hold its place until it is over.
-    world.grant(1, false).await;
-    let epoch = world.row().epoch;
+    let mut fixture = Fixture::new("127.77.2.0/28", &slow).await;
+    let reporter = fixture.start_reporter();
+    fixture.start_collector(reporter).await;
+    fixture.wait_until("begun", |row| row.sweep.is_some()).await;
+
+    let row = fixture.unit_row();
+    fixture.grant(9, false).await;
+    // The unit comes back at once. If the sweep under the old grant still ran, it would block the new one until its
+    // end.
+    fixture.grant(1, false).await;
+    let epoch = fixture.unit_row().epoch;
     let begun = row.sweep.unwrap().started_at_ms;
-    world.until("goes on under the new grant", |row| row.marked_at_ms > begun && row.epoch == epoch).await;
-    world.until("swept", finished).await;
-    let sweep = world.row().sweep.unwrap();
+    fixture
+        .wait_until("goes on under the new grant", |row| row.marked_at_ms > begun && row.epoch == epoch)
+        .await;
+    fixture.wait_until("swept", is_swept).await;
+
+    let sweep = fixture.unit_row().sweep.unwrap();
     assert_eq!((sweep.started_at_ms, sweep.done), (begun, 14));
-    assert!(Millis(world.row().swept_at_ms) > Millis(begun));
-    assert_eq!(net.heard(), (1..15).collect::<Vec<_>>());
-    world.end().await;
+    assert!(Millis(fixture.unit_row().swept_at_ms) > Millis(begun));
+    assert_eq!(net.contacted_hosts(), (1..15).collect::<Vec<_>>());
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_move_has_never_two_at_work() {
+async fn planned_move_waits_for_the_former_owners_release() {
     let net = SilentNetwork::new([127, 77, 3]);
     let slow = settings("127.77.3.0/28", net.port, "rate = 10");
-    let mut world = Fixture::new("127.77.3.0/28", &slow).await;
-    // It comes from a node that is alive and has not let go.
-    world.grant(9, false).await;
-    world.grant(1, true).await;
-    assert_eq!((world.row().node, world.row().from), (1, 9));
-    let reporter = world.commit();
-    world.collect(reporter).await;
-    // The collector has looked when it has taken what was applied after the grant.
-    world.apply(&settings("127.77.3.0/28", net.port, "rate = 20")).await;
-    assert!(world.row().sweep.is_none() && net.heard().is_empty());
-    let (unit, epoch) = (world.unit.to_string(), world.row().epoch);
-    world.propose(Kind::Release(Releases { releases: vec![Release { unit, epoch }] })).await;
-    world.until("begun", |row| row.sweep.is_some()).await;
-    // It goes on to another, who is told when this one has stopped.
-    world.grant(9, true).await;
-    world.until("let go of", |row| row.node == 9 && row.from == 0).await;
-    let _ = net.heard();
-    world.grant(1, false).await;
-    world.until("swept", finished).await;
-    world.end().await;
+    let mut fixture = Fixture::new("127.77.3.0/28", &slow).await;
+
+    // The unit comes from a live node that has not released it.
+    fixture.grant(9, false).await;
+    fixture.grant(1, true).await;
+    assert_eq!((fixture.unit_row().node, fixture.unit_row().from), (1, 9));
+    let reporter = fixture.start_reporter();
+    fixture.start_collector(reporter).await;
+    // Another commit gives the collector time to see the grant.
+    fixture.apply_settings(&settings("127.77.3.0/28", net.port, "rate = 20")).await;
+    assert!(fixture.unit_row().sweep.is_none() && net.contacted_hosts().is_empty());
+
+    let unit = fixture.unit.to_string();
+    let epoch = fixture.unit_row().epoch;
+    fixture.propose(Kind::Release(Releases { releases: vec![Release { unit, epoch }] })).await;
+    fixture.wait_until("begun", |row| row.sweep.is_some()).await;
+
+    // The unit moves on, and this node releases it once its sweep has stopped.
+    fixture.grant(9, true).await;
+    fixture.wait_until("let go of", |row| row.node == 9 && row.from == 0).await;
+
+    let _ = net.contacted_hosts();
+    fixture.grant(1, false).await;
+    fixture.wait_until("swept", is_swept).await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_offers_a_user_that_is_not_known_to_be_right_once() {
+async fn read_sends_an_unproven_users_password_only_once() {
     let right = UsmConfig {
         user: "meter",
         auth: Some((AuthProtocol::Sha256, "right password")),
         ..UsmConfig::default()
     };
-    let mut mute = V3TestAgent::new(&Arc::new(Credential::v3(right).unwrap()));
+    let mut agent = V3TestAgent::new(&Arc::new(Credential::v3(right).unwrap()));
     let socket = tokio::net::UdpSocket::bind("127.77.4.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
+
     let settings = format!(
         "[discovery]\nsegments = [\"127.77.4.0/28\"]\nport = {}\n[[snmp]]\nversion = \"3\"\nuser = \"meter\"\n\
          auth = \"sha256\"\nauth_pass = \"wrong password\"\npermission = \"test\"\n",
         at.port()
     );
-    let mut world = Fixture::new("127.77.4.0/28", &settings).await;
-    known_device(&world, &at.to_string(), "meter", None).await;
-    let reporter = world.commit();
-    world.until("known and swept", finished).await;
-    world.collect(reporter).await;
-    let device = || world.device();
+    let mut fixture = Fixture::new("127.77.4.0/28", &settings).await;
+    spool_known_device(&fixture, &at.to_string(), "meter", None).await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", is_swept).await;
+
+    fixture.start_collector(reporter).await;
+    let device = || fixture.device();
     let answering = async {
         let mut datagram = [0; 2048];
         loop {
             let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
-            if let Some(answer) = mute.answer(&datagram[..length]) {
+            if let Some(answer) = agent.answer(&datagram[..length]) {
                 socket.send_to(&answer, from).await.unwrap();
             }
         }
     };
-    let mut changes = world.cluster.changes();
-    let silent = async {
+
+    let mut changes = fixture.cluster.changes();
+    let missed = async {
         while device().misses == 0 {
             changes.changed().await;
             let _ = changes.take();
         }
     };
     let read = async {
-        tokio::select! { () = silent => (), () = answering => () }
+        tokio::select! { () = missed => (), () = answering => () }
     };
     assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", device());
-    assert_eq!((device().misses, mute.attempts()), (1, 1));
-    world.end().await;
+
+    assert_eq!((device().misses, agent.attempts()), (1, 1));
+    fixture.shutdown().await;
 }
 
-/// As a router has them: each login that it refuses counts towards locking the user.
+/// A router has many addresses, and each login that it refuses counts towards locking the user.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_is_tried_once_at_an_engine_however_many_addresses_it_has() {
+async fn user_is_tried_once_at_an_engine_with_many_addresses() {
     const USER: &str = "stranger";
     let other = UsmConfig {
         user: USER,
@@ -446,173 +488,199 @@ async fn a_user_is_tried_once_at_an_engine_however_many_addresses_it_has() {
     };
     let engine = Arc::new(Mutex::new(V3TestAgent::reporting(&Arc::new(Credential::v3(other).unwrap()))));
     let logins = Arc::new(AtomicU32::new(0));
+
     let net = SilentNetwork::new([127, 77, 8]);
     let settings = format!(
         "[discovery]\nsegments = [\"127.77.8.0/28\"]\nport = {}\n[[snmp]]\nversion = \"3\"\nuser = \"{USER}\"\n\
          auth = \"sha256\"\nauth_pass = \"any password\"\npermission = \"test\"\n",
         net.port
     );
-    let mut world = Fixture::new("127.77.8.0/28", &settings).await;
-    world.snmp_timeout = WAIT_TIMEOUT;
-    let mut addresses = JoinSet::<()>::new();
+    let mut fixture = Fixture::new("127.77.8.0/28", &settings).await;
+    fixture.snmp_timeout = WAIT_TIMEOUT;
+
+    let mut servers = JoinSet::<()>::new();
     for socket in net.sockets.into_values() {
         let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
-        let (engine, logins) = (engine.clone(), logins.clone());
-        addresses.spawn(async move {
+        let engine = engine.clone();
+        let logins = logins.clone();
+        servers.spawn(async move {
             let mut datagram = [0; 2048];
             loop {
                 let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
-                let names_it = datagram[..length].windows(USER.len()).any(|part| part == USER.as_bytes());
-                logins.fetch_add(u32::from(names_it), Ordering::Relaxed);
+                let names_user = datagram[..length].windows(USER.len()).any(|part| part == USER.as_bytes());
+                logins.fetch_add(u32::from(names_user), Ordering::Relaxed);
                 let answer = engine.lock().unwrap().answer(&datagram[..length]);
                 socket.send_to(&answer.unwrap(), from).await.unwrap();
             }
         });
     }
-    let reporter = world.commit();
-    world.collect(reporter).await;
-    world.until("swept", finished).await;
+
+    let reporter = fixture.start_reporter();
+    fixture.start_collector(reporter).await;
+    fixture.wait_until("swept", is_swept).await;
+
     assert_eq!(logins.load(Ordering::Relaxed), 1);
-    let sweep = world.row().sweep.unwrap();
+    let sweep = fixture.unit_row().sweep.unwrap();
     assert_eq!((sweep.done, sweep.responders), (14, 14));
-    let events: Vec<EventRow> = world.cluster.view().all(Table::Events, &[]).unwrap();
-    let told = |what: &str| events.iter().filter(|event| event.what.contains(what)).count();
-    let wrong = told("user stranger: wrong authentication password");
-    let left = told("shows the same engine ID and refuses the user: wrong authentication password");
-    assert_eq!((events.len(), wrong, left), (14, 1, 13), "{events:?}");
-    // It is told to the other nodes, without waiting for that.
-    let mut changes = world.cluster.changes();
-    let told = async {
+
+    let events: Vec<EventRow> = fixture.cluster.view().all(Table::Events, &[]).unwrap();
+    let count_events = |what: &str| events.iter().filter(|event| event.what.contains(what)).count();
+    let refused = count_events("user stranger: wrong authentication password");
+    let skipped =
+        count_events("shows the same engine ID and refuses the user: wrong authentication password");
+    assert_eq!((events.len(), refused, skipped), (14, 1, 13), "{events:?}");
+
+    // The refusal is committed for the other nodes in the background.
+    let mut changes = fixture.cluster.changes();
+    let refusal = async {
         loop {
             let _ = changes.take();
-            if let Some(told) = world.cluster.view().all::<EngineRefusal>(Table::Engines, &[]).unwrap().pop()
+            if let Some(refusal) =
+                fixture.cluster.view().all::<EngineRefusal>(Table::Engines, &[]).unwrap().pop()
             {
-                return told;
+                return refusal;
             }
             changes.changed().await;
         }
     };
-    let told = tokio::time::timeout(HANG_TIMEOUT, told).await.unwrap();
+    let refusal = tokio::time::timeout(HANG_TIMEOUT, refusal).await.unwrap();
+
     let reason = |user| {
-        let sought = EngineRefusal { zone: String::new(), reason: String::new(), user, ..told.clone() };
-        usm_attempts::ReplicatedRefusals(world.cluster.clone()).known_refusal(sought)
+        let sought = EngineRefusal { zone: String::new(), reason: String::new(), user, ..refusal.clone() };
+        usm_attempts::ReplicatedRefusals(fixture.cluster.clone()).known_refusal(sought)
     };
     assert_eq!((reason(0).as_deref(), reason(1)), (Some("wrong authentication password"), None));
-    world.end().await;
+    fixture.shutdown().await;
 }
 
-/// Where the counters of Brother's devices are, which their profile asks for.
+/// The OID of the counter block that the Brother profile reads.
 const BLOCK: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
 
-/// Reads a device that told this total from there, and whose standard one is 900: now the block is `lost`, or there is none.
-/// Answers why no total is told.
-async fn read_without_block(total: u64, lost: bool) -> String {
+/// Reads a Brother whose last `total` came from [`BLOCK`], and whose standard total is 900. The request for the block
+/// now gets no answer if `is_lost`; otherwise the device has no block. Returns the reason why the reading has no
+/// total.
+async fn read_without_block(total: u64, is_lost: bool) -> String {
     let printer = MemoryResponder::parse(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n",
     );
     let socket = tokio::net::UdpSocket::bind("127.77.7.1:0").await.unwrap();
     let at = socket.local_addr().unwrap();
-    let mut world = Fixture::new("127.77.7.0/28", &settings("127.77.7.0/28", at.port(), "")).await;
-    known_device(&world, &at.to_string(), "", Some((total, BLOCK))).await;
-    let reporter = world.commit();
-    world.until("known and swept", finished).await;
-    let before = world.device();
-    world.collect(reporter).await;
-    let lost = |request: &SnmpRequest| {
-        lost && matches!(request, SnmpRequest::Get(oids) if oids.contains(&BLOCK.parse().unwrap()))
+
+    let mut fixture = Fixture::new("127.77.7.0/28", &settings("127.77.7.0/28", at.port(), "")).await;
+    spool_known_device(&fixture, &at.to_string(), "", Some((total, BLOCK))).await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", is_swept).await;
+    let before = fixture.device();
+
+    fixture.start_collector(reporter).await;
+    let is_dropped = |request: &SnmpRequest| {
+        is_lost && matches!(request, SnmpRequest::Get(oids) if oids.contains(&BLOCK.parse().unwrap()))
     };
     let answering = async {
         let mut datagram = [0; 2048];
         loop {
             let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
-            let answer = |request: &SnmpRequest| (!lost(request)).then(|| printer.answer(request));
+            let answer = |request: &SnmpRequest| (!is_dropped(request)).then(|| printer.answer(request));
             if let Some(answer) = serve(&datagram[..length], answer) {
                 socket.send_to(&answer, from).await.unwrap();
             }
         }
     };
-    let mut changes = world.cluster.changes();
-    let read = async {
-        while world.device().metered_at_ms == before.metered_at_ms {
+
+    let mut changes = fixture.cluster.changes();
+    let metered = async {
+        while fixture.device().metered_at_ms == before.metered_at_ms {
             changes.changed().await;
             let _ = changes.take();
         }
     };
     let read = async {
-        tokio::select! { () = read => (), () = answering => () }
+        tokio::select! { () = metered => (), () = answering => () }
     };
-    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", world.device());
-    let device = world.device();
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", fixture.device());
+
+    let device = fixture.device();
     let reading = convert::decode(&device.reading).unwrap();
     let others: Vec<_> = reading.others.iter().map(|other| (&*other.field, other.value)).collect();
     assert_eq!((reading.counters.total, others), (None, vec![("counters.total", 900)]), "{reading:?}");
     assert_eq!(device.meters, before.meters);
-    world.end().await;
+    fixture.shutdown().await;
     reading.others[0].why.clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reading_without_its_usual_source_has_no_total_of_another_count() {
+async fn reading_without_its_usual_source_omits_the_substitute_total() {
     assert!(read_without_block(300, true).await.contains("failed in this read"));
     assert!(read_without_block(1_000, false).await.contains("lower than before"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_for_silent_devices_is_no_cost() {
-    let mut world = Fixture::new("127.77.6.0/28", &settings("127.77.6.0/28", 161, "")).await;
-    let reporter = world.commit();
-    let mut collector = world.collector(reporter).await;
-    let (unit, row) = (world.unit.clone(), UnitRow { cost: 1, ..world.row() });
+async fn time_waiting_for_silent_devices_is_not_counted_as_cost() {
+    let mut fixture = Fixture::new("127.77.6.0/28", &settings("127.77.6.0/28", 161, "")).await;
+    let reporter = fixture.start_reporter();
+    let mut collector = fixture.new_collector(reporter).await;
+    let unit = fixture.unit.clone();
+    let row = UnitRow { cost: 1, ..fixture.unit_row() };
     let device = DeviceId::from("a".to_owned());
-    let mut cost_after = |ended: TaskOutcome| {
-        let since = clock::monotonic().checked_sub(Duration::from_secs(9)).unwrap();
+    let mut cost_after = |outcome: TaskOutcome| {
+        let started_at = clock::monotonic().checked_sub(Duration::from_secs(9)).unwrap();
         for _ in 0..100 {
             let stop = CancellationToken::new();
             let unit = Some(unit.clone());
-            let running = RunningTask { stop, epoch: Epoch(1), peer: None, unit, since, measures_cost: true };
+            let running =
+                RunningTask { stop, epoch: Epoch(1), peer: None, unit, started_at, measures_cost: true };
             collector.reads.insert(device.clone(), running);
-            collector.finish_task(&Task::Read { device: device.clone() }, ended);
+            collector.finish_task(&Task::Read { device: device.clone() }, outcome);
         }
-        let pace = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 1.0 };
-        collector.costs.changed_costs(|_| Some((&row, 1)), pace)[0].cost
+        let frequency = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 1.0 };
+        collector.costs.changed_costs(|_| Some((&row, 1)), frequency)[0].cost
     };
-    let (silent, working) = (cost_after(TaskOutcome::Silent), cost_after(TaskOutcome::Done));
+
+    let silent = cost_after(TaskOutcome::Silent);
+    let working = cost_after(TaskOutcome::Done);
+
     assert!(silent + 100_000 < working, "{silent} {working}");
-    world.end().await;
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_an_engine_does_not_call_its_devices_silent() {
-    let mut world = Fixture::new("127.77.17.0/28", &settings("127.77.17.0/28", 161, "")).await;
-    let reporter = world.commit();
-    let mut collector = world.collector(reporter).await;
-    let engines = tokio::runtime::Runtime::new().unwrap();
-    collector.tools.snmp = engines.spawn(Snmp::bind(SnmpOptions::default())).await.unwrap().unwrap();
-    engines.shutdown_background();
-    let ended = tokio::time::timeout(HANG_TIMEOUT, collector.run(CancellationToken::new())).await;
-    assert!(ended.unwrap().is_err());
-    world.end().await;
+async fn collector_fails_when_its_snmp_engine_has_ended() {
+    let mut fixture = Fixture::new("127.77.17.0/28", &settings("127.77.17.0/28", 161, "")).await;
+    let reporter = fixture.start_reporter();
+    let mut collector = fixture.new_collector(reporter).await;
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    collector.context.snmp = runtime.spawn(Snmp::bind(SnmpOptions::default())).await.unwrap().unwrap();
+    runtime.shutdown_background();
+
+    let result = tokio::time::timeout(HANG_TIMEOUT, collector.run(CancellationToken::new())).await;
+    assert!(result.unwrap().is_err());
+    fixture.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sweep_that_an_outage_was_in_the_way_of_says_so() {
+async fn sweep_without_answers_in_a_unit_with_recent_devices_ends_as_silent() {
     let net = SilentNetwork::new([127, 77, 10]);
-    let mut world = Fixture::new("127.77.10.0/28", &settings("127.77.10.0/28", net.port, "")).await;
-    known_device(&world, &format!("127.77.10.1:{}", net.port), "", None).await;
-    let reporter = world.commit();
-    world.until("known and swept", finished).await;
-    let mut collector = world.collector(reporter).await;
+    let mut fixture = Fixture::new("127.77.10.0/28", &settings("127.77.10.0/28", net.port, "")).await;
+    spool_known_device(&fixture, &format!("127.77.10.1:{}", net.port), "", None).await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", is_swept).await;
+    let mut collector = fixture.new_collector(reporter).await;
     collector.sync().unwrap();
+
     let started_at = clock::now();
     for (outcome, packets) in [(TaskOutcome::FirstPass, 1), (TaskOutcome::Silent, 3)] {
-        let (row, coverage) = (world.row(), Coverage::new(world.unit.prefix().unwrap()));
+        let row = fixture.unit_row();
+        let coverage = Coverage::new(fixture.unit.prefix().unwrap());
         let epoch = Epoch(row.epoch);
-        let sweep = sweep::UnitSweep::new(&collector.tools, row, epoch, started_at, coverage).unwrap();
-        assert_eq!(sweep.run(&collector.tools, &CancellationToken::new()).await, outcome);
+        let sweep = sweep::UnitSweep::new(&collector.context, row, epoch, started_at, coverage).unwrap();
+
+        assert_eq!(sweep.run(&collector.context, &CancellationToken::new()).await, outcome);
         assert_eq!(net.packets(), [packets; 14]);
-        world.until("the first pass to be committed", has_first_pass).await;
+        fixture.wait_until("the first pass to be committed", has_first_pass).await;
     }
+
     drop(collector);
-    world.end().await;
+    fixture.shutdown().await;
 }

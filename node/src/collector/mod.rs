@@ -116,15 +116,15 @@ const MAX_SWEEP_READS: usize = 64;
 /// How a task ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskOutcome {
-    /// It did what it was for.
+    /// The task completed.
     Done,
-    /// The same, and what it learnt is that a device is silent, or all of a unit where devices live.
+    /// The task completed without an answer: from its device, or from any address of a unit that has devices.
     Silent,
     /// A sweep finished its first pass, and has addresses left for the second.
     FirstPass,
-    /// It broke off.
+    /// The task could not complete.
     Failed,
-    /// It was told to stop.
+    /// The task was cancelled.
     Stopped,
 }
 
@@ -137,18 +137,18 @@ pub(super) struct TaskContext {
     pub(super) access: AccessCache,
     pub(super) web: Arc<web::WebVisits>,
     pub(super) web_probe: Arc<WebProbe>,
-    pub(super) engines: LockoutGuard,
+    pub(super) lockout_guard: LockoutGuard,
     pub(super) settings: Arc<Settings>,
-    /// Log index of the settings by which sweeps and trials go: see [`rows::query_settings_index`].
+    /// Log index of the settings that sweeps and SNMPv3 attempts run under: see [`rows::query_settings_index`].
     pub(super) settings_index: u64,
     pub(super) credentials: Arc<Vec<Arc<Credential>>>,
-    /// Of each of those, by which rows name it.
-    pub(super) numbers: Arc<Vec<u32>>,
+    /// For each entry of `credentials`, the number that identifies it in the tables.
+    pub(super) credential_numbers: Arc<Vec<u32>>,
     /// Where the credentials that were entered on site may be offered.
     scope: Arc<CredentialScope>,
-    /// What takes the place of `settings`, `credentials` and `numbers` elsewhere.
+    /// The replacements for `settings`, `credentials` and `credential_numbers` outside `scope`.
     restricted: Arc<credentials::RestrictedAccess>,
-    /// Whether it has taken their place.
+    /// Whether this context uses those replacements.
     is_restricted: bool,
     pub(super) scripts: ProfileRegistry,
     /// [`MAX_SWEEP_READS`] permits.
@@ -156,19 +156,19 @@ pub(super) struct TaskContext {
 }
 
 impl TaskContext {
-    /// A credential's number, as in `Observation.credential`.
+    /// A credential's number, as in `Observation.credential`. 0 if this context does not have the credential.
     fn credential_number(&self, credential: &Arc<Credential>) -> u32 {
-        let place = self.credentials.iter().position(|other| Arc::ptr_eq(other, credential));
-        place.and_then(|place| self.numbers.get(place)).copied().unwrap_or(0)
+        let index = self.credentials.iter().position(|other| Arc::ptr_eq(other, credential));
+        index.and_then(|index| self.credential_numbers.get(index)).copied().unwrap_or(0)
     }
 
-    /// The credential of a number; `None` where the settings have another one by now.
+    /// The credential with this number, or `None` if the settings no longer have it.
     fn credential(&self, number: u32) -> Option<&Arc<Credential>> {
-        let place = self.numbers.iter().position(|other| *other == number && number > 0)?;
-        self.credentials.get(place)
+        let index = self.credential_numbers.iter().position(|other| *other == number && number > 0)?;
+        self.credentials.get(index)
     }
 
-    /// Reads a device: the standard first, then the profiles that know it better.
+    /// Reads a device's standard MIBs, then applies the profiles that match it.
     async fn read(
         &self,
         peer: SocketAddr,
@@ -180,91 +180,116 @@ impl TaskContext {
         let profiles = self.scripts.profiles();
         let history = self.access.interruptions(peer);
         let plan = Some(history.adjust(plan.unwrap_or_default()));
-        let mut finished = device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
-        let mut asking = self.web.read_options(&self.settings, peer.ip(), pin);
-        asking.skips_stalled_profiles = history.skips_stalled_profiles();
-        let learnt =
-            script::apply_profiles(&self.scripts, &self.snmp, peer, credential, &asking, &mut finished).await;
-        self.web.learn(peer.ip(), &learnt, pin);
-        self.access.record_attempt(peer, &finished);
-        finished
+        let mut outcome = device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
+
+        let mut web_options = self.web.read_options(&self.settings, peer.ip(), pin);
+        web_options.skips_stalled_profiles = history.skips_stalled_profiles();
+        let findings =
+            script::apply_profiles(&self.scripts, &self.snmp, peer, credential, &web_options, &mut outcome)
+                .await;
+        self.web.record_findings(peer.ip(), &findings, pin);
+
+        self.access.record_attempt(peer, &outcome);
+        outcome
     }
 
-    /// Prepares a reading for its report. Adds what the device's pages give, and drops counters that only
-    /// stand in for the usual source. For that it needs the facts, meters and last reading time of the device
-    /// previously at this address. `failed` says that one of its profiles has just failed.
+    /// Prepares a reading for its report: adds what the device's web pages give, and drops counters that only
+    /// substitute for the usual source. `profile_failed` says that a profile failed in the SNMP read.
     async fn complete_reading(
         &self,
         reading: Reading,
-        usual: (&Facts, &[Meter], u64),
-        failed: bool,
+        previous: PreviousRead<'_>,
+        profile_failed: bool,
         ip: IpAddr,
-        lane: web::ReadOrigin,
+        origin: web::ReadOrigin,
         pin: &mut web::CertPin,
     ) -> Reading {
         let unread = self.web.unread_counters(ip);
-        let mut whole = self.web.complete(&self.settings, reading, ip, lane, pin).await;
-        let failed = failed || self.web.has_source_failed(ip, usual.1);
-        drop_substitute_counters(&mut whole, usual, failed, &unread);
-        whole
+        let mut reading = self.web.complete(&self.settings, reading, ip, origin, pin).await;
+
+        let source_failed = profile_failed || self.web.has_source_failed(ip, previous.meters);
+        drop_substitute_counters(&mut reading, previous, source_failed, &unread);
+        reading
     }
 
-    /// The `web_problem` of a reading at `ip`. Empty while a member may not know the field.
+    /// The `web_problem` of a reading at `ip`. Empty while a member may be too old to know the field.
     fn web_problem(&self, ip: IpAddr) -> String {
-        let is_known =
-            |_: &String| rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_9);
-        self.web.tls_problem(ip).filter(is_known).unwrap_or_default()
+        let Some(problem) = self.web.tls_problem(ip) else { return String::new() };
+
+        let is_supported =
+            rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_9);
+        if is_supported { problem } else { String::new() }
     }
 }
 
-/// Drops the counters that only stand in for the usual source of the device that had these facts and meters,
-/// or for a skipped profile that might have set the `unread` ones.
+/// The last read of the device that is known at an address. Empty if no device is known there.
+#[derive(Clone, Copy)]
+struct PreviousRead<'a> {
+    facts: &'a Facts,
+    meters: &'a [Meter],
+    at_ms: u64,
+}
+
+/// Drops the counters that only substitute for their usual source: either the source of the device's previous
+/// meters, or a skipped profile that might have set the `unread` counters.
 fn drop_substitute_counters(
     reading: &mut Reading,
-    (former, meters, read_ms): (&Facts, &[Meter], u64),
-    profile_failed: bool,
+    previous: PreviousRead<'_>,
+    source_failed: bool,
     unread: &[&str],
 ) {
-    let (before, now) = (DeviceEvidence::new(former, "", ""), DeviceEvidence::new(&reading.facts, "", ""));
-    let is_same = now.may_be_same_device(&before);
-    script::omit_unread_counters(reading, unread, |name| is_same && meters.iter().any(|it| it.field == name));
-    if !is_same {
-        // What is usual of another device says nothing of this one.
+    let previous_evidence = DeviceEvidence::new(previous.facts, "", "");
+    let evidence = DeviceEvidence::new(&reading.facts, "", "");
+    let is_same_device = evidence.may_be_same_device(&previous_evidence);
+
+    let has_meter = |name: &str| is_same_device && previous.meters.iter().any(|meter| meter.field == name);
+    script::omit_unread_counters(reading, unread, has_meter);
+    if !is_same_device {
+        // Another device's meters say nothing about the usual sources of this one.
         return;
     }
-    if profile_failed {
-        meters::omit_substitute_counters(reading, meters, clock::now().0);
+
+    if source_failed {
+        meters::omit_substitute_counters(reading, previous.meters, clock::now().0);
     }
-    meters::defer_lower_counters(reading, meters, read_ms);
+    meters::defer_lower_counters(reading, previous.meters, previous.at_ms);
 }
 
-/// A task that runs.
+/// A sweep or read in progress.
 struct RunningTask {
     stop: CancellationToken,
-    /// Of the grant that it works under.
+    /// The epoch of the grant that the task works under.
     epoch: Epoch,
-    /// Whom it speaks with, if it is one device, and where that lives.
+    /// For a read: the device's address.
     peer: Option<SocketAddr>,
+    /// For a read: the device's unit.
     unit: Option<UnitId>,
-    since: Instant,
+    started_at: Instant,
     /// Whether the task's duration is a cost sample. True for a sweep from its start, not for a resumed one.
     /// True for a repeat read on this node, not for a first one, which learns the read plan and takes ten
     /// times as long.
     measures_cost: bool,
 }
 
+impl RunningTask {
+    fn elapsed_ms(&self) -> u64 {
+        clock::monotonic().duration_since(self.started_at).as_millis() as u64
+    }
+}
+
 /// The collector of one node.
 pub(crate) struct Collector {
     cluster: Cluster,
     changes: ChangeSubscriber,
-    tools: TaskContext,
-    /// Settings were read, if only former ones. Without any nobody knows whom to leave alone, so nothing is started.
+    context: TaskContext,
+    /// Whether any settings were loaded, even outdated ones. Without them the exclusions are unknown, so no task
+    /// starts.
     has_settings: bool,
-    /// Log index of the settings that were looked at last.
+    /// Log index of the settings that were last loaded, or found unreadable.
     settings_index: u64,
     scheduler: Scheduler,
     displaced: DisplacedDevices,
-    /// Its own units alone.
+    /// Only the units that this node works on.
     units: BTreeMap<UnitId, UnitRow>,
     unit_index: UnitIndex,
     /// When the neighbour tables were last matched with these units.
@@ -279,19 +304,18 @@ pub(crate) struct Collector {
     /// Peers' requests to render a page, and the renders in progress.
     render_requests: Option<mpsc::Receiver<PeerRenderRequest>>,
     renders: JoinSet<()>,
-    /// The log indices of the settings, the exploration and the plan for which `tools.scope` was read.
+    /// The log indices of the settings, the exploration and the plan for which `context.scope` was read.
     scope_read_at: [u64; 3],
     synced_at: Instant,
     costs: CostTracker,
     costs_reported_at: Instant,
-    share: RateShare,
+    rate_share: RateShare,
     demand: DemandMeter,
-    /// The time between two packets that was set last.
-    interval: Option<Duration>,
+    /// The time between two packets, as last set in the SNMP engine.
+    packet_interval: Option<Duration>,
 }
 
 impl Collector {
-    /// The collector of the node behind `cluster`.
     pub(crate) fn new(
         cluster: Cluster,
         snmp: Snmp,
@@ -301,37 +325,41 @@ impl Collector {
     ) -> Self {
         let settings = Arc::new(Settings::default());
         let limits = TaskLimits { sweeps: MAX_CONCURRENT_SWEEPS, reads: MAX_CONCURRENT_READS };
-        let roster = Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
+        let scheduler =
+            Scheduler::new(settings.discovery.schedule.clone(), settings.metering.every_ms, limits);
+
         let renderer = Arc::new(remote_render::PeerRenderer(cluster.clone()));
         let visits =
             web::WebVisits::new(browser, &cluster.me().zone).with_profiles(scripts.clone(), renderer);
-        let tools = TaskContext {
+        let refusals = Arc::new(usm_attempts::ReplicatedRefusals(cluster.clone()));
+        let context = TaskContext {
             cluster: cluster.clone(),
             web_probe: Arc::new(WebProbe::at_half_rate(snmp.clone())),
             snmp,
             reporter,
             access: AccessCache::default(),
             web: Arc::new(visits),
-            engines: LockoutGuard::with_exchange(Arc::new(usm_attempts::ReplicatedRefusals(cluster.clone()))),
+            lockout_guard: LockoutGuard::with_exchange(refusals),
             settings,
             settings_index: 0,
             credentials: Arc::default(),
-            numbers: Arc::default(),
+            credential_numbers: Arc::default(),
             scope: Arc::default(),
             restricted: Arc::default(),
             is_restricted: false,
             scripts,
             sweep_reads: Arc::new(Semaphore::new(MAX_SWEEP_READS)),
         };
+
         Collector {
             changes: cluster.changes(),
             render_requests: cluster.take_render_requests(),
             renders: JoinSet::new(),
             cluster,
-            tools,
+            context,
             has_settings: false,
             settings_index: 0,
-            scheduler: roster,
+            scheduler,
             displaced: DisplacedDevices::new(),
             units: BTreeMap::new(),
             unit_index: UnitIndex::default(),
@@ -347,126 +375,146 @@ impl Collector {
             synced_at: clock::monotonic(),
             costs: CostTracker::default(),
             costs_reported_at: clock::monotonic(),
-            share: RateShare::default(),
+            rate_share: RateShare::default(),
             demand: DemandMeter::default(),
-            interval: None,
+            packet_interval: None,
         }
     }
 
-    /// Who asks routers: what these say to SNMPv3 users counts for the sweeps, too.
+    /// The router explorer. It shares the lockout guard, so routers' refusals of SNMPv3 users also count in sweeps.
     pub(crate) fn explorer(&self) -> RouterExplorer {
-        RouterExplorer::new(self.cluster.clone(), self.tools.snmp.clone(), self.tools.engines.clone())
-    }
-
-    /// The reader of neighbour tables, which shares the same knowledge.
-    pub(crate) fn neighbour_watcher(&self) -> hinted::NeighbourWatcher {
-        hinted::NeighbourWatcher::new(
+        RouterExplorer::new(
             self.cluster.clone(),
-            self.tools.snmp.clone(),
-            self.tools.engines.clone(),
+            self.context.snmp.clone(),
+            self.context.lockout_guard.clone(),
         )
     }
 
-    /// Works until told to stop.
+    /// The reader of neighbour tables, which shares the lockout guard too.
+    pub(crate) fn neighbour_watcher(&self) -> hinted::NeighbourWatcher {
+        hinted::NeighbourWatcher::new(
+            self.cluster.clone(),
+            self.context.snmp.clone(),
+            self.context.lockout_guard.clone(),
+        )
+    }
+
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         self.sync()?;
+
         loop {
             if self.handover.is_pending() {
                 self.take_overdue_units()?;
                 self.release_moved_units();
             }
             self.follow_outage()?;
+
             self.search_displaced(clock::monotonic())?;
             self.start_hinted()?;
             self.start_due();
             self.start_cross_sweep(clock::now());
+
             self.update_rate_limit();
             self.report_costs();
-            let pause = self.sleep_duration();
-            let look_at = tokio::time::Instant::from_std(self.synced_at + MIN_SYNC_INTERVAL);
+
+            let idle_sleep = self.sleep_duration();
+            let next_sync_at = tokio::time::Instant::from_std(self.synced_at + MIN_SYNC_INTERVAL);
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = self.tools.snmp.stopped() => anyhow::bail!("the SNMP engine has ended"),
-                () = async { self.changes.changed().await; tokio::time::sleep_until(look_at).await } => {
+                () = self.context.snmp.stopped() => anyhow::bail!("the SNMP engine has ended"),
+                () = async { self.changes.changed().await; tokio::time::sleep_until(next_sync_at).await } => {
                     self.sync()?;
                 }
-                Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => {
-                    let (task, ended) = done.context("collect from a device")?;
-                    self.finish_task(&task, ended);
+                Some(joined) = self.tasks.join_next(), if !self.tasks.is_empty() => {
+                    let (task, outcome) = joined.context("collect from a device")?;
+                    self.finish_task(&task, outcome);
                 }
                 () = self.cluster.hints().queued.notified() => {}
-                Some(ended) = self.hinted.tasks.join_next(), if !self.hinted.tasks.is_empty() => {
-                    self.finish_hinted(ended.context("follow a hint")?);
+                Some(joined) = self.hinted.tasks.join_next(), if !self.hinted.tasks.is_empty() => {
+                    self.finish_hinted(joined.context("follow a hint")?);
                 }
-                Some(ended) = self.cross_sweeps.task.join_next(), if !self.cross_sweeps.task.is_empty() => {
-                    self.cross_sweeps.finish(ended.context("visit a unit")?);
+                Some(joined) = self.cross_sweeps.task.join_next(), if !self.cross_sweeps.task.is_empty() => {
+                    self.cross_sweeps.finish(joined.context("visit a unit")?);
                 }
-                Some(wanted) = next_render_request(&mut self.render_requests), if self.renders.len() < remote_render::MAX_CONCURRENT_RENDERS => {
-                    // Dropped, it tells the other node to ask elsewhere.
+                Some(request) = next_render_request(&mut self.render_requests), if self.renders.len() < remote_render::MAX_CONCURRENT_RENDERS => {
+                    // Dropping the request makes the peer ask another node.
                     if self.has_settings {
-                        self.renders.spawn(remote_render::serve_render(self.tools.clone(), wanted));
+                        self.renders.spawn(remote_render::serve_render(self.context.clone(), request));
                     }
                 }
-                Some(shown) = self.renders.join_next(), if !self.renders.is_empty() => {
-                    // Given up where exclusions changed: whoever wanted it hears so.
-                    if shown.is_err_and(|error| error.is_panic()) {
+                Some(rendered) = self.renders.join_next(), if !self.renders.is_empty() => {
+                    // A render is aborted when the exclusions change, and the peer then gets an error.
+                    if rendered.is_err_and(|error| error.is_panic()) {
                         tracing::error!("a page that was shown for another node made a panic");
                     }
                 }
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(idle_sleep) => {}
             }
         }
-        // Dropped tasks end at their next await; what they learnt is in the spool.
+
+        // The tasks end at their next await. Their results so far are in the spool.
         self.tasks.shutdown().await;
         self.hinted.tasks.shutdown().await;
         Ok(())
     }
 
-    /// What runs ends in any case. On a full disk a new task would take more than its readings.
+    /// Whether new tasks may start; running ones finish in any case. On a full disk, a new task would use space for
+    /// more than its readings.
     fn may_start(&self) -> bool {
         self.has_settings && *self.cluster.disk_space().borrow() != DiskSpace::Short
     }
 
     fn sleep_duration(&self) -> Duration {
         if !self.may_start() {
-            // What is due waits, and nothing here ends that.
+            // Due tasks have to wait, and waking up sooner would not change that.
             return MAX_IDLE_SLEEP;
         }
+
         let now = clock::now();
         let due = self.scheduler.poll_timeout().map(|at| Duration::from_millis(at.0.saturating_sub(now.0)));
         due.unwrap_or(MAX_IDLE_SLEEP).clamp(Duration::from_millis(5), MAX_IDLE_SLEEP)
     }
 
-    fn finish_task(&mut self, task: &Task, ended: TaskOutcome) {
-        let took =
-            |running: &RunningTask| clock::monotonic().duration_since(running.since).as_millis() as u64;
+    fn finish_task(&mut self, task: &Task, outcome: TaskOutcome) {
         match task {
-            Task::Sweep { unit, .. } => {
-                match (self.sweeps.remove(unit).map(|running| (running.measures_cost, took(&running))), ended)
-                {
-                    (Some((true, ms)), TaskOutcome::Done) => self.costs.record_sweep(unit, ms),
-                    (Some((true, ms)), TaskOutcome::FirstPass) => self.costs.record_first_pass(unit, ms),
-                    (Some((false, ms)), TaskOutcome::Done) => self.costs.record_second_pass(unit, ms),
-                    _ => {}
-                }
-            }
-            Task::Read { device } => {
-                let running = self.reads.remove(device);
-                let running =
-                    running.filter(|running| running.measures_cost && ended != TaskOutcome::Stopped);
-                if let Some((running, unit)) = running.as_ref().and_then(|r| Some((r, r.unit.as_ref()?))) {
-                    // Of a read that came to nothing the time is the device's, not this node's.
-                    self.costs.record_read(unit, if ended == TaskOutcome::Done { took(running) } else { 0 });
-                }
-            }
+            Task::Sweep { unit, .. } => self.finish_sweep(unit, outcome),
+            Task::Read { device } => self.finish_read(device, outcome),
         }
-        match ended {
+
+        match outcome {
             TaskOutcome::Done => self.scheduler.handle_done(task, clock::now()),
             TaskOutcome::Silent => self.scheduler.handle_silent(task, clock::now()),
             TaskOutcome::FirstPass => self.scheduler.handle_first_pass(task, clock::now()),
             TaskOutcome::Failed => self.scheduler.handle_failed(task, clock::now()),
             TaskOutcome::Stopped => self.scheduler.handle_stopped(task),
         }
+    }
+
+    /// Removes a sweep from the running tasks, and records its cost.
+    fn finish_sweep(&mut self, unit: &UnitId, outcome: TaskOutcome) {
+        let Some(running) = self.sweeps.remove(unit) else { return };
+
+        let elapsed_ms = running.elapsed_ms();
+        match (running.measures_cost, outcome) {
+            (true, TaskOutcome::Done) => self.costs.record_sweep(unit, elapsed_ms),
+            (true, TaskOutcome::FirstPass) => self.costs.record_first_pass(unit, elapsed_ms),
+            (false, TaskOutcome::Done) => self.costs.record_second_pass(unit, elapsed_ms),
+            _ => {}
+        }
+    }
+
+    /// Removes a read from the running tasks, and records its cost.
+    fn finish_read(&mut self, device: &DeviceId, outcome: TaskOutcome) {
+        let Some(running) = self.reads.remove(device) else { return };
+        if !running.measures_cost || outcome == TaskOutcome::Stopped {
+            return;
+        }
+        let Some(unit) = &running.unit else { return };
+
+        // A read without a result spent its time waiting for the device, which is no work for this node.
+        let elapsed_ms = if outcome == TaskOutcome::Done { running.elapsed_ms() } else { 0 };
+        self.costs.record_read(unit, elapsed_ms);
     }
 
     /// Reports the measured costs of this node's units where they differ from the plan's.
@@ -476,21 +524,24 @@ impl Collector {
             return;
         }
         self.costs_reported_at = now;
-        let discovery = &self.tools.settings.discovery;
-        let every_ms = self.tools.settings.metering.every_ms.max(1);
-        let pace = WorkFrequency {
+
+        let discovery = &self.context.settings.discovery;
+        let every_ms = self.context.settings.metering.every_ms.max(1);
+        let frequency = WorkFrequency {
             reads_a_day: DAY_MS / every_ms as f64,
             sweeps_a_day: discovery.schedule.slots_per_day(),
         };
-        let (units, devices) = (&self.units, self.scheduler.devices_by_unit());
-        let owned = |unit: &UnitId| Some((units.get(unit)?, devices.get(unit).copied().unwrap_or(0)));
-        let costs = self.costs.changed_costs(owned, pace);
+        let units = &self.units;
+        let device_counts = self.scheduler.devices_by_unit();
+        let owned = |unit: &UnitId| Some((units.get(unit)?, device_counts.get(unit).copied().unwrap_or(0)));
+        let costs = self.costs.changed_costs(owned, frequency);
         if costs.is_empty() {
             return;
         }
+
         let report = Kind::ReportCosts(ReportCosts { node: self.cluster.me().id.0, costs });
         let cluster = self.cluster.clone();
-        // Not waited for: what is not committed is told again.
+        // Not awaited: the next report repeats what this one fails to commit.
         tokio::spawn(async move {
             if let Err(error) = cluster.propose(report, COST_REPORT_TIMEOUT).await {
                 tracing::debug!(%error, "costs not reported yet");
@@ -499,11 +550,12 @@ impl Collector {
     }
 
     fn start_due(&mut self) {
-        let quorum = self.cluster.watch_status().borrow().quorum;
-        self.scheduler.set_sweeping(quorum && self.stand_in.units.is_empty());
+        let has_quorum = self.cluster.watch_status().borrow().quorum;
+        self.scheduler.set_sweeping(has_quorum && self.stand_in.units.is_empty());
         if !self.may_start() {
             return;
         }
+
         self.sync_live_units();
         while let Some(task) = self.scheduler.poll(clock::now()) {
             match &task {
@@ -516,99 +568,111 @@ impl Collector {
     }
 
     fn start_sweep(&mut self, task: &Task, unit: &UnitId, epoch: Epoch, started_at: Millis) {
-        let (Some(row), Some(prefix)) = (self.units.get(unit).cloned(), unit.prefix()) else {
+        let Some(row) = self.units.get(unit).cloned() else {
             return self.scheduler.handle_failed(task, clock::now());
         };
+        let Some(prefix) = unit.prefix() else { return self.scheduler.handle_failed(task, clock::now()) };
+
         let mark = row.sweep.clone().unwrap_or_default();
-        let index = self.tools.settings_index;
-        let coverage = Coverage::resume(prefix, &mark, started_at.0, index);
-        let counts = coverage.is_empty();
-        let sweep = match sweep::UnitSweep::new(&self.tools, row, epoch, started_at, coverage) {
+        let coverage = Coverage::resume(prefix, &mark, started_at.0, self.context.settings_index);
+        let is_from_start = coverage.is_empty();
+        let sweep = match sweep::UnitSweep::new(&self.context, row, epoch, started_at, coverage) {
             Ok(sweep) => sweep,
             Err(fault) => {
                 tracing::error!(%unit, %fault, "the devices of a unit cannot be read");
                 return self.scheduler.handle_failed(task, clock::now());
             }
         };
+
         // The node's own units come first.
         self.cross_sweeps.stop();
+
         let stop = CancellationToken::new();
         let running = RunningTask {
             stop: stop.clone(),
             epoch,
             peer: None,
             unit: None,
-            since: clock::monotonic(),
-            measures_cost: counts && !sweep.is_second_pass(),
+            started_at: clock::monotonic(),
+            measures_cost: is_from_start && !sweep.is_second_pass(),
         };
         self.sweeps.insert(unit.clone(), running);
-        let (tools, task, unit) = (self.tools.clone(), task.clone(), unit.clone());
+
+        let context = self.context.clone();
+        let task = task.clone();
+        let unit = unit.clone();
         self.tasks.spawn(async move {
-            let ended = catch_panic(unit, sweep.run(&tools, &stop)).await;
-            (task, ended.unwrap_or(TaskOutcome::Failed))
+            let outcome = catch_panic(unit, sweep.run(&context, &stop)).await;
+            (task, outcome.unwrap_or(TaskOutcome::Failed))
         });
     }
 
     fn start_read(&mut self, task: &Task, id: &DeviceId) {
         let tables = self.cluster.view();
-        let own = rows::device(&tables, id)
-            .and_then(|device| device.map_or(Ok(None), |device| self.read_target(&tables, device)));
-        let own = match own {
-            Ok(own) => own,
+        let target = rows::device(&tables, id).and_then(|device| match device {
+            Some(device) => self.read_target(&tables, device),
+            None => Ok(None),
+        });
+        let (device, unit) = match target {
+            Ok(Some(target)) => target,
+            Ok(None) => return self.scheduler.handle_done(task, clock::now()),
             Err(fault) => {
                 tracing::error!(device = %id, %fault, "a device cannot be read from the tables");
                 return self.scheduler.handle_failed(task, clock::now());
             }
         };
-        let Some((device, unit)) = own else { return self.scheduler.handle_done(task, clock::now()) };
         self.displaced.record_query(id, &device.address);
-        let row = self.units.get(&unit);
-        let epoch = Epoch(row.map_or(0, |row| row.epoch));
-        // Where a lost device may be, silence says nothing of it.
-        let elsewhere = self.displaced.contains(id)
+
+        let unit_row = self.units.get(&unit);
+        let epoch = Epoch(unit_row.map_or(0, |row| row.epoch));
+        // In these cases silence proves nothing: the device may be at another address, or answer only another node.
+        let may_be_elsewhere = self.displaced.contains(id)
             || self.stand_in.units.contains(&unit)
-            || row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
+            || unit_row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
+
         let device = DeviceRow { unit: unit.to_string(), ..device };
-        let stop = CancellationToken::new();
-        let peer = address::socket(&device.address);
-        let tools = self.tools.for_read(&device, elsewhere);
-        if tools.is_restricted && tools.credentials.is_empty() && device.credential > 0 {
-            // Nothing may be sent, so nothing is learnt.
+        let context = self.context.for_read(&device, may_be_elsewhere);
+        if context.is_restricted && context.credentials.is_empty() && device.credential > 0 {
+            // No credential may be sent to this address, so there is nothing to report.
             return self.scheduler.handle_done(task, clock::now());
         }
-        let counts = peer.is_some_and(|peer| self.tools.access.knows(peer));
+
+        let stop = CancellationToken::new();
+        let peer = address::socket(&device.address);
+        let is_repeat_read = peer.is_some_and(|peer| self.context.access.knows(peer));
         let running = RunningTask {
             stop: stop.clone(),
             epoch,
             peer,
             unit: Some(unit),
-            since: clock::monotonic(),
-            measures_cost: counts,
+            started_at: clock::monotonic(),
+            measures_cost: is_repeat_read,
         };
         self.reads.insert(id.clone(), running);
+
         let task = task.clone();
         self.tasks.spawn(async move {
-            let ended = tokio::select! {
+            let outcome = tokio::select! {
                 biased;
                 () = stop.cancelled() => Some(TaskOutcome::Stopped),
-                ended = catch_panic(&device.id, read::read_known(&tools, &device, epoch, elsewhere)) => ended,
+                outcome = catch_panic(&device.id, read::read_known(&context, &device, epoch, may_be_elsewhere)) => outcome,
             };
-            (task, ended.unwrap_or(TaskOutcome::Failed))
+            (task, outcome.unwrap_or(TaskOutcome::Failed))
         });
     }
 }
 
 async fn next_render_request(
-    wanted: &mut Option<mpsc::Receiver<PeerRenderRequest>>,
+    requests: &mut Option<mpsc::Receiver<PeerRenderRequest>>,
 ) -> Option<PeerRenderRequest> {
-    match wanted {
-        Some(wanted) => wanted.recv().await,
+    match requests {
+        Some(requests) => requests.recv().await,
         None => None,
     }
 }
 
-/// False for the addresses that the operator excluded, however well their devices are known, and for a
-/// device that lives nowhere.
+/// False for an address that the operator excluded, even if its device is known, and for the empty address of a
+/// displaced device.
 fn may_contact(address: &str, exclude: &[IpNet]) -> bool {
     address::socket(address).is_some_and(|peer| !is_excluded(peer.ip(), exclude))
 }
@@ -620,9 +684,9 @@ fn is_excluded(ip: IpAddr, exclude: &[IpNet]) -> bool {
 /// Runs a task and returns `None` if it panics. A panic must not end the node, and then in turn every node
 /// that takes over the device that caused it.
 async fn catch_panic<T>(about: impl Display, task: impl Future<Output = T>) -> Option<T> {
-    // Nothing outlives the task but what it reported, so nothing is left half done.
-    let ended = AssertUnwindSafe(task).catch_unwind().await;
-    ended.inspect_err(|_| tracing::error!(%about, "a task of the collector panicked")).ok()
+    // Unwind safety: only its reports outlive the task, so nothing is left half done.
+    let result = AssertUnwindSafe(task).catch_unwind().await;
+    result.inspect_err(|_| tracing::error!(%about, "a task of the collector panicked")).ok()
 }
 
 #[cfg(test)]
@@ -633,8 +697,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excluded_addresses_are_never_contacted_not_even_for_known_devices() {
+    fn excluded_and_empty_addresses_may_not_be_contacted() {
         let exclude = ["10.1.0.5/32".parse().unwrap(), "10.1.9.0/24".parse().unwrap()];
+
         assert!(may_contact("10.1.0.6:161", &exclude));
         for address in ["10.1.0.5:161", "10.1.9.77:1161", ""] {
             assert!(!may_contact(address, &exclude), "{address}");
@@ -642,7 +707,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_is_a_failure_of_one_task() {
+    async fn panic_fails_only_its_own_task() {
         assert_eq!(catch_panic("a device", async { TaskOutcome::Done }).await, Some(TaskOutcome::Done));
         assert_eq!(catch_panic::<TaskOutcome>("a device", async { panic!("a hostile answer") }).await, None);
     }

@@ -19,27 +19,38 @@ use super::{TaskContext, TaskOutcome};
 use crate::device::{self, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy};
 
-/// An agent's unit, the epoch of that unit's grant, and the agent's hop count.
-pub(super) type AgentLocation<'a> = (&'a str, Epoch, Option<u32>);
+/// Where an agent is, as the observations of its printers state it.
+#[derive(Clone, Copy)]
+pub(super) struct AgentLocation<'a> {
+    pub(super) unit: &'a str,
+    /// The epoch of the unit's grant.
+    pub(super) epoch: Epoch,
+    pub(super) hops: Option<u32>,
+    pub(super) peer: SocketAddr,
+}
 
-/// Reads and reports those of the `others` behind an agent at whose address no device is known.
+/// Reads and reports the printers at these `indices` of an agent, except those at whose address a device is known.
 pub(super) async fn discover(
-    tools: &TaskContext,
-    place: AgentLocation<'_>,
-    (peer, credential): (SocketAddr, &Arc<Credential>),
-    others: &[u32],
+    context: &TaskContext,
+    agent: AgentLocation<'_>,
+    credential: &Arc<Credential>,
+    indices: &[u32],
 ) {
-    for index in others {
-        let unit = place.0.parse::<UnitId>().ok();
+    for &index in indices {
+        let unit = agent.unit.parse::<UnitId>().ok();
         let zone = unit.as_ref().map_or("", UnitId::zone);
-        let home = address_key(zone, &address::format_endpoint(peer, *index));
-        if !matches!(tools.cluster.view().get(Table::Evidence, home.as_bytes()), Ok(None)) {
+        let key = address_key(zone, &address::format_endpoint(agent.peer, index));
+        let is_new = matches!(context.cluster.view().get(Table::Evidence, key.as_bytes()), Ok(None));
+        if !is_new {
             continue;
         }
-        let (at, profiles) = ((peer, *index), tools.scripts.profiles());
-        let read = device::read_additional(&tools.snmp, at, credential, RetryPolicy::Normal, profiles).await;
-        if let Ok(Some(reading)) = read {
-            report(tools, place, (at, credential), What::Reading(convert::encode(&reading)));
+
+        let endpoint = (agent.peer, index);
+        let profiles = context.scripts.profiles();
+        let result =
+            device::read_additional(&context.snmp, endpoint, credential, RetryPolicy::Normal, profiles).await;
+        if let Ok(Some(reading)) = result {
+            report(context, agent, index, credential, What::Reading(convert::encode(&reading)));
         }
     }
 }
@@ -47,66 +58,75 @@ pub(super) async fn discover(
 /// The row of the most recently read printer behind the agent, unless that is `device`. All printers of one
 /// agent accept the same credential.
 pub(super) fn last_read_sibling(
-    tools: &TaskContext,
+    context: &TaskContext,
     device: &DeviceRow,
     peer: SocketAddr,
 ) -> Option<DeviceRow> {
     let mut last: Option<DeviceRow> = None;
-    let looked = rows::devices_in(&tools.cluster.view(), &device.zone, IpNet::from(peer.ip()), |row| {
-        let before_ms = last.as_ref().unwrap_or(device).metered_at_ms;
-        if address::socket(&row.address) == Some(peer) && row.metered_at_ms > before_ms {
+    let result = rows::devices_in(&context.cluster.view(), &device.zone, IpNet::from(peer.ip()), |row| {
+        let newest_ms = last.as_ref().unwrap_or(device).metered_at_ms;
+        if address::socket(&row.address) == Some(peer) && row.metered_at_ms > newest_ms {
             last = Some(row);
         }
         true
     });
-    if let Err(fault) = looked {
+
+    if let Err(fault) = result {
         tracing::error!(%peer, %fault, "the printers of a responder cannot be read from the tables");
     }
     last
 }
 
-/// Reads one that is known, and reports what it says, or that there is none any more.
+/// Reads the known printer at `index` of an agent. Reports its reading, or silence if it is no longer there.
 pub(super) async fn read(
-    tools: &TaskContext,
-    (device, epoch): (&DeviceRow, Epoch),
-    (at, credential): ((SocketAddr, u32), &Arc<Credential>),
+    context: &TaskContext,
+    device: &DeviceRow,
+    agent: AgentLocation<'_>,
+    index: u32,
+    credential: &Arc<Credential>,
 ) -> Result<TaskOutcome, RequestMiss> {
-    let profiles = tools.scripts.profiles();
-    let mut read =
-        device::read_additional(&tools.snmp, at, credential, RetryPolicy::WakeSleeping, profiles).await?;
-    let serial = &super::read::last_facts(device).serial;
-    if read.as_ref().is_some_and(|reading| reading.facts.serial != *serial)
-        && !is_printer(tools, at, credential).await
-    {
-        read = None;
+    let endpoint = (agent.peer, index);
+    let profiles = context.scripts.profiles();
+    let mut reading =
+        device::read_additional(&context.snmp, endpoint, credential, RetryPolicy::WakeSleeping, profiles)
+            .await?;
+
+    let last_serial = &super::read::last_facts(device).serial;
+    let has_other_serial = reading.as_ref().is_some_and(|reading| reading.facts.serial != *last_serial);
+    if has_other_serial && !is_separate_printer(context, agent.peer, index, credential).await {
+        reading = None;
     }
-    let (what, ended) = match read {
+
+    let (what, outcome) = match reading {
         Some(reading) => (What::Reading(convert::encode(&reading)), TaskOutcome::Done),
         None => (What::Silence(Silence { device: device.id.clone() }), TaskOutcome::Silent),
     };
-    report(tools, (&device.unit, epoch, device.hops), (at, credential), what);
-    Ok(ended)
+    report(context, agent, index, credential, what);
+    Ok(outcome)
 }
 
-/// Whether what has an index now is a printer of its own. The address may be an MFP's by now, and the index that of its fax: only
-/// all rows together tell.
-async fn is_printer(
-    tools: &TaskContext,
-    (peer, index): (SocketAddr, u32),
+/// Whether the device at `index` is a printer of its own. The address may belong to an MFP by now, and the index to
+/// its fax. Only a read of all the agent's rows shows that.
+async fn is_separate_printer(
+    context: &TaskContext,
+    peer: SocketAddr,
+    index: u32,
     credential: &Arc<Credential>,
 ) -> bool {
-    let first =
-        device::read(&tools.snmp, peer, credential, None, RetryPolicy::Normal, tools.scripts.profiles());
-    first.await.plan.additional_indices().contains(&index)
+    let profiles = context.scripts.profiles();
+    let outcome = device::read(&context.snmp, peer, credential, None, RetryPolicy::Normal, profiles).await;
+    outcome.plan.additional_indices().contains(&index)
 }
 
 fn report(
-    tools: &TaskContext,
-    (unit, epoch, hops): AgentLocation<'_>,
-    ((peer, index), credential): ((SocketAddr, u32), &Arc<Credential>),
+    context: &TaskContext,
+    agent: AgentLocation<'_>,
+    index: u32,
+    credential: &Arc<Credential>,
     what: What,
 ) {
-    let (address, credential) = (address::format_endpoint(peer, index), tools.credential_number(credential));
-    let observation = tools.reporter.observation(unit, epoch, peer, hops, what);
-    tools.reporter.report(Observation { address, credential, ..observation });
+    let address = address::format_endpoint(agent.peer, index);
+    let credential = context.credential_number(credential);
+    let observation = context.reporter.observation(agent.unit, agent.epoch, agent.peer, agent.hops, what);
+    context.reporter.report(Observation { address, credential, ..observation });
 }

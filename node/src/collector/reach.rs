@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -56,7 +57,7 @@ const MIN_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 /// Addresses of one segment that are measured.
 const ADDRESSES_PER_SEGMENT: usize = 2;
 
-/// Measured distances by segment, with when.
+/// By segment: the measured hop count, if there was a result, and the time of the measurement.
 type Distances = BTreeMap<IpNet, (Option<u32>, Instant)>;
 
 /// The devices that were probed within the hour, for whatever reason, and when.
@@ -68,28 +69,27 @@ pub(crate) struct ReachMonitor {
     distances: Distances,
     /// At most one: the segment being measured.
     measuring: JoinSet<Option<(IpNet, Option<u32>)>>,
-    /// Ends what is being measured: the settings may exclude it now, or the node stops.
-    changed: CancellationToken,
+    /// Cancels the measurement when the node stops, or when the settings change and so may exclude its segment.
+    stop_measuring: CancellationToken,
     snmp: Snmp,
     credentials: credentials::CredentialCache,
-    /// Segments of which known devices do not answer; `None` until this process has asked.
+    /// Segments whose known devices do not answer this node. `None` until this process has probed.
     silent: Option<BTreeSet<String>>,
     /// At most one task: the firewall probe that recomputes `silent`.
     probing: JoinSet<BTreeSet<String>>,
     probed_at: Instant,
     recent_probes: RecentProbes,
-    /// When times and losses were reported last.
+    /// When round-trip times and losses were last reported.
     stats_reported_at: Option<Instant>,
 }
 
 impl ReachMonitor {
-    /// Of the node behind `cluster`, which asks by `snmp`.
     pub(crate) fn new(cluster: Cluster, snmp: Snmp) -> Self {
         ReachMonitor {
             cluster,
             distances: Distances::new(),
             measuring: JoinSet::new(),
-            changed: CancellationToken::new(),
+            stop_measuring: CancellationToken::new(),
             snmp,
             credentials: credentials::CredentialCache::default(),
             silent: None,
@@ -100,28 +100,29 @@ impl ReachMonitor {
         }
     }
 
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
-        let units = firewall_probe::probe_silent_units(self.cluster.clone(), self.snmp.clone());
+        let unit_probes = firewall_probe::probe_silent_units(self.cluster.clone(), self.snmp.clone());
         tokio::select! {
-            ended = self.watch_segments(stop) => ended,
-            ended = units => ended,
+            result = self.watch_segments(stop) => result,
+            result = unit_probes => result,
         }
     }
 
     async fn watch_segments(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut standing = self.cluster.watch_status();
+        let mut status = self.cluster.watch_status();
         let mut settings_index = 0;
-        let mut look = tokio::time::interval(POLL_INTERVAL);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
+
         loop {
-            let now = tokio::select! {
+            let is_due = tokio::select! {
                 () = stop.cancelled() => {
-                    // The process waits for the thread that measures.
-                    self.changed.cancel();
+                    // Otherwise the process would wait for the measuring thread at its exit.
+                    self.stop_measuring.cancel();
                     return Ok(());
                 }
-                _ = look.tick() => true,
-                changed = standing.changed() => {
+                _ = tick.tick() => true,
+                changed = status.changed() => {
                     changed?;
                     false
                 }
@@ -136,13 +137,16 @@ impl ReachMonitor {
                     true
                 }
             };
-            let latest = rows::meta(&self.cluster.view())?.settings_index;
-            let changed = std::mem::replace(&mut settings_index, latest) != latest;
-            if changed {
-                std::mem::take(&mut self.changed).cancel();
+
+            let latest_index = rows::meta(&self.cluster.view())?.settings_index;
+            let has_new_settings = latest_index != settings_index;
+            settings_index = latest_index;
+            if has_new_settings {
+                std::mem::take(&mut self.stop_measuring).cancel();
                 self.recent_probes.clear();
             }
-            if latest > 0 && (now || changed) {
+
+            if settings_index > 0 && (is_due || has_new_settings) {
                 self.report().await?;
                 self.measure_next()?;
                 self.start_firewall_probe()?;
@@ -160,94 +164,125 @@ impl ReachMonitor {
         if !settings.metering.hours.contains(clock::now()) {
             return Ok(());
         }
-        let (tables, me) = (self.cluster.view(), self.cluster.me());
-        let whom = firewall_probe::select_targets(
-            &tables,
-            (me.id.0, me.zone.as_str()),
-            &settings.discovery,
-            clock::now().0,
-        )?;
+
+        let tables = self.cluster.view();
+        let me = self.cluster.me();
+        let targets =
+            firewall_probe::select_targets(&tables, me.id.0, &me.zone, &settings.discovery, clock::now().0)?;
         self.probed_at = now;
-        self.recent_probes.extend(whom.values().flatten().map(|device| (*device, now)));
+        self.recent_probes.extend(targets.values().flatten().map(|device| (*device, now)));
+
         let credentials = self.credentials.get(&self.cluster, &settings)?;
-        self.probing.spawn(firewall_probe::probe(self.snmp.clone(), credentials, whom));
+        self.probing.spawn(firewall_probe::probe(self.snmp.clone(), credentials, targets));
         Ok(())
     }
 
-    /// Starts the turn of the next segment that needs it.
+    /// Starts to measure the next segment that is due, unless a measurement is running.
     fn measure_next(&mut self) -> anyhow::Result<()> {
         if !self.measuring.is_empty() {
             return Ok(());
         }
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
-        let (links, dead) = (routes::links(), routes::down_link_addresses());
-        let ways = TargetSegments::load(&self.cluster, &settings)?;
-        self.distances.retain(|segment, _| ways.router_hops.contains_key(segment));
-        let segments: Vec<IpNet> = ways.router_hops.keys().copied().collect();
+
+        let links = routes::links();
+        let down_addresses = routes::down_link_addresses();
+        let targets = TargetSegments::load(&self.cluster, &settings)?;
+        self.distances.retain(|segment, _| targets.router_hops.contains_key(segment));
+
+        let segments: Vec<IpNet> = targets.router_hops.keys().copied().collect();
         let now = clock::monotonic();
         let mut due = due_segments(&segments, &self.distances, now).into_iter();
-        let next = due.find(|segment| may_be_measured(&links, *segment) && is_routed(*segment, &dead));
+        let next =
+            due.find(|segment| may_be_measured(&links, *segment) && is_routed(*segment, &down_addresses));
         let Some(segment) = next else { return Ok(()) };
-        let devices = self.devices(segment, &settings.discovery)?;
-        let is_told = ways.router_hops.get(&segment).is_some_and(Option::is_some);
-        let leave = [settings.discovery.exclude.as_slice(), &ways.refused].concat();
-        let addresses = match segment {
-            IpNet::V4(net) if !is_told => addresses(net, &devices, &leave),
-            IpNet::V4(_) | IpNet::V6(_) => Vec::new(),
-        };
-        let devices = if ways.unsure.contains(&segment) { Vec::new() } else { devices };
-        let asked = match settings.metering.hours.contains(clock::now()) {
-            true => take_unprobed(&mut self.recent_probes, &devices, now),
-            false => Vec::new(),
-        };
-        let speaking = (self.snmp.clone(), self.credentials.get(&self.cluster, &settings)?);
-        let changed = self.changed.clone();
+
+        let measurement = self.prepare_measurement(segment, &targets, &settings, now)?;
+        let stop = self.stop_measuring.clone();
         self.measuring.spawn(async move {
-            let measured = measure(addresses, (devices, asked), speaking, changed.clone());
-            let turn = async { tokio::join!(measured, tokio::time::sleep(MIN_MEASUREMENT_TIME)) };
-            changed.run_until_cancelled(turn).await.map(|(hops, ())| (segment, hops))
+            let measuring = measurement.run(stop.clone());
+            let paced = async { tokio::join!(measuring, tokio::time::sleep(MIN_MEASUREMENT_TIME)) };
+            stop.run_until_cancelled(paced).await.map(|(hops, ())| (segment, hops))
         });
         Ok(())
     }
 
-    /// The first devices that are known in a segment.
-    fn devices(&self, segment: IpNet, discovery: &DiscoverySettings) -> anyhow::Result<Vec<SocketAddr>> {
-        let (mut devices, zone) = (Vec::new(), &self.cluster.me().zone);
-        planner::known_devices(&self.cluster.view(), (zone, segment), discovery, |at, _| {
+    fn prepare_measurement(
+        &mut self,
+        segment: IpNet,
+        targets: &TargetSegments,
+        settings: &Arc<Settings>,
+        now: Instant,
+    ) -> anyhow::Result<DistanceMeasurement> {
+        let devices = self.first_devices(segment, &settings.discovery)?;
+
+        let has_router_hops = targets.router_hops.get(&segment).is_some_and(Option::is_some);
+        let exclude = [settings.discovery.exclude.as_slice(), &targets.refused].concat();
+        let datagram_targets = match segment {
+            IpNet::V4(net) if !has_router_hops => datagram_targets(net, &devices, &exclude),
+            IpNet::V4(_) | IpNet::V6(_) => Vec::new(),
+        };
+
+        let devices = if targets.proposed.contains(&segment) { Vec::new() } else { devices };
+        let to_probe = if settings.metering.hours.contains(clock::now()) {
+            take_unprobed(&mut self.recent_probes, &devices, now)
+        } else {
+            Vec::new()
+        };
+
+        let credentials = self.credentials.get(&self.cluster, settings)?;
+        Ok(DistanceMeasurement { datagram_targets, devices, to_probe, snmp: self.snmp.clone(), credentials })
+    }
+
+    /// The first [`ADDRESSES_PER_SEGMENT`] known devices of a segment.
+    fn first_devices(
+        &self,
+        segment: IpNet,
+        discovery: &DiscoverySettings,
+    ) -> anyhow::Result<Vec<SocketAddr>> {
+        let zone = &self.cluster.me().zone;
+
+        let mut devices = Vec::new();
+        planner::known_devices(&self.cluster.view(), (zone, segment), discovery, |peer, _| {
             if devices.len() < ADDRESSES_PER_SEGMENT {
-                devices.push(at);
+                devices.push(peer);
             }
             devices.len() < ADDRESSES_PER_SEGMENT
         })?;
         Ok(devices)
     }
 
+    /// Commits this node's paths where they differ from the tables.
     async fn report(&mut self) -> anyhow::Result<()> {
-        // Settings that this version cannot read leave the ways as they were reported last.
+        // With settings that this version cannot read, the paths stay as last reported.
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
         let me = self.cluster.me().id.0;
-        let own: Vec<ReachRow> = self.cluster.view().all(Table::Reach, &rows::number_key(me))?;
-        let known = own.into_iter().filter_map(|row| row.reach);
-        let known: ReportedPaths = known.map(|reach| (reach.segment.clone(), reach)).collect();
-        let (ways, dead) = (TargetSegments::load(&self.cluster, &settings)?, routes::down_link_addresses());
-        let routed = |segment| is_routed(segment, &dead);
-        let ways =
-            current_paths(&ways, (&routes::links(), &routes::lans()), (&self.distances, &known), routed);
-        let judged = |way: Reach| {
-            let before = known.get(&way.segment);
-            with_silence(way, before, self.silent.as_ref())
+        let own_rows: Vec<ReachRow> = self.cluster.view().all(Table::Reach, &rows::number_key(me))?;
+        let reported: ReportedPaths = own_rows
+            .into_iter()
+            .filter_map(|row| row.reach)
+            .map(|path| (path.segment.clone(), path))
+            .collect();
+
+        let targets = TargetSegments::load(&self.cluster, &settings)?;
+        let down_addresses = routes::down_link_addresses();
+        let has_route = |segment| is_routed(segment, &down_addresses);
+        let paths =
+            current_paths(&targets, &routes::links(), &routes::lans(), &self.distances, &reported, has_route);
+        let add_silence = |path: Reach| {
+            let before = reported.get(&path.segment);
+            with_silence(path, before, self.silent.as_ref())
         };
-        let ways = ways.into_iter().map(judged).collect();
+        let paths = paths.into_iter().map(add_silence).collect();
+
         let now = clock::monotonic();
-        let due =
+        let are_stats_due =
             self.stats_reported_at.is_none_or(|at| now.duration_since(at) >= path_stats::REPORT_INTERVAL);
-        let reaches = path_stats::changed_paths(ways, &known, due, async {
-            NetworkPathStats::new(self.snmp.path_stats().await)
-        })
-        .await;
+        let stats = async { NetworkPathStats::new(self.snmp.path_stats().await) };
+        let reaches = path_stats::changed_paths(paths, &reported, are_stats_due, stats).await;
         if reaches.is_empty() {
             return Ok(());
         }
+
         let command = Kind::ReportReach(ReportReach { node: me, reaches });
         match self.cluster.propose(command, COMMIT_TIMEOUT).await {
             Ok(_) => self.stats_reported_at = Some(now),
@@ -257,9 +292,10 @@ impl ReachMonitor {
     }
 }
 
-/// Whom to send datagrams to: known devices, else addresses in the middle, where routers rarely are.
-fn addresses(net: Ipv4Net, devices: &[SocketAddr], exclude: &[IpNet]) -> Vec<Ipv4Addr> {
-    let known = devices.iter().filter_map(|at| match at.ip() {
+/// Where to send the datagrams: to known devices, or else to addresses in the middle of the segment, where routers
+/// rarely are.
+fn datagram_targets(net: Ipv4Net, devices: &[SocketAddr], exclude: &[IpNet]) -> Vec<Ipv4Addr> {
+    let known = devices.iter().filter_map(|peer| match peer.ip() {
         IpAddr::V4(ip) => Some(ip),
         IpAddr::V6(_) => None,
     });
@@ -269,45 +305,54 @@ fn addresses(net: Ipv4Net, devices: &[SocketAddr], exclude: &[IpNet]) -> Vec<Ipv
 
 /// Returns the devices that were not probed within the hour, and records them as probed. A device may serve
 /// several segments, and the firewall probe too.
-fn take_unprobed(questioned: &mut RecentProbes, devices: &[SocketAddr], now: Instant) -> Vec<SocketAddr> {
-    questioned.retain(|_, at| now.duration_since(*at) < PROBE_INTERVAL);
-    let anew: Vec<SocketAddr> = devices.iter().copied().filter(|at| !questioned.contains_key(at)).collect();
-    questioned.extend(anew.iter().map(|device| (*device, now)));
-    anew
+fn take_unprobed(recent: &mut RecentProbes, devices: &[SocketAddr], now: Instant) -> Vec<SocketAddr> {
+    recent.retain(|_, at| now.duration_since(*at) < PROBE_INTERVAL);
+
+    let unprobed: Vec<SocketAddr> = devices.iter().copied().filter(|at| !recent.contains_key(at)).collect();
+    recent.extend(unprobed.iter().map(|device| (*device, now)));
+    unprobed
 }
 
-/// Routers before a segment: as datagrams to `addresses` tell, else as the answers of its `devices` do. Those that are to be
-/// `asked` are in any case, because what the engine hears of them is how it knows the way's time and losses where this node
-/// reads nobody.
-async fn measure(
-    addresses: Vec<Ipv4Addr>,
-    (devices, asked): (Vec<SocketAddr>, Vec<SocketAddr>),
-    (snmp, credentials): (Snmp, credentials::ScopedCredentials),
-    changed: CancellationToken,
-) -> Option<u32> {
-    let asked = [(String::new(), asked)].into();
-    let (measured, _) = tokio::join!(
-        measure_by_datagrams(addresses, snmp.clone(), changed),
-        firewall_probe::probe(snmp.clone(), credentials, asked)
-    );
-    let measured = measured.unwrap_or_else(|error| {
-        tracing::debug!(%error, "distance not measured");
-        None
-    });
-    if measured.is_some() {
-        return measured;
+/// The measurement of one segment's hop count.
+struct DistanceMeasurement {
+    datagram_targets: Vec<Ipv4Addr>,
+    /// The devices whose SNMP answers give the hop count if the datagrams do not.
+    devices: Vec<SocketAddr>,
+    /// Those of `devices` that are probed now, even if the datagrams succeed. Where this node reads no device, only
+    /// their answers give the path's round-trip time and loss.
+    to_probe: Vec<SocketAddr>,
+    snmp: Snmp,
+    credentials: credentials::ScopedCredentials,
+}
+
+impl DistanceMeasurement {
+    /// Returns the number of routers between this node and the segment.
+    async fn run(self, stop: CancellationToken) -> Option<u32> {
+        let DistanceMeasurement { datagram_targets, devices, to_probe, snmp, credentials } = self;
+
+        let probe_targets = [(String::new(), to_probe)].into();
+        let (measured, _) = tokio::join!(
+            measure_by_datagrams(datagram_targets, snmp.clone(), stop),
+            firewall_probe::probe(snmp.clone(), credentials, probe_targets)
+        );
+        match measured {
+            Ok(Some(hops)) => return Some(hops),
+            Ok(None) => {}
+            Err(error) => tracing::debug!(%error, "distance not measured"),
+        }
+
+        NetworkPathStats::new(snmp.path_stats().await).hops_to(&devices)
     }
-    NetworkPathStats::new(snmp.path_stats().await).hops_to(&devices)
 }
 
 async fn measure_by_datagrams(
     addresses: Vec<Ipv4Addr>,
     snmp: Snmp,
-    changed: CancellationToken,
+    stop: CancellationToken,
 ) -> io::Result<Option<u32>> {
-    let measured =
-        move || distance::measure(&addresses, || changed.is_cancelled(), || snmp.count_external_packet());
-    tokio::task::spawn_blocking(measured).await?
+    let measure =
+        move || distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet());
+    tokio::task::spawn_blocking(measure).await?
 }
 
 /// The segments whose paths this node must know.
@@ -315,129 +360,149 @@ async fn measure_by_datagrams(
 struct TargetSegments {
     /// Each segment, with its hop count if routers gave one.
     router_hops: BTreeMap<IpNet, Option<u32>>,
-    /// Found ones that may lie too far away to be searched: only datagrams measure them, no device is asked there.
-    unsure: BTreeSet<IpNet>,
-    /// What was refused here, whoever names it: nothing is sent there.
+    /// Found segments that may be too far away to be searched. Only datagrams measure them; no device is probed.
+    proposed: BTreeSet<IpNet>,
+    /// Segments that the operator refused in this zone. Nothing is sent there, even if another segment covers them.
     refused: Vec<IpNet>,
 }
 
 impl TargetSegments {
-    /// The settings' segments, and what nodes of this zone found: of those the routers' tables know the distance, or
-    /// it is measured as the others are.
+    /// The settings' segments, and those that nodes of this zone found. A found segment has its distance from the
+    /// routers' tables, or else is measured like the others.
     fn load(cluster: &Cluster, settings: &Settings) -> anyhow::Result<TargetSegments> {
         let me = cluster.me();
-        // Here the addresses of another zone are those of another network, which nobody asked to be searched.
-        let is_here = |segment: &&Segment| segment.zone == ANY_ZONE || segment.zone == me.zone;
-        let segments = settings.discovery.segments.iter().filter(is_here);
-        let mut told: BTreeMap<IpNet, Option<u32>> = segments.map(|segment| (segment.prefix, None)).collect();
-        let (mut unsure, mut refused) = (BTreeSet::new(), Vec::new());
-        // No datagram measures IPv6, so what lies inside a found segment counts as far as the whole.
-        let six: Vec<IpNet> = told.keys().filter(|prefix| prefix.addr().is_ipv6()).copied().collect();
+        // From here, another zone's addresses lead to a different network, which nobody asked to have searched.
+        let is_own_zone = |segment: &&Segment| segment.zone == ANY_ZONE || segment.zone == me.zone;
+        let configured = settings.discovery.segments.iter().filter(is_own_zone);
+        let mut router_hops: BTreeMap<IpNet, Option<u32>> =
+            configured.map(|segment| (segment.prefix, None)).collect();
+        let configured_ipv6: Vec<IpNet> =
+            router_hops.keys().filter(|prefix| prefix.addr().is_ipv6()).copied().collect();
+
         let mut rows = rows::segments(&cluster.view())?;
         rows.retain(|row| row.zone == me.zone);
-        for (row, judged) in
+
+        let mut proposed = BTreeSet::new();
+        let mut refused = Vec::new();
+        for (row, evaluated) in
             segments::evaluate(&rows, &settings.discovery, &ReachMap::new(), &NodeZones::new())
         {
-            let own = row.ways.iter().filter(|way| way.node == me.id.0).find_map(|way| way.found.as_ref());
-            let hops = own.filter(|found| !found.at_least).map(|found| found.hops);
-            for inside in six.iter().filter(|prefix| judged.prefix.contains(*prefix)) {
-                told.entry(*inside).and_modify(|far| *far = far.or(hops));
+            let own_path =
+                row.ways.iter().filter(|path| path.node == me.id.0).find_map(|path| path.found.as_ref());
+            let hops = own_path.filter(|found| !found.at_least).map(|found| found.hops);
+
+            // Datagrams cannot measure IPv6, so a segment inside a found one gets that one's distance.
+            for inside in configured_ipv6.iter().filter(|prefix| evaluated.prefix.contains(*prefix)) {
+                router_hops.entry(*inside).and_modify(|known| *known = known.or(hops));
             }
-            let wanted = match judged.state {
+
+            let is_target = match evaluated.state {
                 SegmentState::Accepted | SegmentState::Automatic => true,
-                SegmentState::Proposed => judged.verdict == SegmentVerdict::DistanceUnknown,
+                SegmentState::Proposed => evaluated.verdict == SegmentVerdict::DistanceUnknown,
                 SegmentState::Refused => {
-                    refused.push(judged.prefix);
+                    refused.push(evaluated.prefix);
                     false
                 }
             };
-            if wanted && !told.contains_key(&judged.prefix) {
-                told.insert(judged.prefix, hops);
-                if judged.state == SegmentState::Proposed {
-                    unsure.insert(judged.prefix);
+            if is_target && !router_hops.contains_key(&evaluated.prefix) {
+                router_hops.insert(evaluated.prefix, hops);
+                if evaluated.state == SegmentState::Proposed {
+                    proposed.insert(evaluated.prefix);
                 }
             }
         }
-        Ok(TargetSegments { router_hops: told, unsure, refused })
+        Ok(TargetSegments { router_hops, proposed, refused })
     }
 }
 
 /// This node's paths, from its `links`, those of them that are `lans`, and the kernel's routes. A segment
-/// that nothing measures now keeps its `known` distance, even from an earlier process.
+/// that nothing measures now keeps its `reported` distance, even from an earlier process.
 fn current_paths(
-    ways: &TargetSegments,
-    (links, lans): (&[IpNet], &[IpNet]),
-    (distances, known): (&Distances, &ReportedPaths),
-    routed: impl Fn(IpNet) -> bool,
+    targets: &TargetSegments,
+    links: &[IpNet],
+    lans: &[IpNet],
+    distances: &Distances,
+    reported: &ReportedPaths,
+    has_route: impl Fn(IpNet) -> bool,
 ) -> Vec<Reach> {
     let measured_at_ms = clock::now().0;
-    let reach = |(segment, told): (&IpNet, &Option<u32>)| {
-        let (name, inside) = (segment.to_string(), topology::links_inside(lans, *segment));
-        let own = topology::hops_from_links(links, *segment);
-        if own.is_none() && !inside.is_empty() {
-            let (reachable, links) = (
-                routed(first_off_link_part(&inside, *segment)),
-                inside.iter().map(IpNet::to_string).collect(),
-            );
+    let path_to = |(segment, router_hops): (&IpNet, &Option<u32>)| {
+        let name = segment.to_string();
+        let links_inside = topology::links_inside(lans, *segment);
+        let link_hops = topology::hops_from_links(links, *segment);
+        if link_hops.is_none() && !links_inside.is_empty() {
+            let reachable = has_route(first_off_link_part(&links_inside, *segment));
+            let links = links_inside.iter().map(IpNet::to_string).collect();
             return Reach { segment: name, reachable, links, measured_at_ms, ..Reach::default() };
         }
-        let reachable = routed(*segment);
-        let measured = || distances.get(segment).and_then(|(hops, _)| *hops);
-        // Only own links are 0 hops away, and what these say comes first.
-        let before = || known.get(&name).and_then(|before| before.hops).filter(|hops| *hops > 0);
-        let hops = own.or(*told).or_else(measured).or_else(before);
+
+        let reachable = has_route(*segment);
+        let measured_hops = || distances.get(segment).and_then(|(hops, _)| *hops);
+        // A reported 0 is outdated here: only own links are 0 hops away, and `link_hops` has those.
+        let reported_hops = || reported.get(&name).and_then(|before| before.hops).filter(|hops| *hops > 0);
+        let hops = link_hops.or(*router_hops).or_else(measured_hops).or_else(reported_hops);
         Reach { segment: name, hops, reachable, measured_at_ms, ..Reach::default() }
     };
-    ways.router_hops.iter().map(reach).collect()
+
+    targets.router_hops.iter().map(path_to).collect()
 }
 
-/// The first part of a segment that lies on none of the links inside it; the segment where there is none.
+/// The first part of a segment that is on none of the links inside it, or the whole segment if there is no such part.
 fn first_off_link_part(inside: &[IpNet], segment: IpNet) -> IpNet {
     let mut rest = Vec::new();
     IpSet::of(inside).subtract_from(segment, &mut rest);
     rest.first().copied().unwrap_or(segment)
 }
 
-/// The way with whether devices are silent there, and since when: that outlives other news of it, and this process.
-fn with_silence(way: Reach, before: Option<&Reach>, silent: Option<&BTreeSet<String>>) -> Reach {
-    let was = before.is_some_and(|before| before.silent);
-    let silent = silent.map_or(was, |silent| silent.contains(&way.segment));
-    let turned_ms = before.filter(|_| silent == was).map_or(way.measured_at_ms, |before| before.turned_ms);
-    Reach { silent, turned_ms, ..way }
+/// Sets whether the segment's devices are silent, and since when. Both survive other changes of the path, and a
+/// restart: `silent_segments` is `None` until the first firewall probe.
+fn with_silence(path: Reach, before: Option<&Reach>, silent_segments: Option<&BTreeSet<String>>) -> Reach {
+    let was_silent = before.is_some_and(|before| before.silent);
+    let silent = silent_segments.map_or(was_silent, |segments| segments.contains(&path.segment));
+
+    let turned_ms = match before {
+        Some(before) if silent == was_silent => before.turned_ms,
+        _ => path.measured_at_ms,
+    };
+    Reach { silent, turned_ms, ..path }
 }
 
-/// The segments whose distance is to be measured (again): the one first that was measured longest ago, or never.
+/// The segments that are due for a measurement: first those never measured, then the least recently measured.
 fn due_segments(segments: &[IpNet], distances: &Distances, now: Instant) -> Vec<IpNet> {
     let measured_at = |segment: &IpNet| distances.get(segment).map(|(_, at)| *at);
     let is_due =
         |segment: &IpNet| measured_at(segment).is_none_or(|at| now.duration_since(at) >= PROBE_INTERVAL);
+
     let mut due: Vec<IpNet> = segments.iter().copied().filter(is_due).collect();
     due.sort_by_key(measured_at);
     due
 }
 
-/// Own links are 0 hops away already, and what lies partly on one is not one distance.
+/// False for a segment on an own link, which is 0 hops away, and for one that contains an own link and so has no
+/// single distance.
 fn may_be_measured(links: &[IpNet], segment: IpNet) -> bool {
     let overlaps = |link: &IpNet| link.contains(&segment) || segment.contains(link);
     !segment.addr().is_loopback() && !links.iter().any(overlaps)
 }
 
-/// True when the kernel has a route, and one that leads somewhere: connecting a datagram socket asks for it, tells from
-/// which address it starts, and sends nothing.
-fn is_routed(segment: IpNet, dead_ends: &[IpAddr]) -> bool {
+/// Whether the kernel has a route to the segment that does not start at one of the `down_addresses`, whose links
+/// have no carrier. Connecting a UDP socket looks up the route and its source address, and sends nothing.
+fn is_routed(segment: IpNet, down_addresses: &[IpAddr]) -> bool {
+    /// The port of SNMP; any would do.
+    const PORT: u16 = 161;
+
     // Older kernels take the network's own address for a broadcast, and refuse it.
     let host = segment.hosts().next().unwrap_or(segment.addr());
     let any: IpAddr = match host {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    /// The port of SNMP; any would do.
-    const PORT: u16 = 161;
-    let start = UdpSocket::bind(SocketAddr::new(any, 0)).and_then(|socket| {
+
+    let source = UdpSocket::bind(SocketAddr::new(any, 0)).and_then(|socket| {
         socket.connect(SocketAddr::new(host, PORT))?;
         socket.local_addr()
     });
-    start.is_ok_and(|start| !dead_ends.contains(&start.ip()))
+    source.is_ok_and(|source| !down_addresses.contains(&source.ip()))
 }
 
 #[cfg(test)]
@@ -449,55 +514,59 @@ mod tests {
     use crate::snmp::{SnmpOptions, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
     #[test]
-    fn the_kernel_knows_its_own_link() {
+    fn loopback_is_zero_hops_away_and_routed_unless_its_link_is_down() {
         let links = routes::links();
         assert_eq!(topology::hops_from_links(&links, "127.2.0.0/16".parse().unwrap()), Some(0), "{links:?}");
+
         let net = "127.2.0.0/16".parse().unwrap();
         assert!(is_routed(net, &[]));
         assert!(!is_routed(net, &["127.0.0.1".parse().unwrap()]), "over a dead link");
     }
 
     #[test]
-    fn a_way_that_is_gone_is_no_way_whatever_was_measured() {
-        let (own, far): (IpNet, IpNet) = ("10.1.0.0/24".parse().unwrap(), "10.2.0.0/24".parse().unwrap());
-        let ways =
+    fn segment_without_a_route_is_unreachable_whatever_was_measured() {
+        let own: IpNet = "10.1.0.0/24".parse().unwrap();
+        let far: IpNet = "10.2.0.0/24".parse().unwrap();
+        let targets =
             TargetSegments { router_hops: [(own, None), (far, None)].into(), ..TargetSegments::default() };
         let distances: Distances = [(far, (Some(2), clock::monotonic()))].into();
-        let known = ReportedPaths::from([(own.to_string(), Reach { hops: Some(0), ..Reach::default() })]);
-        let told = |links: &[IpNet], routed: bool| -> Vec<(Option<u32>, bool)> {
-            let reaches = current_paths(&ways, (links, links), (&distances, &known), |_| routed);
+        let reported = ReportedPaths::from([(own.to_string(), Reach { hops: Some(0), ..Reach::default() })]);
+        let paths = |links: &[IpNet], has_route: bool| -> Vec<(Option<u32>, bool)> {
+            let reaches = current_paths(&targets, links, links, &distances, &reported, |_| has_route);
             reaches.into_iter().map(|reach| (reach.hops, reach.reachable)).collect()
         };
-        assert_eq!(told(&[own], true), [(Some(0), true), (Some(2), true)]);
-        assert_eq!(told(&[], false), [(None, false), (Some(2), false)]);
+
+        assert_eq!(paths(&[own], true), [(Some(0), true), (Some(2), true)]);
+        assert_eq!(paths(&[], false), [(None, false), (Some(2), false)]);
     }
 
     #[test]
-    fn of_a_segment_around_its_link_a_node_tells_that_and_whether_it_reaches_the_rest() {
-        let (wide, own): (IpNet, IpNet) = ("10.1.0.0/16".parse().unwrap(), "10.1.0.0/24".parse().unwrap());
-        let ways = TargetSegments { router_hops: [(wide, None)].into(), ..TargetSegments::default() };
-        let known = ReportedPaths::from([(wide.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
-        let on_the_link = |to: IpNet| own.contains(&to.addr());
-        let way = current_paths(
-            &ways,
-            (&[own, "10.1.200.0/24".parse().unwrap()], &[own]),
-            (&Distances::new(), &known),
-            on_the_link,
-        )
-        .remove(0);
-        assert_eq!((way.hops, way.reachable, way.links), (None, false, vec![own.to_string()]));
+    fn segment_around_an_own_link_reports_that_link_and_whether_the_rest_is_reachable() {
+        let wide: IpNet = "10.1.0.0/16".parse().unwrap();
+        let own: IpNet = "10.1.0.0/24".parse().unwrap();
+        let links: [IpNet; 2] = [own, "10.1.200.0/24".parse().unwrap()];
+        let targets = TargetSegments { router_hops: [(wide, None)].into(), ..TargetSegments::default() };
+        let reported = ReportedPaths::from([(wide.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
+        let is_on_link = |to: IpNet| own.contains(&to.addr());
+
+        let path =
+            current_paths(&targets, &links, &[own], &Distances::new(), &reported, is_on_link).remove(0);
+
+        assert_eq!((path.hops, path.reachable, path.links), (None, false, vec![own.to_string()]));
     }
 
     #[test]
-    fn a_distance_stands_until_it_is_measured_anew() {
+    fn reported_distance_stays_until_a_measurement_or_a_router_gives_another() {
         let far: IpNet = "10.2.0.0/24".parse().unwrap();
-        let known = ReportedPaths::from([(far.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
-        let hops = |told: Option<u32>, measured: &[Option<u32>]| {
-            let ways = TargetSegments { router_hops: [(far, told)].into(), ..TargetSegments::default() };
+        let reported = ReportedPaths::from([(far.to_string(), Reach { hops: Some(3), ..Reach::default() })]);
+        let hops = |from_routers: Option<u32>, measured: &[Option<u32>]| {
+            let targets =
+                TargetSegments { router_hops: [(far, from_routers)].into(), ..TargetSegments::default() };
             let distances: Distances =
                 measured.iter().map(|hops| (far, (*hops, clock::monotonic()))).collect();
-            current_paths(&ways, (&[], &[]), (&distances, &known), |_| true)[0].hops
+            current_paths(&targets, &[], &[], &distances, &reported, |_| true)[0].hops
         };
+
         assert_eq!(hops(None, &[]), Some(3), "after a restart");
         assert_eq!(hops(None, &[None]), Some(3), "nobody answers now");
         assert_eq!(hops(None, &[Some(2)]), Some(2));
@@ -505,7 +574,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_datagrams_tell_nothing_answers_do() {
+    async fn hop_count_comes_from_snmp_answers_when_datagrams_give_none() {
         let device = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let at = device.local_addr().unwrap();
         let answering = async {
@@ -525,11 +594,19 @@ mod tests {
                 }
             }
         };
+
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let public = std::sync::Arc::new(crate::snmp::Credential::v2c("public").unwrap());
-        let speaking = (snmp, credentials::ScopedCredentials::everywhere(vec![public]));
+        let public = Arc::new(crate::snmp::Credential::v2c("public").unwrap());
+        let measurement = DistanceMeasurement {
+            datagram_targets: Vec::new(),
+            devices: vec![at],
+            to_probe: vec![at],
+            snmp,
+            credentials: credentials::ScopedCredentials::everywhere(vec![public]),
+        };
+
         tokio::select! {
-            hops = measure(Vec::new(), (vec![at], vec![at]), speaking, CancellationToken::new()) => {
+            hops = measurement.run(CancellationToken::new()) => {
                 assert_eq!(hops, Some(0));
             }
             () = answering => (),
@@ -537,84 +614,101 @@ mod tests {
     }
 
     #[test]
-    fn since_when_devices_are_silent_outlives_other_news_and_the_process() {
-        let way = |hops, measured_at_ms| Reach { hops, measured_at_ms, ..Reach::default() };
-        let told = |way: &Reach| (way.silent, way.turned_ms);
-        let here = BTreeSet::from([String::new()]);
-        let first = with_silence(way(None, 7), None, None);
-        let silent = with_silence(way(None, 8), Some(&first), Some(&here));
-        assert_eq!((told(&first), told(&silent)), ((false, 7), (true, 8)));
-        assert_eq!(told(&with_silence(way(Some(2), 9), Some(&silent), None)), (true, 8));
-        assert_eq!(told(&with_silence(way(Some(2), 9), Some(&silent), Some(&BTreeSet::new()))), (false, 9));
+    fn start_of_a_segments_silence_survives_other_changes_and_a_restart() {
+        let path = |hops, measured_at_ms| Reach { hops, measured_at_ms, ..Reach::default() };
+        let silence_of = |path: &Reach| (path.silent, path.turned_ms);
+        let silent_segments = BTreeSet::from([String::new()]);
+
+        let first = with_silence(path(None, 7), None, None);
+        let silent = with_silence(path(None, 8), Some(&first), Some(&silent_segments));
+        assert_eq!((silence_of(&first), silence_of(&silent)), ((false, 7), (true, 8)));
+
+        assert_eq!(silence_of(&with_silence(path(Some(2), 9), Some(&silent), None)), (true, 8));
+        assert_eq!(
+            silence_of(&with_silence(path(Some(2), 9), Some(&silent), Some(&BTreeSet::new()))),
+            (false, 9)
+        );
     }
 
     #[test]
-    fn every_segment_is_measured_in_its_turn_however_many_there_are() {
-        /// So that the first is due again long before the last had its turn.
+    fn every_segment_is_measured_even_when_the_first_are_due_again() {
+        /// Long enough that the first segment is due again well before the last is measured.
         const EACH: Duration = Duration::from_secs(10);
         let net = |n: u32| IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).unwrap();
         let segments: Vec<IpNet> = (0..1_000).map(net).collect();
-        let (mut distances, mut now) = (Distances::new(), clock::monotonic());
+
+        let mut distances = Distances::new();
+        let mut now = clock::monotonic();
         for _ in &segments {
             distances.insert(due_segments(&segments, &distances, now)[0], (None, now));
             now += EACH;
         }
+
         assert_eq!(distances.len(), segments.len());
     }
 
     #[test]
-    fn a_device_is_asked_once_an_hour_however_many_segments_it_tells_of() {
+    fn device_is_probed_once_an_hour_even_for_several_segments() {
         let at = |host: u8| SocketAddr::from(([10, 2, 0, host], 161));
-        let (mut questioned, start) = (RecentProbes::new(), clock::monotonic());
-        let mut asked = |hosts: &[u8], minutes: u64| {
+        let mut recent = RecentProbes::new();
+        let start = clock::monotonic();
+        let mut probed = |hosts: &[u8], minutes: u64| {
             let devices: Vec<SocketAddr> = hosts.iter().map(|host| at(*host)).collect();
-            take_unprobed(&mut questioned, &devices, start + Duration::from_secs(60 * minutes))
+            take_unprobed(&mut recent, &devices, start + Duration::from_secs(60 * minutes))
         };
-        assert_eq!(asked(&[1, 2], 0), [at(1), at(2)]);
-        assert_eq!(asked(&[2, 3], 5), [at(3)]);
-        assert_eq!(asked(&[1, 2, 3], 60), [at(1), at(2)]);
+
+        assert_eq!(probed(&[1, 2], 0), [at(1), at(2)]);
+        assert_eq!(probed(&[2, 3], 5), [at(3)]);
+        assert_eq!(probed(&[1, 2, 3], 60), [at(1), at(2)]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn no_way_is_looked_for_to_the_segments_of_other_zones() {
+    async fn segments_of_other_zones_are_not_targets() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = r#"[discovery]
             segments = ["10.1.0.0/24", { prefix = "10.2.0.0/24", zone = "hq" }, { prefix = "10.3.0.0/24", zone = "other" }]"#;
-        let ways = TargetSegments::load(&cluster, &Settings::parse(text).unwrap()).unwrap();
+
+        let targets = TargetSegments::load(&cluster, &Settings::parse(text).unwrap()).unwrap();
+
         assert!(
-            ways.router_hops.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]),
+            targets.router_hops.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]),
             "{:?}",
-            ways.router_hops
+            targets.router_hops
         );
         cluster.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_node_that_stops_measures_nothing_any_more() {
+    async fn stopping_the_monitor_cancels_its_measurement() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let reachability = ReachMonitor::new(cluster.clone(), snmp);
-        let (changed, stop) = (reachability.changed.clone(), CancellationToken::new());
+        let monitor = ReachMonitor::new(cluster.clone(), snmp);
+        let stop_measuring = monitor.stop_measuring.clone();
+        let stop = CancellationToken::new();
+
         stop.cancel();
-        reachability.run(stop).await.unwrap();
-        assert!(changed.is_cancelled());
+        monitor.run(stop).await.unwrap();
+
+        assert!(stop_measuring.is_cancelled());
         cluster.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn times_that_were_not_committed_do_not_count_as_told() {
+    async fn stats_do_not_count_as_reported_when_their_commit_fails() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
         let text = "[discovery]\nsegments = [\"10.2.0.0/24\"]\n";
         let settings = Kind::PutSettings(cluster.seal_settings(text, "test").unwrap().0);
         cluster.propose(settings, Duration::from_secs(20)).await.unwrap();
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-        let mut reachability = ReachMonitor::new(cluster.clone(), snmp);
+        let mut monitor = ReachMonitor::new(cluster.clone(), snmp);
+
         // Nothing is committed any more; the tables can still be read.
         cluster.shutdown().await;
-        reachability.report().await.unwrap();
-        assert_eq!(reachability.stats_reported_at, None);
+        monitor.report().await.unwrap();
+
+        assert_eq!(monitor.stats_reported_at, None);
     }
 }

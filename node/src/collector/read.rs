@@ -18,15 +18,16 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use quire_proto::id::Epoch;
-use quire_proto::reading::Facts;
+use quire_proto::reading::{Facts, Reading};
 use quire_proto::shared::Shared;
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Observation, Refusal, Silence};
 use quire_proto::{address, convert};
 
 use super::addresses::AddressMap;
+use super::multi_device::{self, AgentLocation};
 use super::usm_attempts::{self, RemainingUsers};
-use super::{TaskContext, TaskOutcome, multi_device, web, without_snmp};
+use super::{PreviousRead, TaskContext, TaskOutcome, web, without_snmp};
 use crate::clock;
 use crate::device::{self, InterruptionHistory, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss};
 use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
@@ -45,7 +46,7 @@ pub(super) const MAX_READ_ATTEMPTS: u32 = 3;
 pub(super) struct DeviceAccess {
     pub(super) credential: Arc<Credential>,
     pub(super) plan: ReadPlan,
-    /// The device has answered to it.
+    /// Whether this process has seen the device accept the credential.
     pub(super) proven: bool,
 }
 
@@ -53,9 +54,9 @@ pub(super) struct DeviceAccess {
 /// password may have changed or the user been deleted, or packets are lost, or the device is starting.
 struct IgnoredUser {
     user: Arc<Credential>,
-    /// In so many reads, one after the other; a sweep that tried him counts as one.
+    /// The reads in a row in which the user was ignored. A sweep that tried the user counts as one.
     reads: u32,
-    /// He is not offered before.
+    /// The user is not offered before this time.
     until: Instant,
 }
 
@@ -67,7 +68,7 @@ const MAX_USER_BACKOFF: Duration = Duration::from_secs(12 * 3600);
 /// How long a user is not offered after being ignored in this many reads.
 fn user_backoff(reads: u32) -> Duration {
     match reads.checked_sub(2) {
-        Some(more) => INITIAL_USER_BACKOFF.saturating_mul(1 << more.min(10)).min(MAX_USER_BACKOFF),
+        Some(doublings) => INITIAL_USER_BACKOFF.saturating_mul(1 << doublings.min(10)).min(MAX_USER_BACKOFF),
         None => Duration::ZERO,
     }
 }
@@ -80,10 +81,10 @@ pub(crate) struct AccessCache(Arc<Mutex<AccessState>>);
 struct AccessState {
     credentials: AddressMap<Arc<Credential>>,
     plans: AddressMap<ReadPlan>,
-    /// SNMPv3 users that known devices refused, as few as there are users a device.
+    /// SNMPv3 users that known devices refused. Each user is listed at most once for a device.
     refused: HashMap<SocketAddr, Vec<Arc<Credential>>>,
     ignored: HashMap<SocketAddr, IgnoredUser>,
-    /// Only of devices whose last attempt was interrupted.
+    /// Has entries only for devices whose last attempt was interrupted.
     interruptions: HashMap<SocketAddr, InterruptionHistory>,
 }
 
@@ -92,18 +93,18 @@ impl AccessCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was learnt of whoever answered there last, also where no credential is known to be right by now.
+    /// The read plan of the device that last answered at `peer`, even if its credential is no longer cached.
     fn plan(&self, peer: SocketAddr) -> ReadPlan {
         self.lock().plans.get(peer).cloned().unwrap_or_default()
     }
 
-    /// The access for the device at `peer`. If an operator asked for this read, the plan is ended to force a
-    /// full one.
+    /// The cached access for the device at `peer`, with the plan of [`Self::plan_for`].
     fn for_device(&self, device: &DeviceRow, peer: SocketAddr) -> Option<DeviceAccess> {
         let credential = self.lock().credentials.get(peer)?.clone();
         Some(DeviceAccess { credential, plan: self.plan_for(device, peer), proven: true })
     }
 
+    /// The plan for a read of this device. It is invalidated if an operator asked for the read, to force a full one.
     fn plan_for(&self, device: &DeviceRow, peer: SocketAddr) -> ReadPlan {
         let mut plan = self.plan(peer);
         if device.asked_at_ms > device.metered_at_ms {
@@ -112,19 +113,22 @@ impl AccessCache {
         plan
     }
 
-    /// True for a device that was read here before.
+    /// Whether a credential that worked at this address is cached.
     pub(super) fn knows(&self, peer: SocketAddr) -> bool {
         self.lock().credentials.get(peer).is_some()
     }
 
-    pub(super) fn put(&self, peer: SocketAddr, mut way: DeviceAccess) {
-        way.plan.compact();
-        let mut known = self.lock();
-        known.credentials.insert(peer, way.credential);
-        known.refused.remove(&peer);
-        known.ignored.remove(&peer);
-        if known.plans.len() < MAX_CACHED_PLANS || known.plans.get(peer).is_some() {
-            known.plans.insert(peer, way.plan);
+    /// Caches the access of a successful read, and forgets the users that the device refused or ignored.
+    pub(super) fn put(&self, peer: SocketAddr, mut access: DeviceAccess) {
+        access.plan.compact();
+
+        let mut state = self.lock();
+        state.credentials.insert(peer, access.credential);
+        state.refused.remove(&peer);
+        state.ignored.remove(&peer);
+
+        if state.plans.len() < MAX_CACHED_PLANS || state.plans.get(peer).is_some() {
+            state.plans.insert(peer, access.plan);
         }
     }
 
@@ -134,27 +138,28 @@ impl AccessCache {
 
     /// Records how an attempt ended, and warns at the second interrupted one in a row.
     pub(super) fn record_attempt(&self, peer: SocketAddr, outcome: &ReadOutcome) {
-        let mut known = self.lock();
-        let mut history = known.interruptions.remove(&peer).unwrap_or_default();
-        let before = history.attempts();
+        let mut state = self.lock();
+        let mut history = state.interruptions.remove(&peer).unwrap_or_default();
+        let attempts_before = history.attempts();
         history.record(outcome);
         if history.attempts() > 0 {
-            known.interruptions.insert(peer, history);
+            state.interruptions.insert(peer, history);
         }
-        drop(known);
-        if (before, history.attempts()) == (1, 2) {
+        drop(state);
+
+        if (attempts_before, history.attempts()) == (1, 2) {
             let silence = || "the device stops answering SNMP".to_owned();
             let cause = outcome.interruption.map_or_else(silence, |cause| cause.to_string());
             tracing::warn!(%peer, cause, "reads of a device are cut short, so values are missing");
         }
     }
 
-    /// No printer answered: the next read tries all credentials that may be right.
+    /// Forgets the credential after no printer answered, so that the next read tries all that may be right.
     fn forget(&self, peer: SocketAddr) {
-        let mut known = self.lock();
-        known.credentials.remove(peer);
-        if let Some(plan) = known.plans.get(peer).cloned() {
-            known.plans.insert(peer, plan.after_silence());
+        let mut state = self.lock();
+        state.credentials.remove(peer);
+        if let Some(plan) = state.plans.get(peer).cloned() {
+            state.plans.insert(peer, plan.after_silence());
         }
     }
 
@@ -171,20 +176,23 @@ impl AccessCache {
             RequestMiss::Refused => self.record_refusal(peer, credential),
             RequestMiss::Silent | RequestMiss::Ignored | RequestMiss::UnknownUser => self.forget(peer),
         }
-        match matches!(why, RequestMiss::Ignored | RequestMiss::UnknownUser)
-            && self.record_ignored(peer, credential, now) < 2
-        {
-            true => RequestMiss::Silent,
-            false => why,
+
+        let is_ignored = matches!(why, RequestMiss::Ignored | RequestMiss::UnknownUser);
+        if !is_ignored {
+            return why;
         }
+
+        let reads = self.record_ignored(peer, credential, now);
+        if reads < 2 { RequestMiss::Silent } else { why }
     }
 
     /// Records that a device ignored a user, and returns in how many reads in a row.
     fn record_ignored(&self, peer: SocketAddr, user: &Arc<Credential>, now: Instant) -> u32 {
-        let mut known = self.lock();
-        let before = known.ignored.get(&peer).filter(|before| Arc::ptr_eq(&before.user, user));
+        let mut state = self.lock();
+        let before = state.ignored.get(&peer).filter(|before| Arc::ptr_eq(&before.user, user));
         let reads = before.map_or(0, |before| before.reads) + 1;
-        known
+
+        state
             .ignored
             .insert(peer, IgnoredUser { user: user.clone(), reads, until: now + user_backoff(reads) });
         reads
@@ -192,8 +200,8 @@ impl AccessCache {
 
     /// True while a user is not offered to a device because the device ignored it.
     pub(super) fn is_backing_off(&self, peer: SocketAddr, user: &Arc<Credential>, now: Instant) -> bool {
-        let known = self.lock();
-        known
+        let state = self.lock();
+        state
             .ignored
             .get(&peer)
             .is_some_and(|ignored| Arc::ptr_eq(&ignored.user, user) && now < ignored.until)
@@ -201,49 +209,53 @@ impl AccessCache {
 
     /// Records that a known device refuses a user, even if it accepted the user before.
     pub(super) fn record_refusal(&self, peer: SocketAddr, user: &Arc<Credential>) {
-        let mut known = self.lock();
-        if known.credentials.get(peer).is_some_and(|right| Arc::ptr_eq(right, user)) {
-            known.credentials.remove(peer);
+        let mut state = self.lock();
+        if state.credentials.get(peer).is_some_and(|cached| Arc::ptr_eq(cached, user)) {
+            state.credentials.remove(peer);
         }
-        let refused = known.refused.entry(peer).or_default();
+
+        let refused = state.refused.entry(peer).or_default();
         refused.retain(|other| !Arc::ptr_eq(other, user));
         refused.push(user.clone());
     }
 
     /// Lets a new sweep of a prefix try all users there.
     pub(super) fn reset_refusals(&self, prefix: IpNet) {
-        let mut known = self.lock();
-        known.refused.retain(|peer, _| !prefix.contains(&peer.ip()));
-        // How often they were ignored still counts: a device that ignores them again is soon left alone.
+        let mut state = self.lock();
+        state.refused.retain(|peer, _| !prefix.contains(&peer.ip()));
+
+        // The backoff ends, but the count of ignored reads stays. So a device that ignores the user again soon gets a
+        // long backoff.
         let now = clock::monotonic();
-        known
-            .ignored
-            .iter_mut()
-            .filter(|(peer, _)| prefix.contains(&peer.ip()))
-            .for_each(|(_, by)| by.until = now);
+        for (peer, ignored) in &mut state.ignored {
+            if prefix.contains(&peer.ip()) {
+                ignored.until = now;
+            }
+        }
     }
 
     pub(super) fn is_refused(&self, peer: SocketAddr, credential: &Arc<Credential>) -> bool {
-        let known = self.lock();
-        known
+        let state = self.lock();
+        state
             .refused
             .get(&peer)
             .is_some_and(|refused| refused.iter().any(|other| Arc::ptr_eq(other, credential)))
     }
 
-    /// Whether a credential may be used outside a read: the device has neither refused nor ignored it since its last one.
+    /// Whether a credential may be used for a status request: the device has not refused it, nor ignored any user,
+    /// since its last read.
     pub(super) fn may_ask_status(&self, peer: SocketAddr, credential: &Arc<Credential>) -> bool {
         !self.is_refused(peer, credential) && !self.lock().ignored.contains_key(&peer)
     }
 
-    /// Keeps those of these addresses alone.
+    /// Keeps only the addresses for which `keep` returns true.
     pub(super) fn retain(&self, keep: impl Fn(SocketAddr) -> bool) {
-        let mut known = self.lock();
-        known.credentials.retain(&keep);
-        known.plans.retain(&keep);
-        known.refused.retain(|peer, _| keep(*peer));
-        known.ignored.retain(|peer, _| keep(*peer));
-        known.interruptions.retain(|peer, _| keep(*peer));
+        let mut state = self.lock();
+        state.credentials.retain(&keep);
+        state.plans.retain(&keep);
+        state.refused.retain(|peer, _| keep(*peer));
+        state.ignored.retain(|peer, _| keep(*peer));
+        state.interruptions.retain(|peer, _| keep(*peer));
     }
 }
 
@@ -252,81 +264,218 @@ pub(super) fn last_facts(device: &DeviceRow) -> Shared<Facts> {
     convert::facts_of(&device.reading).unwrap_or_default().into()
 }
 
-/// Reads a known device. Silence is not reported if `elsewhere` says that it may be silent only to this node,
-/// or only at this address.
+/// Reads a known device, and reports the result. Silence is not reported if the device `may_be_elsewhere`: it may
+/// then be silent only to this node, or only at this address.
 pub(super) async fn read_known(
-    tools: &TaskContext,
+    context: &TaskContext,
     device: &DeviceRow,
     epoch: Epoch,
-    elsewhere: bool,
+    may_be_elsewhere: bool,
 ) -> TaskOutcome {
     let Some(peer) = address::socket(&device.address) else { return TaskOutcome::Done };
-    if tools.settings.discovery.without_snmp && without_snmp::was_read_without_snmp(device) {
-        return Box::pin(without_snmp::read_known(tools, device, (peer, epoch), elsewhere)).await;
+    if context.settings.discovery.without_snmp && without_snmp::was_read_without_snmp(device) {
+        return Box::pin(without_snmp::read_known(context, device, peer, epoch, may_be_elsewhere)).await;
     }
-    if device.asked_at_ms > device.metered_at_ms
-        && !(device.web_problem.is_empty() && device.web_ports.is_empty())
-    {
+
+    let is_requested = device.asked_at_ms > device.metered_at_ms;
+    let has_web_findings = !device.web_problem.is_empty() || !device.web_ports.is_empty();
+    if is_requested && has_web_findings {
         // The operator may have just changed the device's TLS settings.
-        tools.web.end_backoff(peer.ip());
+        context.web.end_backoff(peer.ip());
     }
-    if elsewhere && !usm_attempts::engine_matches(tools, device, peer).await {
+
+    if may_be_elsewhere && !usm_attempts::engine_matches(context, device, peer).await {
         return TaskOutcome::Silent;
     }
-    let ways = access_candidates(tools, device, peer, elsewhere);
-    // Nobody is known whom it lets in.
-    let (mut closed, mut shut) = (ways.is_empty(), None);
-    for way in ways {
-        let credential = way.credential.clone();
-        match read_with(tools, device, (peer, epoch), way).await {
-            Ok(ended) => return ended,
-            Err(RequestMiss::Silent) => {}
-            Err(why) => (closed, shut) = (true, Some((credential, why))),
+    KnownDeviceRead { context, device, peer, epoch }.run(may_be_elsewhere).await
+}
+
+/// One SNMP read of a known device.
+struct KnownDeviceRead<'a> {
+    context: &'a TaskContext,
+    device: &'a DeviceRow,
+    peer: SocketAddr,
+    /// The epoch of the grant of the device's unit.
+    epoch: Epoch,
+}
+
+/// A credential that a device rejected, rather than being silent altogether.
+struct RejectedUser {
+    user: Arc<Credential>,
+    why: RequestMiss,
+}
+
+impl KnownDeviceRead<'_> {
+    /// Tries the credentials that may be right, then the remaining SNMPv3 users, until one gives a result.
+    async fn run(&self, may_be_elsewhere: bool) -> TaskOutcome {
+        let KnownDeviceRead { context, device, peer, epoch } = *self;
+
+        let candidates = access_candidates(context, device, peer, may_be_elsewhere);
+        let has_no_candidate = candidates.is_empty();
+        let mut rejected = None;
+        for access in candidates {
+            let user = access.credential.clone();
+            match self.read_with(access).await {
+                Ok(outcome) => return outcome,
+                Err(RequestMiss::Silent) => {}
+                Err(why) => rejected = Some(RejectedUser { user, why }),
+            }
+        }
+        if may_be_elsewhere {
+            return TaskOutcome::Silent;
+        }
+
+        // Other users are tried only if the device accepts none of the known credentials, not if it is just silent.
+        let remaining = if has_no_candidate || rejected.is_some() {
+            usm_attempts::try_remaining_users(context, &device.unit, epoch, peer).await
+        } else {
+            RemainingUsers::Exhausted
+        };
+        if let RemainingUsers::Accepted(user) = &remaining {
+            let access =
+                DeviceAccess { credential: user.clone(), plan: context.access.plan(peer), proven: true };
+            if let Ok(outcome) = self.read_with(access).await {
+                return outcome;
+            }
+        }
+
+        if let Some(rejected) = &rejected {
+            self.report_rejection(rejected);
+        }
+        if matches!(remaining, RemainingUsers::SweepPending) {
+            // The sweep will try the users, so the missing reading says nothing about the device yet.
+            return TaskOutcome::Done;
+        }
+
+        self.report_failure(What::Silence(Silence { device: device.id.clone() }), 0);
+        TaskOutcome::Silent
+    }
+
+    /// Reads the device with one credential and plan, and reports the reading.
+    async fn read_with(&self, access: DeviceAccess) -> Result<TaskOutcome, RequestMiss> {
+        let KnownDeviceRead { context, device, peer, .. } = *self;
+        if let Err(why) = verify_user(&context.snmp, peer, &access).await {
+            return Err(self.record_miss(&access.credential, why));
+        }
+
+        // An address with an index is that of an additional printer behind the agent.
+        if let Some((_, index @ 1..)) = address::parse_endpoint(&device.address) {
+            let result = multi_device::read(context, device, self.agent(), index, &access.credential).await;
+            return result.map_err(|why| self.record_miss(&access.credential, why));
+        }
+
+        let DeviceAccess { credential, plan, .. } = access;
+        let facts = last_facts(device);
+        let mut pin = web::CertPin::from_stored(&device.certificate);
+        let outcome = self.read_with_retries(&credential, plan, &facts, &mut pin).await;
+        let Some(reading) = outcome.reading else {
+            let why = outcome.usm_rejection.unwrap_or(RequestMiss::Silent);
+            return Err(self.record_miss(&credential, why));
+        };
+        if !outcome.complete {
+            // An incomplete reading is never reported.
+            return Ok(TaskOutcome::Failed);
+        }
+
+        let additional_indices = outcome.plan.additional_indices().to_vec();
+        let access = DeviceAccess { credential: credential.clone(), plan: outcome.plan, proven: true };
+        context.access.put(peer, access);
+
+        let previous = PreviousRead { facts: &facts, meters: &device.meters, at_ms: device.metered_at_ms };
+        let origin = web::ReadOrigin::Scheduled;
+        let reading = context
+            .complete_reading(*reading, previous, outcome.profile_failed, peer.ip(), origin, &mut pin)
+            .await;
+        if context.web.is_newly_cut_short(peer.ip()) {
+            return Ok(TaskOutcome::Failed);
+        }
+
+        self.report_reading(&reading, &credential, &pin);
+        multi_device::discover(context, self.agent(), &credential, &additional_indices).await;
+        Ok(TaskOutcome::Done)
+    }
+
+    /// Repeats a read that is cut short, up to [`MAX_READ_ATTEMPTS`] in all, and returns the last outcome.
+    async fn read_with_retries(
+        &self,
+        credential: &Arc<Credential>,
+        mut plan: ReadPlan,
+        stored_facts: &Shared<Facts>,
+        pin: &mut web::CertPin,
+    ) -> ReadOutcome {
+        let mut attempts = 1;
+        loop {
+            let attempt_plan = Some(plan.or_stored_facts(stored_facts));
+            let outcome =
+                self.context.read(self.peer, credential, attempt_plan, RetryPolicy::WakeSleeping, pin).await;
+
+            let is_cut_short =
+                !outcome.complete && outcome.reading.is_some() && outcome.usm_rejection.is_none();
+            let is_costly = outcome.interruption.is_some_and(ReadInterruption::is_costly);
+            if !is_cut_short || is_costly || attempts == MAX_READ_ATTEMPTS {
+                return outcome;
+            }
+
+            // The plan of an incomplete read must not be kept, so start again from the cached one.
+            plan = self.context.access.plan_for(self.device, self.peer);
+            attempts += 1;
         }
     }
-    if elsewhere {
-        return TaskOutcome::Silent;
+
+    fn agent(&self) -> AgentLocation<'_> {
+        AgentLocation { unit: &self.device.unit, epoch: self.epoch, hops: self.device.hops, peer: self.peer }
     }
-    let left = if closed {
-        usm_attempts::try_remaining_users(tools, &device.unit, epoch, peer).await
-    } else {
-        RemainingUsers::Exhausted
-    };
-    if let RemainingUsers::Accepted(credential) = &left {
-        let way =
-            DeviceAccess { credential: credential.clone(), plan: tools.access.plan(peer), proven: true };
-        if let Ok(ended) = read_with(tools, device, (peer, epoch), way).await {
-            return ended;
+
+    fn record_miss(&self, credential: &Arc<Credential>, why: RequestMiss) -> RequestMiss {
+        self.context.access.record_miss(self.peer, credential, why, clock::monotonic())
+    }
+
+    fn observation(&self, what: What) -> Observation {
+        self.context.reporter.observation(&self.device.unit, self.epoch, self.peer, self.device.hops, what)
+    }
+
+    fn report_reading(&self, reading: &Reading, credential: &Arc<Credential>, pin: &web::CertPin) {
+        let observation = self.observation(What::Reading(convert::encode(reading)));
+        self.context.reporter.report(Observation {
+            credential: self.context.credential_number(credential),
+            certificate: pin.newly_pinned(),
+            web_problem: self.context.web_problem(self.peer.ip()),
+            web_ports: self.context.web_ports(self.peer.ip()),
+            ..observation
+        });
+    }
+
+    fn report_rejection(&self, rejected: &RejectedUser) {
+        // On a lossy path, two reads in a row may seem to be ignored.
+        if rejected.why == RequestMiss::Ignored && self.device.misses <= 1 {
+            return;
         }
+
+        // Only a refusal removes the user from the device's row.
+        let is_refusal = rejected.why == RequestMiss::Refused;
+        let revoked = if is_refusal { self.context.credential_number(&rejected.user) } else { 0 };
+        let refusal = lockout_refusal(self.device, &rejected.user, rejected.why);
+        self.report_failure(What::Refusal(refusal), revoked);
     }
-    let report = |what, credential| {
-        let observation = tools.reporter.observation(&device.unit, epoch, peer, device.hops, what);
-        let address = device.address.clone();
-        tools.reporter.report(Observation { address, credential, ..observation });
-    };
-    // On a bad line two reads in a row may be ignored.
-    if let Some((user, why)) = shut.filter(|(_, why)| *why != RequestMiss::Ignored || device.misses > 1) {
-        // Only a refusal takes the user from the device.
-        let number = if why == RequestMiss::Refused { tools.credential_number(&user) } else { 0 };
-        report(What::Refusal(lockout_refusal(device, &user, why)), number);
+
+    /// Reports silence or a refusal. `credential` is the number of a user that the device no longer accepts, or 0.
+    fn report_failure(&self, what: What, credential: u32) {
+        let observation = self.observation(what);
+        let address = self.device.address.clone();
+        self.context.reporter.report(Observation { address, credential, ..observation });
     }
-    if matches!(left, RemainingUsers::SweepPending) {
-        // That it has no reading now says nothing of it.
-        return TaskOutcome::Done;
-    }
-    report(What::Silence(Silence { device: device.id.clone() }), 0);
-    TaskOutcome::Silent
 }
 
 /// Logs and builds the report that a known device no longer accepts its SNMPv3 user.
 fn lockout_refusal(device: &DeviceRow, user: &Credential, why: RequestMiss) -> Refusal {
-    let now = match why {
+    let state = match why {
         RequestMiss::UnknownUser => "is unknown now",
         RequestMiss::Ignored | RequestMiss::Silent => "gets no answer now",
         RequestMiss::Refused => "is refused now",
     };
-    let reason = format!("user {}: was let in before, and {now}", user.user().unwrap_or_default());
+    let reason = format!("user {}: was let in before, and {state}", user.user().unwrap_or_default());
     tracing::warn!(peer = %device.address, %reason, "a known device lets its user in no more");
+
     Refusal {
         reason,
         engine_id: last_facts(device).engine_id.clone().unwrap_or_default().into(),
@@ -334,104 +483,44 @@ fn lockout_refusal(device: &DeviceRow, user: &Credential, why: RequestMiss) -> R
     }
 }
 
-/// Reads a device with one credential and plan, and reports the reading.
-async fn read_with(
-    tools: &TaskContext,
-    device: &DeviceRow,
-    (peer, epoch): (SocketAddr, Epoch),
-    way: DeviceAccess,
-) -> Result<TaskOutcome, RequestMiss> {
-    if let Err(why) = verify_user(&tools.snmp, peer, &way).await {
-        return Err(tools.access.record_miss(peer, &way.credential, why, clock::monotonic()));
-    }
-    if let Some((_, index @ 1..)) = address::parse_endpoint(&device.address) {
-        let read = multi_device::read(tools, (device, epoch), ((peer, index), &way.credential)).await;
-        return read.map_err(|why| tools.access.record_miss(peer, &way.credential, why, clock::monotonic()));
-    }
-    let former = last_facts(device);
-    let (DeviceAccess { credential, plan, .. }, mut pin) =
-        (way, web::CertPin::from_stored(&device.certificate));
-    let (mut plan, mut attempts) = (plan, 1);
-    let finished = loop {
-        let known = Some(plan.or_stored_facts(&former));
-        let finished = tools.read(peer, &credential, known, RetryPolicy::WakeSleeping, &mut pin).await;
-        let is_cut_short =
-            !finished.complete && finished.reading.is_some() && finished.usm_rejection.is_none();
-        let is_costly = finished.interruption.is_some_and(ReadInterruption::is_costly);
-        if !is_cut_short || is_costly || attempts == MAX_READ_ATTEMPTS {
-            break finished;
-        }
-        // What an incomplete read has learnt is dropped.
-        (plan, attempts) = (tools.access.plan_for(device, peer), attempts + 1);
-    };
-    let reading = match finished.reading {
-        Some(reading) if finished.complete => reading,
-        // Half a reading is no reading.
-        Some(_) => return Ok(TaskOutcome::Failed),
-        None => {
-            let why = finished.usm_rejection.unwrap_or(RequestMiss::Silent);
-            return Err(tools.access.record_miss(peer, &credential, why, clock::monotonic()));
-        }
-    };
-    let (number, others) =
-        (tools.credential_number(&credential), finished.plan.additional_indices().to_vec());
-    tools
-        .access
-        .put(peer, DeviceAccess { credential: credential.clone(), plan: finished.plan, proven: true });
-    let (usual, failed) = ((&*former, &*device.meters, device.metered_at_ms), finished.profile_failed);
-    let reading = tools
-        .complete_reading(*reading, usual, failed, peer.ip(), web::ReadOrigin::Scheduled, &mut pin)
-        .await;
-    if tools.web.is_newly_cut_short(peer.ip()) {
-        return Ok(TaskOutcome::Failed);
-    }
-    let what = What::Reading(convert::encode(&reading));
-    let observation = tools.reporter.observation(&device.unit, epoch, peer, device.hops, what);
-    let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
-    let web_ports = tools.web_ports(peer.ip());
-    tools.reporter.report(Observation {
-        credential: number,
-        certificate,
-        web_problem,
-        web_ports,
-        ..observation
-    });
-    multi_device::discover(tools, (&device.unit, epoch, device.hops), (peer, &credential), &others).await;
-    Ok(TaskOutcome::Done)
-}
-
 /// Checks that a device accepts an SNMPv3 user that this process has not yet seen it accept. The device may
 /// be asleep, so the engine wakes it first and then sends the password once (`snmp::exchange`).
-async fn verify_user(snmp: &Snmp, peer: SocketAddr, way: &DeviceAccess) -> Result<(), RequestMiss> {
-    if way.proven || !matches!(*way.credential, Credential::V3(_)) {
+async fn verify_user(snmp: &Snmp, peer: SocketAddr, access: &DeviceAccess) -> Result<(), RequestMiss> {
+    if access.proven || !matches!(*access.credential, Credential::V3(_)) {
         return Ok(());
     }
-    let question = SnmpRequest::Get(device::probe_oids());
-    let answer = snmp.request(peer, &way.credential, question, RetryPolicy::WakeSleeping).await;
+
+    let request = SnmpRequest::Get(device::probe_oids());
+    let answer = snmp.request(peer, &access.credential, request, RetryPolicy::WakeSleeping).await;
     answer.map(drop).map_err(|failure| device::usm_rejection(&failure).unwrap_or(RequestMiss::Silent))
 }
 
+/// The credentials and plans that a read tries, in order: the cached access alone, or else those of
+/// [`credentials_to_try`] that the device has neither refused nor recently ignored.
 fn access_candidates(
-    tools: &TaskContext,
+    context: &TaskContext,
     device: &DeviceRow,
     peer: SocketAddr,
-    elsewhere: bool,
+    may_be_elsewhere: bool,
 ) -> Vec<DeviceAccess> {
-    let is_offered =
-        |way: &DeviceAccess| !tools.is_restricted || tools.credential_number(&way.credential) > 0;
-    if let Some(way) = tools.access.for_device(device, peer).filter(is_offered) {
-        return vec![way];
+    let may_offer =
+        |access: &DeviceAccess| !context.is_restricted || context.credential_number(&access.credential) > 0;
+    if let Some(access) = context.access.for_device(device, peer).filter(may_offer) {
+        return vec![access];
     }
-    // Where it may be, only its own engine was looked for.
-    let last = if elsewhere { None } else { multi_device::last_read_sibling(tools, device, peer) };
-    let device = last.as_ref().unwrap_or(device);
-    let via = convert::decode(&device.reading).map(|reading| reading.via).unwrap_or_default();
-    let spoken = |credential: &Credential| via.contains(&device::protocol_of(credential));
-    credentials_to_try(&tools.credentials, tools.credential(device.credential), spoken)
+
+    // If the device may be elsewhere, only its own engine ID was checked, so the credential of a sibling is not safe.
+    let sibling =
+        if may_be_elsewhere { None } else { multi_device::last_read_sibling(context, device, peer) };
+    let last_read = sibling.as_ref().unwrap_or(device);
+    let via = convert::decode(&last_read.reading).map(|reading| reading.via).unwrap_or_default();
+    let has_last_protocol = |credential: &Credential| via.contains(&device::protocol_of(credential));
+
+    credentials_to_try(&context.credentials, context.credential(last_read.credential), has_last_protocol)
         .into_iter()
-        .filter(|credential| !tools.access.is_refused(peer, credential))
-        .filter(|credential| !tools.access.is_backing_off(peer, credential, clock::monotonic()))
-        .map(|credential| DeviceAccess { credential, plan: tools.access.plan(peer), proven: false })
+        .filter(|credential| !context.access.is_refused(peer, credential))
+        .filter(|credential| !context.access.is_backing_off(peer, credential, clock::monotonic()))
+        .map(|credential| DeviceAccess { credential, plan: context.access.plan(peer), proven: false })
         .collect()
 }
 
@@ -441,17 +530,19 @@ fn access_candidates(
 /// changes protocol would go unread until its next sweep.
 fn credentials_to_try(
     credentials: &[Arc<Credential>],
-    right: Option<&Arc<Credential>>,
-    spoken: impl Fn(&Credential) -> bool,
+    last_working: Option<&Arc<Credential>>,
+    has_last_protocol: impl Fn(&Credential) -> bool,
 ) -> Vec<Arc<Credential>> {
-    let is_right = |credential: &Arc<Credential>| right.is_some_and(|right| Arc::ptr_eq(right, credential));
-    let is_spoken = credentials.iter().any(|credential| spoken(credential));
+    let is_last_working =
+        |credential: &Arc<Credential>| last_working.is_some_and(|last| Arc::ptr_eq(last, credential));
+    let is_protocol_configured = credentials.iter().any(|credential| has_last_protocol(credential));
+
     let mut ordered = credentials.to_vec();
     ordered.retain(|credential| match **credential {
-        Credential::V3(_) => is_right(credential),
-        Credential::V1(_) | Credential::V2c(_) => !is_spoken || spoken(credential),
+        Credential::V3(_) => is_last_working(credential),
+        Credential::V1(_) | Credential::V2c(_) => !is_protocol_configured || has_last_protocol(credential),
     });
-    ordered.sort_by_key(|credential| !is_right(credential));
+    ordered.sort_by_key(|credential| !is_last_working(credential));
     ordered
 }
 
@@ -465,7 +556,7 @@ mod tests {
     use crate::snmp::{AuthProtocol, PrivProtocol, SnmpOptions, UsmConfig};
 
     #[tokio::test]
-    async fn a_known_device_may_sleep_and_says_whom_it_refuses() {
+    async fn verify_user_wakes_a_sleeping_device_and_detects_a_refused_user() {
         let user = |privacy| {
             let auth = Some((AuthProtocol::Sha256, "right password"));
             let credential =
@@ -476,13 +567,16 @@ mod tests {
                 proven: false,
             }
         };
-        let (right, private) = (user(None), user(Some((PrivProtocol::Aes128, "private password"))));
+        let right = user(None);
+        let with_privacy = user(Some((PrivProtocol::Aes128, "private password")));
+
         let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (peer, mut device) = (socket.local_addr().unwrap(), V3TestAgent::reporting(&right.credential));
+        let peer = socket.local_addr().unwrap();
+        let mut device = V3TestAgent::reporting(&right.credential);
         let answering = async {
             let mut datagram = [0; 2048];
-            // The first packet finds it asleep.
+            // The device is asleep, and drops the first packet.
             socket.recv_from(&mut datagram).await.unwrap();
             loop {
                 let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
@@ -491,126 +585,146 @@ mod tests {
                 }
             }
         };
-        let asking = async {
+
+        let verifying = async {
             assert_eq!(verify_user(&snmp, peer, &right).await, Ok(()));
-            assert_eq!(verify_user(&snmp, peer, &private).await, Err(RequestMiss::Refused));
+            assert_eq!(verify_user(&snmp, peer, &with_privacy).await, Err(RequestMiss::Refused));
         };
-        tokio::select! { () = asking => (), () = answering => () }
+        tokio::select! { () = verifying => (), () = answering => () }
     }
 
     #[test]
-    fn a_user_who_is_ignored_is_offered_ever_more_rarely_and_never_given_up() {
+    fn backoff_of_an_ignored_user_doubles_up_to_a_limit_and_never_becomes_a_refusal() {
         let user = |name| Arc::new(Credential::v3(UsmConfig { user: name, ..UsmConfig::default() }).unwrap());
-        let (ways, peer, meter) =
-            (AccessCache::default(), SocketAddr::from(([10, 0, 0, 5], 161)), user("meter"));
+        let cache = AccessCache::default();
+        let peer = SocketAddr::from(([10, 0, 0, 5], 161));
+        let meter = user("meter");
         let mut now = clock::monotonic();
-        assert_eq!(ways.record_miss(peer, &meter, RequestMiss::Ignored, now), RequestMiss::Silent);
-        let way = DeviceAccess { credential: meter.clone(), plan: ReadPlan::default(), proven: true };
-        ways.put(peer, way);
+
+        assert_eq!(cache.record_miss(peer, &meter, RequestMiss::Ignored, now), RequestMiss::Silent);
+        let access = DeviceAccess { credential: meter.clone(), plan: ReadPlan::default(), proven: true };
+        cache.put(peer, access);
         assert_eq!(
-            ways.record_miss(peer, &meter, RequestMiss::Ignored, now),
+            cache.record_miss(peer, &meter, RequestMiss::Ignored, now),
             RequestMiss::Silent,
             "it was a lost packet"
         );
-        assert_eq!(ways.record_miss(peer, &meter, RequestMiss::Silent, now), RequestMiss::Silent, "asleep");
-        assert!(!ways.is_backing_off(peer, &meter, now));
+        assert_eq!(cache.record_miss(peer, &meter, RequestMiss::Silent, now), RequestMiss::Silent, "asleep");
+        assert!(!cache.is_backing_off(peer, &meter, now));
+
         for minutes in [10, 20, 40, 80, 160, 320, 640, 720, 720] {
-            assert_eq!(ways.record_miss(peer, &meter, RequestMiss::Ignored, now), RequestMiss::Ignored);
+            assert_eq!(cache.record_miss(peer, &meter, RequestMiss::Ignored, now), RequestMiss::Ignored);
             now += Duration::from_secs(60 * minutes - 1);
-            assert!(ways.is_backing_off(peer, &meter, now), "{minutes}");
+            assert!(cache.is_backing_off(peer, &meter, now), "{minutes}");
             now += Duration::from_secs(1);
-            assert!(!ways.is_backing_off(peer, &meter, now), "{minutes}");
+            assert!(!cache.is_backing_off(peer, &meter, now), "{minutes}");
         }
-        assert!(!ways.is_refused(peer, &meter));
-        assert_eq!(ways.record_miss(peer, &meter, RequestMiss::Refused, now), RequestMiss::Refused);
-        assert!(ways.is_refused(peer, &meter));
+
+        assert!(!cache.is_refused(peer, &meter));
+        assert_eq!(cache.record_miss(peer, &meter, RequestMiss::Refused, now), RequestMiss::Refused);
+        assert!(cache.is_refused(peer, &meter));
     }
 
     #[test]
-    fn a_read_that_somebody_asks_for_is_in_full() {
+    fn read_requested_by_an_operator_is_a_full_read() {
         let printer = MemoryResponder::parse(
             "1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n\
              1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n",
         );
-        let (ways, peer) = (AccessCache::default(), SocketAddr::from(([10, 0, 0, 5], 161)));
+        let cache = AccessCache::default();
+        let peer = SocketAddr::from(([10, 0, 0, 5], 161));
         let credential = Arc::new(Credential::v2c("a").unwrap());
         let plan = printer.read(Via::SnmpV2c, None).0.plan;
-        ways.put(peer, DeviceAccess { credential, plan, proven: true });
+        cache.put(peer, DeviceAccess { credential, plan, proven: true });
         let bytes = |asked_at_ms| {
             let device = DeviceRow { metered_at_ms: 5, asked_at_ms, ..DeviceRow::default() };
-            printer.read(Via::SnmpV2c, Some(ways.for_device(&device, peer).unwrap().plan)).1.bytes
+            printer.read(Via::SnmpV2c, Some(cache.for_device(&device, peer).unwrap().plan)).1.bytes
         };
-        let (usual, asked) = (bytes(4), bytes(6));
-        assert!(2 * usual < asked, "{usual} {asked}");
+
+        let scheduled = bytes(4);
+        let requested = bytes(6);
+
+        assert!(2 * scheduled < requested, "{scheduled} {requested}");
     }
 
     #[test]
-    fn what_a_device_leaves_out_while_it_starts_is_missing_once() {
+    fn value_that_a_restarting_device_omits_is_read_again_next_time() {
         let starting = "1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n\
                         1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Toner\n";
-        let whole = MemoryResponder::parse(&format!("{starting}1.3.6.1.2.1.1.6.0|4|Hall 2\n"));
-        let (ways, peer) = (AccessCache::default(), SocketAddr::from(([10, 0, 0, 5], 161)));
+        let running = MemoryResponder::parse(&format!("{starting}1.3.6.1.2.1.1.6.0|4|Hall 2\n"));
+        let cache = AccessCache::default();
+        let peer = SocketAddr::from(([10, 0, 0, 5], 161));
         let credential = Arc::new(Credential::v2c("a").unwrap());
         let read = |printer: &MemoryResponder| {
-            let (finished, _) = printer.read(Via::SnmpV2c, Some(ways.plan(peer)));
-            ways.put(
-                peer,
-                DeviceAccess { credential: credential.clone(), plan: finished.plan, proven: true },
-            );
-            finished.reading.unwrap().facts.location.clone()
+            let (outcome, _) = printer.read(Via::SnmpV2c, Some(cache.plan(peer)));
+            cache
+                .put(peer, DeviceAccess { credential: credential.clone(), plan: outcome.plan, proven: true });
+            outcome.reading.unwrap().facts.location.clone()
         };
-        assert!(read(&whole).is_some());
-        ways.forget(peer);
-        assert!(!ways.knows(peer), "it may answer to another credential by now");
+
+        assert!(read(&running).is_some());
+
+        cache.forget(peer);
+        assert!(!cache.knows(peer), "it may answer to another credential by now");
         assert!(read(&MemoryResponder::parse(starting)).is_none());
-        assert!(read(&whole).is_some());
+        assert!(read(&running).is_some());
     }
 
     #[test]
-    fn plans_are_bounded_and_credentials_are_kept() {
-        let (ways, credential) = (AccessCache::default(), Arc::new(Credential::v2c("a").unwrap()));
+    fn cache_limits_its_plans_but_keeps_every_credential() {
+        let cache = AccessCache::default();
+        let credential = Arc::new(Credential::v2c("a").unwrap());
         let peer = |n: u32| SocketAddr::from((std::net::Ipv4Addr::from(0x0a00_0000 + n), 161));
         let count = u32::try_from(MAX_CACHED_PLANS).unwrap() + 10;
+
         for n in (0..count).chain(0..count) {
-            ways.record_refusal(peer(n), &credential);
-            assert!(ways.is_refused(peer(n), &credential));
-            let (credential, plan) = (credential.clone(), ReadPlan::default());
-            ways.put(peer(n), DeviceAccess { credential, plan, proven: true });
+            cache.record_refusal(peer(n), &credential);
+            assert!(cache.is_refused(peer(n), &credential));
+            let credential = credential.clone();
+            let plan = ReadPlan::default();
+            cache.put(peer(n), DeviceAccess { credential, plan, proven: true });
         }
-        let sizes = |known: &AccessState| (known.plans.len(), known.refused.len());
-        assert_eq!(sizes(&ways.lock()), (MAX_CACHED_PLANS, 0));
-        let by_plan = |n| ways.lock().plans.get(peer(n)).is_some();
-        assert!((0..10_000).all(by_plan), "as many devices as a large site has");
-        assert!((0..count).all(|n| ways.knows(peer(n))));
-        ways.retain(|at| at == peer(1));
-        assert!(ways.knows(peer(1)) && !ways.knows(peer(2)));
+
+        let sizes = |state: &AccessState| (state.plans.len(), state.refused.len());
+        assert_eq!(sizes(&cache.lock()), (MAX_CACHED_PLANS, 0));
+        let has_plan = |n| cache.lock().plans.get(peer(n)).is_some();
+        assert!((0..10_000).all(has_plan), "as many devices as a large site has");
+        assert!((0..count).all(|n| cache.knows(peer(n))));
+
+        cache.retain(|at| at == peer(1));
+        assert!(cache.knows(peer(1)) && !cache.knows(peer(2)));
     }
 
     #[test]
-    fn a_device_whose_protocol_left_the_settings_is_tried_with_what_there_is() {
-        let (v1, v2c) = (Credential::v1("a").unwrap(), Credential::v2c("b").unwrap());
+    fn read_falls_back_to_other_communities_but_never_to_an_unproven_user() {
+        let v1 = Credential::v1("a").unwrap();
+        let v2c = Credential::v2c("b").unwrap();
         let all = [Arc::new(v1), Arc::new(v2c)];
         let is_v1 = |credential: &Credential| matches!(credential, Credential::V1(_));
         assert_eq!(credentials_to_try(&all, None, is_v1).len(), 1);
         assert_eq!(credentials_to_try(&all[1..], None, is_v1).len(), 1, "the other one");
+
         let user = Credential::v3(crate::snmp::UsmConfig { user: "meter", ..Default::default() }).unwrap();
-        let moved = [all[1].clone(), Arc::new(user)];
-        let left = credentials_to_try(&moved, None, is_v1);
-        assert!(left.len() == 1 && Arc::ptr_eq(&left[0], &all[1]), "users are for sweeps to try");
+        let without_v1 = [all[1].clone(), Arc::new(user)];
+        let offered = credentials_to_try(&without_v1, None, is_v1);
+        assert!(offered.len() == 1 && Arc::ptr_eq(&offered[0], &all[1]), "users are for sweeps to try");
+
         let is_user = |credential: &Credential| matches!(credential, Credential::V3(_));
-        let right = credentials_to_try(&moved, Some(&moved[1]), is_user);
-        assert!(right.len() == 1 && Arc::ptr_eq(&right[0], &moved[1]), "nobody hears communities in vain");
-        assert!(credentials_to_try(&moved, None, is_user).is_empty(), "it was let in by another password");
+        let proven = credentials_to_try(&without_v1, Some(&without_v1[1]), is_user);
+        assert!(proven.len() == 1 && Arc::ptr_eq(&proven[0], &without_v1[1]), "no community is sent in vain");
+        assert!(credentials_to_try(&without_v1, None, is_user).is_empty(), "it accepted another password");
     }
 
     #[test]
-    fn who_takes_a_device_over_begins_with_what_it_answered_to_last() {
+    fn credential_that_worked_last_is_tried_first() {
         let all = ["a", "b", "c"].map(|community| Arc::new(Credential::v2c(community).unwrap()));
-        let order = |right: Option<usize>| {
-            let place = |one: Arc<Credential>| all.iter().position(|other| Arc::ptr_eq(other, &one)).unwrap();
-            let right = right.map(|right| &all[right]);
-            credentials_to_try(&all, right, |_| true).into_iter().map(place).collect::<Vec<_>>()
+        let order = |last_working: Option<usize>| {
+            let index_of =
+                |one: Arc<Credential>| all.iter().position(|other| Arc::ptr_eq(other, &one)).unwrap();
+            let last_working = last_working.map(|last_working| &all[last_working]);
+            credentials_to_try(&all, last_working, |_| true).into_iter().map(index_of).collect::<Vec<_>>()
         };
+
         assert_eq!([order(Some(0)), order(Some(1)), order(Some(2))], [[0, 1, 2], [1, 0, 2], [2, 0, 1]]);
         assert_eq!(order(None), [0, 1, 2]);
     }

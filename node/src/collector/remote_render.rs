@@ -20,7 +20,7 @@ use quire_coordinator::settings::Placement;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::cluster::show_miss::Why;
-use quire_proto::cluster::show_reply::Result as Came;
+use quire_proto::cluster::show_reply::Result as ShowResult;
 use quire_proto::cluster::{ShowMiss, ShowReply, ShowRequest, ShownPage};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::UnitRow;
@@ -51,10 +51,10 @@ impl RemoteRenderer for PeerRenderer {
         &self,
         ip: IpAddr,
         path: String,
-        most: usize,
+        max_bytes: usize,
         pin: Option<Fingerprint>,
     ) -> BoxFuture<'static, Option<RemoteRenderOutcome>> {
-        request_render(self.0.clone(), ip, path, most, pin).boxed()
+        request_render(self.0.clone(), ip, path, max_bytes, pin).boxed()
     }
 }
 
@@ -62,20 +62,25 @@ async fn request_render(
     cluster: Cluster,
     ip: IpAddr,
     path: String,
-    most: usize,
+    max_bytes: usize,
     pin: Option<Fingerprint>,
 ) -> Option<RemoteRenderOutcome> {
-    let able = candidate_peers(&cluster, ip).unwrap_or_else(|fault| {
+    let peers = candidate_peers(&cluster, ip).unwrap_or_else(|fault| {
         tracing::error!(%fault, "nobody can be asked for a page");
         Vec::new()
     });
     let certificate = pin.map(|pin| pin.0.to_vec()).unwrap_or_default();
-    let most = u32::try_from(most).unwrap_or(u32::MAX);
+
     let mut refusals = Vec::new();
-    for node in able.into_iter().take(MAX_PEERS_TRIED) {
-        let (address, path, certificate) = (ip.to_string(), path.clone(), certificate.clone().into());
-        let page = ShowRequest { envelope: None, address, path, most, certificate };
-        match cluster.render_on_peer(node, page).await {
+    for node in peers.into_iter().take(MAX_PEERS_TRIED) {
+        let request = ShowRequest {
+            envelope: None,
+            address: ip.to_string(),
+            path: path.clone(),
+            most: u32::try_from(max_bytes).unwrap_or(u32::MAX),
+            certificate: certificate.clone().into(),
+        };
+        match cluster.render_on_peer(node, request).await {
             Ok(reply) => {
                 metrics::counter!("quire_pages_handed_over_total").increment(1);
                 return Some(decode_reply(reply));
@@ -86,15 +91,19 @@ async fn request_render(
             }
         }
     }
+
     let page = Err(PageRenderError::Browser(refusal_error(&refusals)?));
     Some(RemoteRenderOutcome { page, findings: WebFindings::default() })
 }
 
 /// Maps the peers' refusals to an error. `None` if no peer was asked.
 fn refusal_error(refusals: &[Code]) -> Option<BrowserError> {
-    match refusals.contains(&Code::ResourceExhausted) {
-        true => Some(BrowserError::Busy),
-        false => (!refusals.is_empty()).then_some(BrowserError::NoPeerAnswered),
+    if refusals.is_empty() {
+        None
+    } else if refusals.contains(&Code::ResourceExhausted) {
+        Some(BrowserError::Busy)
+    } else {
+        Some(BrowserError::NoPeerAnswered)
     }
 }
 
@@ -102,36 +111,42 @@ fn refusal_error(refusals: &[Code]) -> Option<BrowserError> {
 /// reach the segment and are not forbidden there. If the unit has a zone they are in it: elsewhere the
 /// address is another device's.
 fn candidate_peers(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, TableError> {
-    let (view, me) = (cluster.view(), cluster.me().id.0);
+    let view = cluster.view();
+    let me = cluster.me().id.0;
     let units = rows::units(&view)?;
     let Some(unit) = units.iter().find(|unit| unit.node == me && covers(unit, ip)) else {
         return Ok(Vec::new());
     };
+
     let meta = rows::meta(&view)?;
     let reaches = rows::reaches(&view)?;
     let hops = |node: u64| {
-        let mut ways = reaches.iter().filter(|row| row.node == node).filter_map(|row| row.reach.as_ref());
-        let way = ways.find(|reach| reach.segment == unit.segment && !reach.silent)?;
-        let (hops, reachable) = topology::reach_of_unit(way, &unit.prefix);
+        let mut paths = reaches.iter().filter(|row| row.node == node).filter_map(|row| row.reach.as_ref());
+        let path = paths.find(|reach| reach.segment == unit.segment && !reach.silent)?;
+        let (hops, reachable) = topology::reach_of_unit(path, &unit.prefix);
         reachable.then_some(hops.unwrap_or(u32::MAX))
     };
+
     let settings = cluster.settings().ok().flatten();
-    let holds =
-        |place: &&Placement| unit.prefix.parse().is_ok_and(|prefix| place.applies_to(&unit.zone, prefix));
-    let place = settings.iter().flat_map(|settings| &settings.placements).find(holds);
-    let mut able: Vec<(u32, u64)> = rows::members(&view)?
+    let applies = |placement: &&Placement| {
+        unit.prefix.parse().is_ok_and(|prefix| placement.applies_to(&unit.zone, prefix))
+    };
+    let placement = settings.iter().flat_map(|settings| &settings.placements).find(applies);
+
+    let mut peers: Vec<(u32, u64)> = rows::members(&view)?
         .iter()
         .filter(|member| member.id != me && member.capabilities.iter().any(|name| name == CHROMIUM))
         .filter(|member| {
-            let heard = rows::node_liveness(&meta, member.id).is_some();
-            NodeView::of(member, heard, Millis(0)).is_eligible()
+            let is_alive = rows::node_liveness(&meta, member.id).is_some();
+            NodeView::of(member, is_alive, Millis(0)).is_eligible()
         })
         .filter(|member| unit.zone == ANY_ZONE || member.zone == unit.zone)
-        .filter(|member| place.is_none_or(|place| !place.forbid.contains(&member.name)))
+        .filter(|member| placement.is_none_or(|placement| !placement.forbid.contains(&member.name)))
         .filter_map(|member| Some((hops(member.id)?, member.id)))
         .collect();
-    able.sort_unstable();
-    Ok(able.into_iter().map(|(_, id)| NodeId(id)).collect())
+
+    peers.sort_unstable();
+    Ok(peers.into_iter().map(|(_, id)| NodeId(id)).collect())
 }
 
 fn covers(unit: &UnitRow, ip: IpAddr) -> bool {
@@ -140,22 +155,23 @@ fn covers(unit: &UnitRow, ip: IpAddr) -> bool {
 
 fn decode_reply(reply: ShowReply) -> RemoteRenderOutcome {
     let fingerprint = reply.certificate.as_ref().try_into().ok().map(Fingerprint);
-    let learnt = WebFindings {
+    let findings = WebFindings {
         fingerprint,
         login_refused: reply.login_refused,
         login_withheld: reply.login_withheld,
         ..WebFindings::default()
     };
+
     let page = match reply.result {
-        Some(Came::Page(page)) => decode_page(page).ok_or(PageRenderError::Web(WebError::Garbled)),
-        Some(Came::Miss(miss)) => Err(decode_miss(&miss)),
+        Some(ShowResult::Page(page)) => decode_page(page).ok_or(PageRenderError::Web(WebError::Garbled)),
+        Some(ShowResult::Miss(miss)) => Err(decode_miss(&miss)),
         None => Err(PageRenderError::Web(WebError::Garbled)),
     };
-    RemoteRenderOutcome { page, findings: learnt }
+    RemoteRenderOutcome { page, findings }
 }
 
 fn decode_page(page: ShownPage) -> Option<(HttpResponse, BrowserOutput)> {
-    let fetched = HttpResponse {
+    let response = HttpResponse {
         url: page.url.parse().ok()?,
         status: u16::try_from(page.status).ok()?,
         content_type: Some("text/html; charset=utf-8".to_owned()),
@@ -163,7 +179,7 @@ fn decode_page(page: ShownPage) -> Option<(HttpResponse, BrowserOutput)> {
         cookies: Vec::new(),
         bytes: page.html.clone().into_bytes(),
     };
-    Some((fetched, BrowserOutput { html: page.html, text: page.text, refused: 0 }))
+    Some((response, BrowserOutput { html: page.html, text: page.text, refused: 0 }))
 }
 
 fn decode_miss(miss: &ShowMiss) -> PageRenderError {
@@ -178,51 +194,55 @@ fn decode_miss(miss: &ShowMiss) -> PageRenderError {
 }
 
 /// Renders a page for a peer, unless the peer cancels the request first.
-pub(super) async fn serve_render(tools: TaskContext, wanted: PeerRenderRequest) {
-    let PeerRenderRequest { page, mut reply } = wanted;
-    let shown = tokio::select! {
+pub(super) async fn serve_render(context: TaskContext, request: PeerRenderRequest) {
+    let PeerRenderRequest { page, mut reply } = request;
+    let rendered = tokio::select! {
         biased;
         () = reply.closed() => return,
-        shown = render_for_peer(&tools, &page) => shown,
+        rendered = render_for_peer(&context, &page) => rendered,
     };
-    // Whoever asked may have gone.
-    drop(reply.send(shown));
+
+    // The peer may be gone by now.
+    drop(reply.send(rendered));
 }
 
-async fn render_for_peer(tools: &TaskContext, page: &ShowRequest) -> ShowReply {
+async fn render_for_peer(context: &TaskContext, page: &ShowRequest) -> ShowReply {
     let refused = |detail: &str| {
         let miss = ShowMiss { why: Why::Browser.into(), detail: detail.to_owned() };
-        ShowReply { result: Some(Came::Miss(miss)), ..ShowReply::default() }
+        ShowReply { result: Some(ShowResult::Miss(miss)), ..ShowReply::default() }
     };
-    let (Ok(ip), Some(path)) = (page.address.parse::<IpAddr>(), WebPath::new(&page.path)) else {
-        return refused("the page has no address");
-    };
-    let searched = rows::units(&tools.cluster.view()).is_ok_and(|units| units.iter().any(|u| covers(u, ip)));
-    if !searched || !Browser::is_installed() {
+    let Ok(ip) = page.address.parse::<IpAddr>() else { return refused("the page has no address") };
+    let Some(path) = WebPath::new(&page.path) else { return refused("the page has no address") };
+    let is_in_a_unit =
+        rows::units(&context.cluster.view()).is_ok_and(|units| units.iter().any(|unit| covers(unit, ip)));
+    if !is_in_a_unit || !Browser::is_installed() {
         return refused("the page is not shown by that node");
     }
-    let tools = tools.restricted_unless(tools.scope.allows_address(ip));
-    let mut asking = tools.web.script_options(&tools.settings, ip, &CertPin::from_stored(&page.certificate));
-    asking.remote_renderer = None;
-    let mut pages = DevicePages::new(ip, &asking);
+
+    let context = context.restricted_unless(context.scope.allows_address(ip));
+    let mut options =
+        context.web.script_options(&context.settings, ip, &CertPin::from_stored(&page.certificate));
+    options.remote_renderer = None;
+    let mut pages = DevicePages::new(ip, &options);
     let rendered = pages.render(path.as_str(), usize::try_from(page.most).unwrap_or(usize::MAX)).await;
-    let learnt = pages.findings();
+
+    let findings = pages.findings();
     ShowReply {
         result: Some(encode_result(rendered)),
-        certificate: learnt.fingerprint.map(|found| found.0.to_vec()).unwrap_or_default().into(),
-        login_refused: learnt.login_refused,
-        login_withheld: learnt.login_withheld,
+        certificate: findings.fingerprint.map(|found| found.0.to_vec()).unwrap_or_default().into(),
+        login_refused: findings.login_refused,
+        login_withheld: findings.login_withheld,
     }
 }
 
-fn encode_result(rendered: Result<(HttpResponse, BrowserOutput), PageRenderError>) -> Came {
-    let miss = |why: Why, detail: String| Came::Miss(ShowMiss { why: why.into(), detail });
+fn encode_result(rendered: Result<(HttpResponse, BrowserOutput), PageRenderError>) -> ShowResult {
+    let miss = |why: Why, detail: String| ShowResult::Miss(ShowMiss { why: why.into(), detail });
     match rendered {
-        Ok((fetched, shown)) => Came::Page(ShownPage {
-            url: fetched.url.to_string(),
-            status: u32::from(fetched.status),
-            html: shown.html,
-            text: shown.text,
+        Ok((response, output)) => ShowResult::Page(ShownPage {
+            url: response.url.to_string(),
+            status: u32::from(response.status),
+            html: output.html,
+            text: output.text,
         }),
         Err(PageRenderError::Browser(BrowserError::Busy)) => miss(Why::Busy, String::new()),
         Err(PageRenderError::Browser(browser)) => miss(Why::Browser, browser.to_string()),
@@ -240,8 +260,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_and_every_miss_arrive_as_they_left() {
-        let fetched = HttpResponse {
+    fn rendered_page_and_errors_survive_encoding_and_decoding() {
+        let response = HttpResponse {
             url: "https://10.0.0.5/status?x=1".parse().unwrap(),
             status: 200,
             content_type: None,
@@ -249,37 +269,45 @@ mod tests {
             cookies: Vec::new(),
             bytes: b"before".to_vec(),
         };
-        let shown = BrowserOutput { html: "<p>ä 7</p>".to_owned(), text: "ä 7".to_owned(), refused: 1 };
+        let output = BrowserOutput { html: "<p>ä 7</p>".to_owned(), text: "ä 7".to_owned(), refused: 1 };
         let reply = ShowReply {
-            result: Some(encode_result(Ok((fetched, shown)))),
+            result: Some(encode_result(Ok((response, output)))),
             certificate: vec![7; 32].into(),
             login_refused: true,
             login_withheld: true,
         };
-        let handed = decode_reply(reply);
-        let (page, shown) = handed.page.unwrap();
+
+        let decoded = decode_reply(reply);
+        let (page, output) = decoded.page.unwrap();
         assert_eq!((page.url.as_str(), page.status), ("https://10.0.0.5/status?x=1", 200));
-        assert_eq!((page.text().as_str(), shown.text.as_str()), ("<p>ä 7</p>", "ä 7"));
-        let learnt = handed.findings;
-        assert_eq!(learnt.fingerprint, Some(Fingerprint([7; 32])));
-        assert!(learnt.login_refused && learnt.login_withheld);
-        let come = |miss| match encode_result(Err(miss)) {
-            Came::Miss(miss) => decode_miss(&miss),
-            Came::Page(_) => panic!("a miss is no page"),
+        assert_eq!((page.text().as_str(), output.text.as_str()), ("<p>ä 7</p>", "ä 7"));
+        let findings = decoded.findings;
+        assert_eq!(findings.fingerprint, Some(Fingerprint([7; 32])));
+        assert!(findings.login_refused && findings.login_withheld);
+
+        let round_trip = |miss| match encode_result(Err(miss)) {
+            ShowResult::Miss(miss) => decode_miss(&miss),
+            ShowResult::Page(_) => panic!("a miss is no page"),
         };
         for error in [WebError::NoAnswer, WebError::LimitExceeded, WebError::OffDevice, WebError::WantsLogin]
         {
-            let came = come(PageRenderError::Web(error.clone()));
-            assert!(matches!(&came, PageRenderError::Web(came) if *came == error), "{came:?}");
+            let decoded_error = round_trip(PageRenderError::Web(error.clone()));
+            assert!(
+                matches!(&decoded_error, PageRenderError::Web(inner) if *inner == error),
+                "{decoded_error:?}"
+            );
         }
-        assert!(matches!(come(PageRenderError::Browser(BrowserError::TooSlow)), PageRenderError::Browser(_)));
-        let busy = come(PageRenderError::Browser(BrowserError::Busy));
+        assert!(matches!(
+            round_trip(PageRenderError::Browser(BrowserError::TooSlow)),
+            PageRenderError::Browser(_)
+        ));
+        let busy = round_trip(PageRenderError::Browser(BrowserError::Busy));
         assert!(matches!(busy, PageRenderError::Browser(BrowserError::Busy)), "{busy:?}");
         assert!(decode_reply(ShowReply::default()).page.is_err());
     }
 
     #[test]
-    fn nodes_that_are_gone_are_not_called_busy() {
+    fn render_error_is_busy_only_if_a_peer_was_busy() {
         assert_eq!(refusal_error(&[]), None);
         assert_eq!(
             refusal_error(&[Code::Unavailable, Code::DeadlineExceeded]),

@@ -27,9 +27,9 @@ const MAX_BATCH_OBSERVATIONS: usize = 500;
 /// spool with a batch that is always refused.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// If an entry's size costs more time than this, later entries are smaller, down to what the slowest link
-/// carries in a second. There a full entry would time out and be resent forever, and the leader's claim,
-/// which has two seconds, would wait behind it.
+/// If an entry's size adds more than this to its commit, later entries are smaller, down to what the slowest link
+/// carries in a second. On such a link a full entry would time out and be resent forever. The leader's claim, which
+/// must commit within two seconds, would wait behind it.
 const SLOW_COMMIT: Duration = Duration::from_millis(1_500);
 const MIN_BATCH_BYTES: usize = 32 << 10;
 
@@ -43,7 +43,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two attempts while nothing can be committed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Takes observations; cheap to clone.
+/// The handle through which tasks put observations into the spool. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reporter {
     cluster: Cluster,
@@ -51,15 +51,18 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// A reporter and the task that commits what it takes.
+    /// A reporter, and the task that commits its observations.
     pub(crate) fn new(cluster: Cluster) -> (Reporter, SpoolCommitter) {
-        let news = Arc::new(Notify::new());
-        let proposer =
-            SpoolCommitter { cluster: cluster.clone(), appended: Arc::clone(&news), size: BatchSizer::FULL };
-        (Reporter { cluster, appended: news }, proposer)
+        let appended = Arc::new(Notify::new());
+        let committer = SpoolCommitter {
+            cluster: cluster.clone(),
+            appended: Arc::clone(&appended),
+            sizer: BatchSizer::FULL,
+        };
+        (Reporter { cluster, appended }, committer)
     }
 
-    /// What was seen at an address, now.
+    /// An observation about one address, with the current time.
     pub(super) fn observation(
         &self,
         unit: &str,
@@ -82,7 +85,7 @@ impl Reporter {
         }
     }
 
-    /// Keeps an observation on this node's disk; it is committed soon.
+    /// Appends an observation to the spool on this node's disk, and wakes the committer.
     pub(super) fn report(&self, observation: Observation) {
         match self.cluster.spool().append(observation) {
             Ok(_) => self.appended.notify_one(),
@@ -95,11 +98,11 @@ impl Reporter {
 pub(crate) struct SpoolCommitter {
     cluster: Cluster,
     appended: Arc<Notify>,
-    size: BatchSizer,
+    sizer: BatchSizer,
 }
 
 impl SpoolCommitter {
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut next_batch = tokio::time::Instant::now();
         loop {
@@ -111,6 +114,7 @@ impl SpoolCommitter {
             if had_work {
                 next_batch = tokio::time::Instant::now() + BATCH_DELAY;
             }
+
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = self.appended.notified() => tokio::time::sleep_until(next_batch).await,
@@ -119,25 +123,30 @@ impl SpoolCommitter {
         }
     }
 
+    /// Commits batches until the spool is empty or a step fails.
     async fn drain_spool(&mut self) {
         let spool = self.cluster.spool();
         loop {
             let observations = match spool.peek(MAX_BATCH_OBSERVATIONS) {
                 Ok(page) if page.is_empty() => return,
-                Ok(page) => self.size.take_batch(page),
+                Ok(page) => self.sizer.take_batch(page),
                 Err(error) => {
                     tracing::error!(%error, "the spool cannot be read");
                     return;
                 }
             };
-            let (bytes, began) = (observations.iter().map(Bytes::len).sum(), clock::monotonic());
+
+            let bytes: usize = observations.iter().map(Bytes::len).sum();
+            let started_at = clock::monotonic();
             let record = Record { node: self.cluster.me().id.0, observations };
             let proposed = self.cluster.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
-            // What nobody took says nothing of the line.
+
+            // Without a quorum, the time says nothing about the link.
             if !matches!(proposed, Err(ProposeError::NoQuorum)) {
-                let for_disks = Duration::from_millis(self.cluster.timing().commit_delay_ms());
-                self.size.record_commit(bytes, began.elapsed().saturating_sub(for_disks));
+                let disk_delay = Duration::from_millis(self.cluster.timing().commit_delay_ms());
+                self.sizer.record_commit(bytes, started_at.elapsed().saturating_sub(disk_delay));
             }
+
             match proposed.map(|outcome| outcome.result) {
                 Ok(Some(Answer::RecordedThrough(through))) => {
                     if let Err(error) = spool.trim(through) {
@@ -163,15 +172,15 @@ impl SpoolCommitter {
 struct BatchSizer {
     /// The size limit of the next entry.
     max_bytes: usize,
-    /// What the last two small ones took that no line explains: smaller ones are no help against distance or a slow disk. The
-    /// lesser counts, for one may have met an election.
-    delays: [Duration; 2],
+    /// How much longer the last two small entries took than the slowest link explains. Such a delay comes from
+    /// distance or a slow disk, so smaller entries do not help. The lesser counts, because one may include an election.
+    base_delays: [Duration; 2],
 }
 
 impl BatchSizer {
-    const FULL: BatchSizer = BatchSizer { max_bytes: MAX_BATCH_BYTES, delays: [Duration::ZERO; 2] };
+    const FULL: BatchSizer = BatchSizer { max_bytes: MAX_BATCH_BYTES, base_delays: [Duration::ZERO; 2] };
 
-    /// As many of the oldest observations as fit into one entry, but always one.
+    /// As many of the oldest observations as fit into one entry, but at least one.
     fn take_batch(&self, mut page: Vec<Bytes>) -> Vec<Bytes> {
         let mut bytes = 0;
         let fitting = page.iter().take_while(|observation| {
@@ -179,22 +188,35 @@ impl BatchSizer {
             bytes <= self.max_bytes
         });
         let fitting = fitting.count().max(1);
+
         page.truncate(fitting);
         page
     }
 
     /// Records that an entry of this size was committed, or timed out, after `took`.
     fn record_commit(&mut self, bytes: usize, took: Duration) {
-        let in_time = took < COMMIT_TIMEOUT;
-        if in_time && bytes <= MIN_BATCH_BYTES {
-            let line = Duration::from_secs_f64(bytes as f64 / MIN_BATCH_BYTES as f64);
-            self.delays = [self.delays[1], took.saturating_sub(line)];
+        let is_in_time = took < COMMIT_TIMEOUT;
+        let is_small = bytes <= MIN_BATCH_BYTES;
+        if is_in_time && is_small {
+            // The slowest link carries `MIN_BATCH_BYTES` in a second.
+            let transfer_time = Duration::from_secs_f64(bytes as f64 / MIN_BATCH_BYTES as f64);
+            self.base_delays = [self.base_delays[1], took.saturating_sub(transfer_time)];
         }
-        if in_time && took <= self.delays[0].min(self.delays[1]) + SLOW_COMMIT {
+
+        let base_delay = self.base_delays[0].min(self.base_delays[1]);
+        if is_in_time && took <= base_delay + SLOW_COMMIT {
             self.max_bytes = self.max_bytes.max(bytes + bytes / 4).min(MAX_BATCH_BYTES);
-        } else if bytes > MIN_BATCH_BYTES {
-            self.delays = if in_time { self.delays } else { BatchSizer::FULL.delays };
-            self.max_bytes = (bytes / if in_time { 2 } else { 8 }).clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
+            return;
+        }
+        if is_small {
+            return;
+        }
+
+        if is_in_time {
+            self.max_bytes = (bytes / 2).clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
+        } else {
+            self.base_delays = BatchSizer::FULL.base_delays;
+            self.max_bytes = (bytes / 8).clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
         }
     }
 }
@@ -204,36 +226,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_holds_what_fits_and_always_one() {
+    fn batch_holds_what_fits_and_at_least_one_observation() {
         let page = |sizes: &[usize]| sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect::<Vec<_>>();
         let one_entry = |page| BatchSizer::FULL.take_batch(page);
+
         assert_eq!(one_entry(page(&[10; 500])).len(), 500);
         assert_eq!(one_entry(page(&[60_000; 500])).len(), MAX_BATCH_BYTES / 60_000);
         assert_eq!(one_entry(page(&[MAX_BATCH_BYTES + 1, 10])).len(), 1);
     }
 
     #[test]
-    fn entries_become_as_large_as_the_line_carries_in_time() {
-        let mut size = BatchSizer::FULL;
-        size.record_commit(900, COMMIT_TIMEOUT - SLOW_COMMIT);
-        let mut send = |octets_a_second: usize| {
+    fn batch_size_adapts_to_link_speed_but_not_to_a_constant_delay() {
+        let mut sizer = BatchSizer::FULL;
+        sizer.record_commit(900, COMMIT_TIMEOUT - SLOW_COMMIT);
+        let mut send = |bytes_per_second: usize| {
             let took =
-                Duration::from_secs_f64(size.max_bytes as f64 / octets_a_second as f64).min(COMMIT_TIMEOUT);
-            size.record_commit(size.max_bytes, took);
-            (size.max_bytes, took)
+                Duration::from_secs_f64(sizer.max_bytes as f64 / bytes_per_second as f64).min(COMMIT_TIMEOUT);
+            sizer.record_commit(sizer.max_bytes, took);
+            (sizer.max_bytes, took)
         };
-        let thin: Vec<Duration> = (0..50).map(|_| send(48 << 10).1).collect();
+
+        let slow_link: Vec<Duration> = (0..50).map(|_| send(48 << 10).1).collect();
         assert!(
-            thin[0] == COMMIT_TIMEOUT && thin[2..].iter().all(|took| *took < Duration::from_secs(2)),
-            "{thin:?}"
+            slow_link[0] == COMMIT_TIMEOUT
+                && slow_link[2..].iter().all(|took| *took < Duration::from_secs(2)),
+            "{slow_link:?}"
         );
+
         assert_eq!((0..20).map(|_| send(10 << 20).0).last(), Some(MAX_BATCH_BYTES));
-        size.record_commit(900, COMMIT_TIMEOUT);
+
+        sizer.record_commit(900, COMMIT_TIMEOUT);
         assert_eq!(
-            size.max_bytes, MAX_BATCH_BYTES,
-            "a small one that met an election says nothing of the line"
+            sizer.max_bytes, MAX_BATCH_BYTES,
+            "a small entry that was delayed by an election says nothing about the link"
         );
-        (0..30).for_each(|_| size.record_commit(size.max_bytes, 2 * SLOW_COMMIT));
-        assert_eq!(size.max_bytes, MAX_BATCH_BYTES, "every size takes as long");
+
+        (0..30).for_each(|_| sizer.record_commit(sizer.max_bytes, 2 * SLOW_COMMIT));
+        assert_eq!(sizer.max_bytes, MAX_BATCH_BYTES, "every size takes as long");
     }
 }

@@ -37,13 +37,14 @@ pub(crate) struct ProfileSync {
     loaded: Vec<(String, bytes::Bytes)>,
     /// A report that is not known to be committed.
     unsent: Option<ReportScripts>,
+    /// The serial number of the last report.
     serial: u64,
-    reported: std::time::Instant,
-    matched: std::time::Instant,
+    reported_at: std::time::Instant,
+    /// When the devices that match versions on trial were last counted.
+    matched_at: std::time::Instant,
 }
 
 impl ProfileSync {
-    /// For the profiles of this node.
     pub(crate) fn new(cluster: Cluster, scripts: ProfileRegistry) -> Self {
         ProfileSync {
             cluster,
@@ -51,27 +52,30 @@ impl ProfileSync {
             loaded: Vec::new(),
             unsent: None,
             serial: 0,
-            reported: clock::monotonic(),
-            matched: clock::monotonic(),
+            reported_at: clock::monotonic(),
+            matched_at: clock::monotonic(),
         }
     }
 
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
-        let mut look = tokio::time::interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut standing = self.cluster.watch_status();
-        let mut seen = None;
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut status = self.cluster.watch_status();
+        let mut last_applied = None;
+
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                _ = look.tick() => {}
+                _ = tick.tick() => {}
             }
-            let applied = standing.borrow_and_update().applied;
-            if seen.replace(applied) != Some(applied) {
+
+            let applied = status.borrow_and_update().applied;
+            if last_applied.replace(applied) != Some(applied) {
                 let tables = self.cluster.view();
                 self.sync(&tables)?;
             }
+
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 reported = self.report() => reported?,
@@ -79,19 +83,22 @@ impl ProfileSync {
         }
     }
 
-    /// Compiles what changed. A source that this version cannot compile, because a newer one put it, is left out.
+    /// Compiles this node's profile versions if they changed. A source that fails to compile, because it was written
+    /// for a newer release, is left out.
     fn sync(&mut self, tables: &DbView) -> anyhow::Result<()> {
         let me = self.cluster.me().id;
-        let mine: Vec<_> = rows::scripts(tables)?
+        let versions: Vec<_> = rows::scripts(tables)?
             .into_iter()
             .filter_map(|row| Some((profile::version_for_node(&row, me)?, row.name)))
             .collect();
-        let now: Vec<_> = mine.iter().map(|(version, name)| (name.clone(), version.sha256.clone())).collect();
-        if now == self.loaded {
+        let wanted: Vec<_> =
+            versions.iter().map(|(version, name)| (name.clone(), version.sha256.clone())).collect();
+        if wanted == self.loaded {
             return Ok(());
         }
-        self.loaded = now;
-        let compiled = mine.iter().filter_map(|(row, name)| match Profile::parse(&row.source) {
+        self.loaded = wanted;
+
+        let compiled = versions.iter().filter_map(|(row, name)| match Profile::parse(&row.source) {
             Ok(profile) => Some(profile),
             Err(error) => {
                 let version = &row.version;
@@ -103,46 +110,53 @@ impl ProfileSync {
         Ok(())
     }
 
-    /// Tells how those that were put went here, now and then.
+    /// Reports the runs and failures of the committed profiles on this node, when a report is due.
     async fn report(&mut self) -> anyhow::Result<()> {
-        let every = if rows::meta(&self.cluster.view())?.trials > 0 {
+        let interval = if rows::meta(&self.cluster.view())?.trials > 0 {
             TRIAL_REPORT_INTERVAL
         } else {
             REPORT_INTERVAL
         };
-        if clock::monotonic().duration_since(self.reported) < every {
+        if clock::monotonic().duration_since(self.reported_at) < interval {
             return Ok(());
         }
-        self.reported = clock::monotonic();
+        self.reported_at = clock::monotonic();
+
         if self.unsent.is_none() {
             let trials = self.changed_matches().await?;
             self.unsent = self.next_report(trials);
         }
         let Some(report) = &self.unsent else { return Ok(()) };
+
         match self.cluster.propose(Kind::ReportScripts(report.clone()), COMMIT_TIMEOUT).await {
             Ok(_) => self.unsent = None,
-            // Without quorum this is the expected answer; the counts wait.
+            // Without a quorum this error is expected, and the report is sent again.
             Err(error) => tracing::debug!(%error, "how scripts went is not committed yet"),
         }
         Ok(())
     }
 
-    /// Counts the matching devices again for this node's trials without a run. Devices are found, and units move.
+    /// Counts the matching devices again for this node's trials that have had no run. The count changes when devices
+    /// are found or units move.
     async fn changed_matches(&mut self) -> anyhow::Result<Vec<TrialMatches>> {
         let mut changed = Vec::new();
-        let is_due = clock::monotonic().duration_since(self.matched) >= MATCH_INTERVAL;
+        let is_due = clock::monotonic().duration_since(self.matched_at) >= MATCH_INTERVAL;
         if !is_due || rows::meta(&self.cluster.view())?.cluster_version < VERSION_11 {
             return Ok(changed);
         }
-        self.matched = clock::monotonic();
+        self.matched_at = clock::monotonic();
+
         let profiles = rows::scripts(&self.cluster.view())?;
         for row in profiles {
             let Some(trial) = row.trial.filter(|trial| trial.node == self.cluster.me().id.0) else {
                 continue;
             };
-            let Some(version) = trial.version.filter(|it| profile::total_runs(&it.counts).runs == 0) else {
+            let Some(version) =
+                trial.version.filter(|version| profile::total_runs(&version.counts).runs == 0)
+            else {
                 continue;
             };
+
             let matches = matching_devices(self.cluster.view(), &version.source).await?;
             if matches != trial.matches {
                 changed.push(TrialMatches { name: row.name, sha256: version.sha256, matches });
@@ -168,7 +182,8 @@ impl ProfileSync {
         if runs.is_empty() && trials.is_empty() {
             return None;
         }
-        // The clock makes it rise over restarts, the count within one.
+
+        // The clock keeps the serial rising across restarts, and the increment within one process.
         self.serial = clock::now().0.max(self.serial + 1);
         Some(ReportScripts { node: self.cluster.me().id.0, serial: self.serial, runs, trials })
     }

@@ -1,7 +1,8 @@
 //! Reads of other nodes' printers while this node has no quorum.
 //!
-//! The units count as this node's own, but under no grant. So it only reads their known devices, its readings are marked as late,
-//! and it reports no silence. `health::outage` decides when, and `planner::stand_in` which units.
+//! The units count as this node's own, but under no grant. So it only reads their known devices, its readings are
+//! marked as late, and it reports no silence. `health::outage` decides when a node stands in, and `planner::stand_in`
+//! for which units.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use quire_proto::store::Member;
 use super::Collector;
 use crate::clock;
 
-/// The units in which this node stands in, and with which nodes it shares the work.
+/// The units in which this node stands in, and the surviving nodes with which it shares that work.
 #[derive(Default)]
 pub(super) struct StandIn {
     survivors: Option<Survivors>,
@@ -23,10 +24,10 @@ pub(super) struct StandIn {
 }
 
 impl Collector {
-    /// Begins, changes or ends the standing in.
+    /// Starts, updates or ends this node's work as a stand-in.
     pub(super) fn follow_outage(&mut self) -> anyhow::Result<()> {
         let me = self.cluster.me().id;
-        let every_ms = self.tools.settings.metering.every_ms;
+        let every_ms = self.context.settings.metering.every_ms;
         let survivors = self.cluster.health().stand_in(me, every_ms, clock::monotonic_millis());
         if survivors == self.stand_in.survivors {
             return Ok(());
@@ -55,21 +56,26 @@ impl Collector {
 
     fn stand_in_units(&self, members: &[Member], survivors: &Survivors) -> anyhow::Result<BTreeSet<UnitId>> {
         let tables = self.cluster.view();
-        // An earlier version takes the readings of two nodes for a reset.
+        // An earlier version would mistake the readings of two nodes for a counter reset.
         if !self.has_settings || rows::meta(&tables)?.cluster_version < VERSION_12 {
             return Ok(BTreeSet::new());
         }
 
         let node =
             |member: &Member| NodeView::of(member, survivors.alive.contains(&NodeId(member.id)), Millis(0));
-        let view =
-            PlanView::read(&tables, &self.tools.settings, members.iter().map(node).collect(), clock::now())?;
+        let view = PlanView::read(
+            &tables,
+            &self.context.settings,
+            members.iter().map(node).collect(),
+            clock::now(),
+        )?;
         Ok(view.stand_in_units(self.cluster.me().id, survivors))
     }
 }
 
-/// A shift of the reads that differs from each other member's, and from the 0 of the nodes that have a quorum.
+/// An offset for the times of this node's reads. It differs from every other member's, and from the 0 of the nodes
+/// that have a quorum.
 fn phase_shift_ms(members: &[Member], me: NodeId, every_ms: u64) -> u64 {
-    let place = members.iter().filter(|member| member.id <= me.0).count() as u64;
-    every_ms * place / (members.len() as u64 + 1)
+    let rank = members.iter().filter(|member| member.id <= me.0).count() as u64;
+    every_ms * rank / (members.len() as u64 + 1)
 }

@@ -13,6 +13,7 @@
 //! enters neither the history nor the outbox.
 
 mod hinted;
+mod logins;
 mod occupants;
 mod passes;
 
@@ -20,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ipnet::IpNet;
 use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::discovery::sweep_result::UnitOutcomes;
@@ -34,18 +34,19 @@ use quire_proto::address::ScanTarget;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
 use quire_proto::store::observation::What;
-use quire_proto::store::{AddressOutcome, Observation, Refusal, SweepMark, UnitRow};
+use quire_proto::store::{AddressOutcome, Observation, SweepMark, UnitRow};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::hinted::HintedProbe;
 use self::occupants::{KnownOccupant, known_occupants};
+use super::multi_device::{self, AgentLocation};
 use super::read::{DeviceAccess, MAX_READ_ATTEMPTS};
 use super::usm_attempts::{UserAttempt, UsmAttempts};
 use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
-use super::{explore, multi_device, without_snmp};
+use super::{explore, without_snmp};
 use crate::clock;
 use crate::device::{self, DeviceClass, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
@@ -53,103 +54,123 @@ use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, Sweep
 /// Concurrent reads of new devices in one unit. All sweeps together have [`super::MAX_SWEEP_READS`].
 const MAX_READS_PER_UNIT: usize = 64;
 
-/// A sweep to be done.
+/// The state of one run over a unit: a pass of its sweep, a cross-sweep or a hinted probe.
 pub(super) struct UnitSweep {
     row: UnitRow,
     unit: UnitId,
     epoch: Epoch,
     coverage: Coverage,
     mark: SweepMark,
-    /// Where devices live.
+    /// The unit's known devices.
     known: BTreeMap<SocketAddr, KnownOccupant>,
-    /// Addresses with something left to do besides the probe.
+    /// Addresses with a read or an SNMPv3 attempt that is queued or under way.
     busy: BTreeSet<SocketAddr>,
     /// Addresses that this run has finished. `coverage` has no bits for those of a large IPv6 prefix.
     finished: BTreeSet<SocketAddr>,
     /// What this run has found. The state machine adds what earlier runs of the sweep found.
     outcomes: UnitOutcomes,
-    /// A login has failed since the last mark. The next owner would not repeat it to learn why.
+    /// A login has failed since the last mark, so a mark is due at once: the next owner would not repeat the login to
+    /// learn the reason.
     has_unreported_login: bool,
     attempts: UsmAttempts,
-    work: JoinSet<SweepStep>,
+    subtasks: JoinSet<SweepStep>,
     /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
     /// there.
     is_cross_sweep: bool,
-    /// Set if this is no pass of a sweep, but a probe between two.
+    /// Set if this run is a probe between two sweeps, and not a pass of one.
     hinted: Option<HintedProbe>,
 }
 
 /// The prefixes inside a unit's own that have units of their own, or that the operator refused.
 fn nested_prefixes(tables: &impl TableRead, discovery: &DiscoverySettings, unit: &UnitId) -> Vec<IpNet> {
     let Some(prefix) = unit.prefix() else { return Vec::new() };
-    let here = |zone: &str| zone == ANY_ZONE || zone == unit.zone();
-    let named = discovery.segments.iter().filter(|named| here(&named.zone)).map(|named| named.prefix);
-    let mut found = rows::segments(tables).unwrap_or_default();
-    // Nodes of any zone may have a unit without one.
-    found.retain(|row| here(&row.zone) || unit.zone() == ANY_ZONE && row.decision == segments::REFUSED);
-    let found = segments::evaluate(&found, discovery, &ReachMap::new(), &NodeZones::new()).into_iter();
-    let found = found.filter(|(_, judged)| judged.state != SegmentState::Proposed);
-    let found = found.map(|(_, judged)| judged.prefix);
-    named.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
+    let is_unit_zone = |zone: &str| zone == ANY_ZONE || zone == unit.zone();
+    let configured =
+        discovery.segments.iter().filter(|segment| is_unit_zone(&segment.zone)).map(|segment| segment.prefix);
+
+    let mut rows = rows::segments(tables).unwrap_or_default();
+    // A node of any zone may own a unit without a zone, so refusals from all zones count there.
+    rows.retain(|row| {
+        is_unit_zone(&row.zone) || unit.zone() == ANY_ZONE && row.decision == segments::REFUSED
+    });
+    let found = segments::evaluate(&rows, discovery, &ReachMap::new(), &NodeZones::new())
+        .into_iter()
+        .filter(|(_, evaluated)| evaluated.state != SegmentState::Proposed)
+        .map(|(_, evaluated)| evaluated.prefix);
+
+    configured.chain(found).filter(|other| *other != prefix && prefix.contains(other)).collect()
 }
 
-/// Devices that were read after this time count as recently read: one period, the longest pause in the
-/// working hours and a day ago.
-fn recent_since_ms(tools: &TaskContext) -> u64 {
-    let metering = &tools.settings.metering;
+/// Devices that were read after this time count as recently read. It goes back by the sum of one metering period, the
+/// longest pause in the working hours, and a day.
+fn recent_since_ms(context: &TaskContext) -> u64 {
+    let metering = &context.settings.metering;
     clock::now().0.saturating_sub(metering.every_ms + metering.hours.longest_pause_ms() + rows::DAY_MS)
 }
 
 /// The result of one of a sweep's subtasks.
-pub(super) enum SweepStep {
-    /// A printer was read; the number counts its reads.
-    Read(SocketAddr, Arc<Credential>, Box<(ReadOutcome, CertPin)>, u32),
-    /// An address was asked by IPP and HTTP.
+enum SweepStep {
+    /// A responder was read by SNMP.
+    Read(Box<SweepRead>),
+    /// An address was queried by IPP and HTTP.
     ReadWithoutSnmp(SocketAddr, Option<Box<without_snmp::WebReading>>),
     /// The read of a printer panicked.
     Panicked(SocketAddr),
-    /// Users may be tried now, or not at all any more.
-    Granted(Option<Vec<UserAttempt>>),
-    /// A user was tried at a device, or refused there before.
-    Tried(Box<UserAttempt>, Result<SnmpAnswer, UsmRejection>),
+    /// These attempts are committed, so they may be made. `None` if the commit failed.
+    AttemptsCommitted(Option<Vec<UserAttempt>>),
+    /// A user was tried at a device, or skipped because of an earlier rejection.
+    UserTried(Box<UserAttempt>, Result<SnmpAnswer, UsmRejection>),
+}
+
+/// One SNMP read of a responder.
+struct SweepRead {
+    peer: SocketAddr,
+    credential: Arc<Credential>,
+    outcome: ReadOutcome,
+    pin: CertPin,
+    /// The reads of this address so far, including this one.
+    attempts: u32,
 }
 
 impl UnitSweep {
-    /// A sweep of a unit that began at `started_at`, under whichever owner, and of which `coverage` is done already.
+    /// The next pass of the sweep that began at `started_at`, under any owner. `coverage` has the finished addresses.
     pub(super) fn new(
-        tools: &TaskContext,
+        context: &TaskContext,
         row: UnitRow,
         epoch: Epoch,
         started_at: Millis,
         coverage: Coverage,
     ) -> Result<Self, TableError> {
-        let sweep = Self::prepare(tools, row, epoch, started_at, coverage)?;
-        let is_begun = !sweep.coverage.is_empty() || sweep.is_second_pass();
-        if let Some(prefix) = sweep.unit.prefix().filter(|_| !is_begun) {
-            tools.access.reset_refusals(prefix);
+        let sweep = Self::prepare(context, row, epoch, started_at, coverage)?;
+
+        let has_begun = !sweep.coverage.is_empty() || sweep.is_second_pass();
+        if !has_begun && let Some(prefix) = sweep.unit.prefix() {
+            context.access.reset_refusals(prefix);
         }
         Ok(sweep)
     }
 
     fn prepare(
-        tools: &TaskContext,
+        context: &TaskContext,
         row: UnitRow,
         epoch: Epoch,
         started_at: Millis,
         coverage: Coverage,
     ) -> Result<Self, TableError> {
         let unit: UnitId = row.unit.parse().unwrap_or_else(|_| UnitId::new("", ipnet::IpNet::default()));
-        let fresh = clock::now().0.saturating_sub(tools.settings.metering.every_ms);
-        let known = known_occupants(&tools.cluster.view(), &tools.cluster.me().zone, &unit, fresh)?;
-        let passes = passes::initial_mark(tools, &row, started_at)?;
+        let fresh_since_ms = clock::now().0.saturating_sub(context.settings.metering.every_ms);
+        let known =
+            known_occupants(&context.cluster.view(), &context.cluster.me().zone, &unit, fresh_since_ms)?;
+
+        let passes = passes::initial_mark(context, &row, started_at)?;
         let mark = SweepMark {
             started_at_ms: started_at.0,
-            settings_index: tools.settings_index,
+            settings_index: context.settings_index,
             passes,
             ..SweepMark::default()
         };
-        let trials = UsmAttempts::new(tools, &row, started_at);
-        let (busy, work) = (BTreeSet::new(), JoinSet::new());
+        let attempts = UsmAttempts::new(context, &row, started_at);
+
         Ok(UnitSweep {
             row,
             unit,
@@ -157,95 +178,118 @@ impl UnitSweep {
             coverage,
             mark,
             known,
-            busy,
+            busy: BTreeSet::new(),
             finished: BTreeSet::new(),
             outcomes: UnitOutcomes::default(),
             has_unreported_login: false,
-            attempts: trials,
-            work,
+            attempts,
+            subtasks: JoinSet::new(),
             is_cross_sweep: false,
             hinted: None,
         })
     }
 
-    /// A sweep of a unit that another node has, from its beginning.
-    pub(super) fn cross_sweep(tools: &TaskContext, row: UnitRow) -> Result<Self, TableError> {
-        let (epoch, coverage) = (Epoch(row.epoch), Coverage::new(row.prefix.parse().unwrap_or_default()));
-        Ok(UnitSweep { is_cross_sweep: true, ..Self::new(tools, row, epoch, clock::now(), coverage)? })
+    /// A sweep of another node's unit, from the start.
+    pub(super) fn cross_sweep(context: &TaskContext, row: UnitRow) -> Result<Self, TableError> {
+        let epoch = Epoch(row.epoch);
+        let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
+        Ok(UnitSweep { is_cross_sweep: true, ..Self::new(context, row, epoch, clock::now(), coverage)? })
     }
 
-    /// Sweeps until all is done, or until told to stop: then it stops at once.
-    pub(super) async fn run(mut self, tools: &TaskContext, stop: &CancellationToken) -> TaskOutcome {
+    /// Runs the pass to its end. Returns at once if `stop` is cancelled.
+    pub(super) async fn run(mut self, context: &TaskContext, stop: &CancellationToken) -> TaskOutcome {
         tokio::select! {
             biased;
             () = stop.cancelled() => TaskOutcome::Stopped,
-            ended = self.sweep_all(tools) => ended,
+            outcome = self.run_pass(context) => outcome,
         }
     }
 
-    async fn sweep_all(&mut self, tools: &TaskContext) -> TaskOutcome {
-        let (hosts, has_live_hosts) = self.hosts(tools);
-        self.mark.total = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
-        let left: Vec<SocketAddr> =
+    async fn run_pass(&mut self, context: &TaskContext) -> TaskOutcome {
+        let (hosts, has_live_hosts) = self.hosts(context);
+        let open: Vec<SocketAddr> =
             hosts.iter().copied().filter(|host| !self.coverage.is_covered(host.ip())).collect();
-        if let Some(before) = self.row.sweep.as_ref().filter(|_| left.len() < hosts.len()) {
-            (self.mark.responders, self.mark.devices) = (before.responders, before.devices);
+
+        self.mark.total = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
+        let is_resumed = open.len() < hosts.len();
+        if is_resumed && let Some(last_mark) = &self.row.sweep {
+            self.mark.responders = last_mark.responders;
+            self.mark.devices = last_mark.devices;
         }
         self.begin_pass(has_live_hosts || self.mark.responders > 0);
-        self.report_mark(tools, &hosts);
-        let left = self.skip_sleeping(tools, left);
-        let (inside, outside): (Vec<_>, Vec<_>) =
-            left.into_iter().partition(|peer| tools.scope.allows(*peer));
-        let mut runs = Vec::new();
-        for (peers, is_allowed) in [(inside, true), (outside, false)] {
-            if peers.is_empty() {
-                continue;
-            }
-            let scoped = tools.restricted_unless(is_allowed);
-            let Some(counts) = self.probe(&scoped, (peers, scoped.credentials.to_vec()), &hosts).await else {
-                // The engine or the quorum went away under it: what is not covered is not swept, and what is need not
-                // be asked again.
-                self.report_mark(tools, &hosts);
-                return TaskOutcome::Failed;
-            };
-            runs.push(counts);
-        }
-        if self.end_pass(&runs) {
-            self.report_mark(tools, &hosts);
-            return TaskOutcome::FirstPass;
-        }
-        self.mark.finished = true;
-        self.report_mark(tools, &hosts);
-        if self.mark.responders > 0 || !self.has_recent_devices(tools) {
+        self.report_mark(context, &hosts);
+
+        let open = self.skip_sleeping(context, open);
+        let Some(counts) = self.probe_by_scope(context, open, &hosts).await else {
+            // The engine has ended or the quorum is lost. Report the covered addresses, so that they are not probed
+            // again.
+            self.report_mark(context, &hosts);
+            return TaskOutcome::Failed;
+        };
+
+        let needs_second_pass = self.end_pass(&counts);
+        self.mark.finished = !needs_second_pass;
+        self.report_mark(context, &hosts);
+
+        if needs_second_pass {
+            TaskOutcome::FirstPass
+        } else if self.mark.responders > 0 || !self.has_recent_devices(context) {
             TaskOutcome::Done
         } else {
             TaskOutcome::Silent
         }
     }
 
-    /// Probes addresses with some credentials of `tools`. `None` if that broke off.
-    async fn probe(
+    /// Probes the `peers` inside the scope of the site's credentials, then those outside it. Returns the counts of
+    /// each group that is not empty, or `None` if a probe could not be completed.
+    async fn probe_by_scope(
         &mut self,
-        tools: &TaskContext,
-        (peers, credentials): (Vec<SocketAddr>, Vec<Arc<Credential>>),
+        context: &TaskContext,
+        peers: Vec<SocketAddr>,
         hosts: &[SocketAddr],
-    ) -> Option<SweepCounts> {
-        if tools.is_restricted {
-            self.attempts = UsmAttempts::new(tools, &self.row, Millis(self.mark.started_at_ms));
+    ) -> Option<Vec<SweepCounts>> {
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|peer| context.scope.allows(*peer));
+
+        let mut counts = Vec::new();
+        for (peers, is_allowed) in [(inside, true), (outside, false)] {
+            if peers.is_empty() {
+                continue;
+            }
+            let scoped = context.restricted_unless(is_allowed);
+            counts.push(self.probe(&scoped, peers, scoped.credentials.to_vec(), hosts).await?);
         }
-        let sweep = Sweep { peers: Box::new(peers.into_iter()), credentials, oids: device::probe_oids() };
-        let mut events = tools.snmp.sweep_in_passes(sweep, self.engine_passes());
-        self.drain(tools, &mut events, hosts).await
+        Some(counts)
     }
 
-    /// Outside working hours, a sweep that nobody asked for leaves out the devices that answered their last read,
-    /// and counts them as responders. Returns the other addresses.
-    fn skip_sleeping(&mut self, tools: &TaskContext, peers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    /// Probes `peers` with some of the context's credentials, and reads the printers among them. `hosts` are all of
+    /// the unit's addresses, for the progress marks. `None` if the probe could not be completed.
+    async fn probe(
+        &mut self,
+        context: &TaskContext,
+        peers: Vec<SocketAddr>,
+        credentials: Vec<Arc<Credential>>,
+        hosts: &[SocketAddr],
+    ) -> Option<SweepCounts> {
+        if context.is_restricted {
+            self.attempts = UsmAttempts::new(context, &self.row, Millis(self.mark.started_at_ms));
+        }
+
+        let sweep = Sweep { peers: Box::new(peers.into_iter()), credentials, oids: device::probe_oids() };
+        let mut events = context.snmp.sweep_in_passes(sweep, self.engine_passes());
+        self.drain(context, &mut events, hosts).await
+    }
+
+    /// Outside working hours, a sweep that no operator requested skips the devices that answered their last read, and
+    /// counts them as responders. Returns the other addresses.
+    fn skip_sleeping(&mut self, context: &TaskContext, peers: Vec<SocketAddr>) -> Vec<SocketAddr> {
         let is_requested = self.row.asked_at_ms > self.row.swept_at_ms && !self.is_cross_sweep;
-        if is_requested || tools.settings.metering.hours.contains(clock::now()) {
+        if is_requested || context.settings.metering.hours.contains(clock::now()) {
             return peers;
         }
-        let is_asleep = |peer: &SocketAddr| self.known.get(peer).is_some_and(|known| known.is_answering);
+
+        let is_asleep =
+            |peer: &SocketAddr| self.known.get(peer).is_some_and(|occupant| occupant.is_answering);
         let (asleep, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(is_asleep);
         for peer in asleep {
             self.mark.responders += 1;
@@ -256,114 +300,101 @@ impl UnitSweep {
 
     /// True if devices in the unit were read since yesterday. If the whole unit is silent then, the network
     /// is at fault.
-    fn has_recent_devices(&self, tools: &TaskContext) -> bool {
-        let lately = recent_since_ms(tools);
-        let is_probed = |resident: &&KnownOccupant| resident.has_snmp || !resident.fresh;
-        self.known.values().filter(is_probed).any(|resident| resident.metered_at_ms > lately)
+    fn has_recent_devices(&self, context: &TaskContext) -> bool {
+        let since_ms = recent_since_ms(context);
+        let is_probed = |occupant: &&KnownOccupant| occupant.has_snmp || !occupant.is_fresh;
+        self.known.values().filter(is_probed).any(|occupant| occupant.metered_at_ms > since_ms)
     }
 
-    /// Handles events and subtasks until everything is done. `None` if that broke off.
+    /// Handles the engine's events and the subtasks' results until none is left. `None` if the engine ended early, a
+    /// commit failed, or a subtask was lost.
     async fn drain(
         &mut self,
-        tools: &TaskContext,
+        context: &TaskContext,
         events: &mut mpsc::Receiver<SweepEvent>,
         hosts: &[SocketAddr],
     ) -> Option<SweepCounts> {
-        let (mut probing, mut complete) = (true, None);
+        let mut is_probing = true;
+        let mut final_counts = None;
+
         loop {
             tokio::select! {
-                event = events.recv(), if probing && self.work.len() < MAX_READS_PER_UNIT => match event {
+                event = events.recv(), if is_probing && self.subtasks.len() < MAX_READS_PER_UNIT => match event {
                     Some(event) => {
                         if let SweepEvent::Done(counts) = event {
-                            complete = Some(counts);
+                            final_counts = Some(counts);
                         }
-                        self.handle_event(tools, event);
+                        self.handle_event(context, event);
                     }
-                    None => probing = false,
+                    None => is_probing = false,
                 },
-                Some(done) = self.work.join_next(), if !self.work.is_empty() => match done {
-                    Ok(step) => if !self.handle_step(tools, step) { return None },
+                Some(joined) = self.subtasks.join_next(), if !self.subtasks.is_empty() => match joined {
+                    Ok(step) => if !self.handle_step(context, step) { return None },
                     Err(_) => return None,
                 },
                 () = self.attempts.batch_ready(), if self.attempts.has_queued() => {
-                    let commit = self.attempts.commit(tools, self.epoch);
-                    self.work.spawn(async move { SweepStep::Granted(commit.await) });
+                    let commit = self.attempts.commit(context, self.epoch);
+                    self.subtasks.spawn(async move { SweepStep::AttemptsCommitted(commit.await) });
                 }
-                else => return complete.filter(|_| self.busy.is_empty()),
+                else => return final_counts.filter(|_| self.busy.is_empty()),
             }
+
             if std::mem::take(&mut self.has_unreported_login) || self.coverage.is_mark_due() {
-                self.report_mark(tools, hosts);
+                self.report_mark(context, hosts);
             }
         }
     }
 
-    /// The addresses of the unit, those first that are known to live; exclusions and routers taken out. Also whether
-    /// any is known to live.
-    fn hosts(&self, tools: &TaskContext) -> (Vec<SocketAddr>, bool) {
-        let discovery = &tools.settings.discovery;
+    /// The unit's addresses without exclusions and routers, those known to be live first. Also returns whether any is
+    /// known to be live.
+    fn hosts(&self, context: &TaskContext) -> (Vec<SocketAddr>, bool) {
+        let discovery = &context.settings.discovery;
         let Some(prefix) = self.unit.prefix() else { return (Vec::new(), false) };
-        let tables = tools.cluster.view();
-        let mut guide = explore::sweep_hints(
-            &tables,
-            &tools.cluster.me().zone,
-            prefix,
-            tools.settings.metering.expire_after_ms,
-        );
-        let hosts = match network::is_neighbours_only(prefix) {
-            true => {
-                let others = nested_prefixes(&tables, discovery, &self.unit);
-                let is_ours = |ip: &IpAddr| !others.iter().any(|other| other.contains(ip));
-                guide.live.extend(self.hinted_addresses());
-                guide.live.iter().copied().filter(is_ours).collect()
-            }
-            false => {
-                let hosts = match prefix {
-                    IpNet::V4(net) if discovery.is_in_range(self.unit.zone(), &prefix) => {
-                        ScanTarget::Range(net.network(), net.broadcast(), None).hosts()
-                    }
-                    IpNet::V4(_) | IpNet::V6(_) => ip_set::unit_hosts(prefix, &self.row.segment),
-                };
-                guide.live.extend(self.known.keys().map(SocketAddr::ip));
-                ip_set::live_first(hosts.collect(), &guide.live)
-            }
+        let tables = context.cluster.view();
+        let expire_after_ms = context.settings.metering.expire_after_ms;
+        let mut hints = explore::sweep_hints(&tables, &context.cluster.me().zone, prefix, expire_after_ms);
+
+        let addresses: Vec<IpAddr> = if network::is_neighbours_only(prefix) {
+            let nested = nested_prefixes(&tables, discovery, &self.unit);
+            let is_ours = |ip: &IpAddr| !nested.iter().any(|other| other.contains(ip));
+            hints.live.extend(self.hinted_addresses());
+            hints.live.iter().copied().filter(is_ours).collect()
+        } else {
+            let all = match prefix {
+                IpNet::V4(net) if discovery.is_in_range(self.unit.zone(), &prefix) => {
+                    ScanTarget::Range(net.network(), net.broadcast(), None).hosts()
+                }
+                IpNet::V4(_) | IpNet::V6(_) => ip_set::unit_hosts(prefix, &self.row.segment),
+            };
+            hints.live.extend(self.known.keys().map(SocketAddr::ip));
+            ip_set::live_first(all.collect(), &hints.live)
         };
-        let hosts = hosts
+
+        let hosts = addresses
             .into_iter()
-            .filter(|ip| !guide.routers.contains(ip) && !is_excluded(*ip, &discovery.exclude))
+            .filter(|ip| !hints.routers.contains(ip) && !is_excluded(*ip, &discovery.exclude))
             .map(|ip| SocketAddr::new(ip, discovery.port));
-        (hosts.collect(), !guide.live.is_empty())
+        (hosts.collect(), !hints.live.is_empty())
     }
 
-    fn handle_event(&mut self, tools: &TaskContext, event: SweepEvent) {
+    fn handle_event(&mut self, context: &TaskContext, event: SweepEvent) {
         match event {
             SweepEvent::Answered { peer, answer, .. } if self.is_broadcast_reply(peer, answer.from) => {}
             SweepEvent::NeedsCredentials { peer, from, .. } if self.is_broadcast_reply(peer, from) => {}
             SweepEvent::Answered { peer, credential, answer } => {
-                self.handle_answer(tools, peer, credential, &answer.response.varbinds);
+                self.handle_answer(context, peer, credential, &answer.response.varbinds);
             }
             SweepEvent::Progress { finished, .. } => {
                 for peer in finished {
                     if !self.busy.contains(&peer) && !self.finished.contains(&peer) {
-                        self.handle_no_snmp(tools, peer);
+                        self.handle_no_snmp(context, peer);
                     }
                 }
             }
             SweepEvent::NeedsCredentials { peer, engine_id, .. }
-                if self.is_left_to_reads(tools, peer, &engine_id) => {}
+                if self.is_left_to_reads(context, peer, &engine_id) => {}
             SweepEvent::NeedsCredentials { peer, engine_id, .. } => {
-                self.mark.responders += 1;
-                self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
-                if self.is_cross_sweep {
-                    // Its owner hears nobody there, and the unit comes to a node that may try users.
-                    let reason = "needs credentials, and no user was tried yet".to_owned();
-                    self.report(tools, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
-                } else if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
-                    self.busy.insert(peer);
-                } else if !self.attempts.has_users() {
-                    tracing::info!(%peer, "needs an SNMPv3 user, and the settings have none");
-                    let reason = "needs credentials".to_owned();
-                    self.report(tools, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
-                }
+                self.handle_needs_credentials(context, peer, engine_id);
             }
             SweepEvent::Done(_) => {}
         }
@@ -380,105 +411,133 @@ impl UnitSweep {
     /// Handles an answer to a probe. Reads a printer that is unknown or was not read recently.
     fn handle_answer(
         &mut self,
-        tools: &TaskContext,
+        context: &TaskContext,
         peer: SocketAddr,
         credential: Arc<Credential>,
         varbinds: &[crate::snmp::VarBind],
     ) {
+        // An SNMPv3 agent was already counted when it asked for credentials.
         if !matches!(*credential, Credential::V3(_)) {
             self.mark.responders += 1;
         }
-        let printer = device::classify_probe(varbinds) != DeviceClass::NotPrinter;
-        let number = tools.credential_number(&credential);
-        let known = self.known.get(&peer).is_some_and(|resident| resident.needs_no_read(number));
-        if printer && !known {
-            self.start_read(tools, peer, credential, Some(tools.scripts.first_read_plan(varbinds)), 1);
-        } else {
-            self.finish_address(
-                peer,
-                if printer { AddressOutcome::Printer } else { AddressOutcome::OtherDevice },
-            );
+
+        if device::classify_probe(varbinds) == DeviceClass::NotPrinter {
+            return self.finish_address(peer, AddressOutcome::OtherDevice);
         }
+        let number = context.credential_number(&credential);
+        if self.known.get(&peer).is_some_and(|occupant| occupant.needs_no_read(number)) {
+            return self.finish_address(peer, AddressOutcome::Printer);
+        }
+
+        self.start_read(context, peer, credential, Some(context.scripts.first_read_plan(varbinds)), 1);
     }
 
-    /// `plan` has what a probe brought just now, where there was one.
+    /// Starts a subtask that reads a responder. `plan` holds the values of a probe that was just answered.
+    /// `attempts` counts the reads of this address, including this one.
     fn start_read(
         &mut self,
-        tools: &TaskContext,
+        context: &TaskContext,
         peer: SocketAddr,
         credential: Arc<Credential>,
         plan: Option<ReadPlan>,
-        tries: u32,
+        attempts: u32,
     ) {
         self.busy.insert(peer);
-        let tools = tools.clone();
-        let resident = self.known.get(&peer);
-        let mut pin = resident.map(|resident| resident.pin).unwrap_or_default();
-        let known = |it: &KnownOccupant| (it.facts.clone(), it.meters.clone(), it.metered_at_ms);
-        let (former, meters, read_ms) = resident.map(known).unwrap_or_default();
-        let plan = plan.unwrap_or_default().or_stored_facts(&former);
-        let (unit, epoch, hops) = (self.unit.clone(), self.epoch, self.row.hops);
+
+        let context = context.clone();
+        let occupant = self.known.get(&peer).cloned().unwrap_or_default();
+        let mut pin = occupant.pin;
+        let plan = plan.unwrap_or_default().or_stored_facts(&occupant.facts);
+        let unit = self.unit.clone();
+        let epoch = self.epoch;
+        let hops = self.row.hops;
+
         let read = async move {
-            // Never closed: the tools hold it.
-            let _room = tools.sweep_reads.acquire().await;
-            let mut finished = tools.read(peer, &credential, Some(plan), RetryPolicy::Normal, &mut pin).await;
-            if finished.complete
-                && let Some(reading) = finished.reading.take()
+            // This cannot fail, because the semaphore is never closed.
+            let _permit = context.sweep_reads.acquire().await;
+            let mut outcome =
+                context.read(peer, &credential, Some(plan), RetryPolicy::Normal, &mut pin).await;
+
+            if outcome.complete
+                && let Some(reading) = outcome.reading.take()
             {
-                let (usual, failed) = ((&*former, &*meters, read_ms), finished.profile_failed);
-                let whole = tools
-                    .complete_reading(*reading, usual, failed, peer.ip(), ReadOrigin::Sweep, &mut pin)
-                    .await;
-                finished.reading = Some(Box::new(whole));
-                let (place, others) = ((unit.as_str(), epoch, hops), finished.plan.additional_indices());
-                multi_device::discover(&tools, place, (peer, &credential), others).await;
+                let previous = occupant.previous_read();
+                let failed = outcome.profile_failed;
+                let origin = ReadOrigin::Sweep;
+                let completed =
+                    context.complete_reading(*reading, previous, failed, peer.ip(), origin, &mut pin).await;
+                outcome.reading = Some(Box::new(completed));
+
+                let agent = AgentLocation { unit: unit.as_str(), epoch, hops, peer };
+                multi_device::discover(&context, agent, &credential, outcome.plan.additional_indices()).await;
             }
-            SweepStep::Read(peer, credential, Box::new((finished, pin)), tries)
+            SweepStep::Read(Box::new(SweepRead { peer, credential, outcome, pin, attempts }))
         };
-        // The rest of the unit does not wait for what one device does.
-        self.work.spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
+
+        // A slow device, or a panic in its read, does not hold up the rest of the unit.
+        self.subtasks
+            .spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
     }
 
-    /// Handles an address that gave no SNMP data: asks it by IPP and HTTP, if the settings say so.
-    fn handle_no_snmp(&mut self, tools: &TaskContext, peer: SocketAddr) {
-        let resident = self.known.get(&peer);
-        if !tools.settings.discovery.without_snmp || resident.is_some_and(|resident| resident.fresh) {
-            if tools.settings.discovery.without_snmp && resident.is_some_and(|resident| !resident.has_snmp) {
+    /// Handles an address that gave no SNMP data: queries it by IPP and HTTP, if the settings say so.
+    fn handle_no_snmp(&mut self, context: &TaskContext, peer: SocketAddr) {
+        if !context.settings.discovery.without_snmp {
+            return self.mark_covered(peer);
+        }
+
+        let occupant = self.known.get(&peer);
+        if occupant.is_some_and(|occupant| occupant.is_fresh) {
+            if occupant.is_some_and(|occupant| !occupant.has_snmp) {
                 self.note_printer_without_snmp(peer);
             }
             return self.mark_covered(peer);
         }
-        let known = |it: &KnownOccupant| (it.facts.clone(), it.meters.clone(), it.metered_at_ms, it.pin);
-        let (former, meters, read_ms, mut pin) = resident.map(known).unwrap_or_default();
-        let tools = tools.clone();
+
+        let occupant = occupant.cloned().unwrap_or_default();
+        let mut pin = occupant.pin;
+        let context = context.clone();
         let read = async move {
-            let reading = without_snmp::read(&tools, peer.ip(), (&former, &meters, read_ms), &mut pin).await;
+            let reading = without_snmp::read(&context, peer.ip(), occupant.previous_read(), &mut pin).await;
             let Some(reading) = reading else { return SweepStep::ReadWithoutSnmp(peer, None) };
 
-            let moved_from = without_snmp::moved_from(&tools, peer, &reading).await;
+            let moved_from = without_snmp::moved_from(&context, peer, &reading).await;
             let read = without_snmp::WebReading { reading, pin, moved_from };
             SweepStep::ReadWithoutSnmp(peer, Some(Box::new(read)))
         };
+
         self.busy.insert(peer);
-        self.work.spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
+        self.subtasks
+            .spawn(async move { catch_panic(peer, read).await.unwrap_or(SweepStep::Panicked(peer)) });
     }
 
-    fn report_without_snmp(&mut self, tools: &TaskContext, peer: SocketAddr, read: without_snmp::WebReading) {
+    fn report_without_snmp(
+        &mut self,
+        context: &TaskContext,
+        peer: SocketAddr,
+        read: without_snmp::WebReading,
+    ) {
         let without_snmp::WebReading { reading, pin, moved_from } = read;
-        if self.known.get(&peer).is_some_and(|resident| !resident.yields_to(&reading, recent_since_ms(tools)))
+        if let Some(occupant) = self.known.get(&peer)
+            && !occupant.may_be_replaced_by(&reading, recent_since_ms(context))
         {
             return;
         }
+
         self.mark.responders += 1;
         self.mark.devices += 1;
         self.note_printer_without_snmp(peer);
-        let observation = self.observation(tools, peer, What::Reading(convert::encode(&reading)));
-        let (certificate, web_problem) = (pin.newly_pinned(), tools.web_problem(peer.ip()));
-        let web_ports = tools.web_ports(peer.ip());
-        tools.reporter.report(Observation { certificate, web_problem, web_ports, moved_from, ..observation });
+
+        let observation = self.observation(context, peer, What::Reading(convert::encode(&reading)));
+        context.reporter.report(Observation {
+            certificate: pin.newly_pinned(),
+            web_problem: context.web_problem(peer.ip()),
+            web_ports: context.web_ports(peer.ip()),
+            moved_from,
+            ..observation
+        });
     }
 
-    /// A rejected login stays the outcome, because SNMP would give more.
+    /// Sets the address's outcome to `Printer`. A rejected login stays the outcome, because SNMP would give more data.
     fn note_printer_without_snmp(&mut self, peer: SocketAddr) {
         if self.outcomes.get(peer.ip()) != Some(AddressOutcome::Rejected) {
             self.outcomes.set(peer.ip(), AddressOutcome::Printer, "");
@@ -490,153 +549,112 @@ impl UnitSweep {
         self.mark_covered(peer);
     }
 
-    /// Nothing of this address is left to do. Without an outcome so far, it was silent.
+    /// Records that nothing is left to do at this address. If it has no outcome so far, it was silent.
     fn mark_covered(&mut self, peer: SocketAddr) {
         if self.outcomes.get(peer.ip()).is_none() {
             self.outcomes.set(peer.ip(), AddressOutcome::Silent, "");
         }
+
         self.busy.remove(&peer);
         self.finished.insert(peer);
         self.coverage.cover(peer.ip());
     }
 
     /// Handles the result of a subtask. False if the sweep cannot go on.
-    fn handle_step(&mut self, tools: &TaskContext, step: SweepStep) -> bool {
+    fn handle_step(&mut self, context: &TaskContext, step: SweepStep) -> bool {
         match step {
-            SweepStep::Read(peer, credential, read, tries) => {
-                let (finished, pin) = *read;
-                let is_refused =
-                    matches!(finished.usm_rejection, Some(RequestMiss::Refused | RequestMiss::UnknownUser));
-                let is_costly = finished.interruption.is_some_and(ReadInterruption::is_costly);
-                if !finished.complete && !is_refused && !is_costly && tries < MAX_READ_ATTEMPTS {
-                    self.start_read(tools, peer, credential, None, tries + 1);
-                } else {
-                    let outcome = match (finished.complete, &finished.reading) {
-                        (true, Some(_)) => AddressOutcome::Printer,
-                        (true, None) => AddressOutcome::OtherDevice,
-                        (false, _) => AddressOutcome::Incomplete,
-                    };
-                    self.report_read(tools, peer, credential, finished, pin.newly_pinned());
-                    self.finish_address(peer, outcome);
-                }
-            }
+            SweepStep::Read(read) => self.handle_read(context, *read),
             SweepStep::ReadWithoutSnmp(peer, read) => {
                 if let Some(read) = read {
-                    self.report_without_snmp(tools, peer, *read);
+                    self.report_without_snmp(context, peer, *read);
                 }
                 self.mark_covered(peer);
             }
             SweepStep::Panicked(peer) => self.finish_address(peer, AddressOutcome::Incomplete),
-            SweepStep::Granted(None) => return false,
-            SweepStep::Granted(Some(granted)) => {
-                for offer in granted {
-                    let (tools, round) = (tools.clone(), self.attempts.round);
-                    self.work.spawn(async move {
-                        let came = offer.run(&tools, round).await;
-                        SweepStep::Tried(Box::new(offer), came)
-                    });
-                }
+            SweepStep::AttemptsCommitted(None) => return false,
+            SweepStep::AttemptsCommitted(Some(attempts)) => self.start_attempts(context, attempts),
+            SweepStep::UserTried(attempt, Ok(answer)) => {
+                self.handle_answer(context, attempt.peer, attempt.user, &answer.response.varbinds);
             }
-            SweepStep::Tried(offer, Ok(answer)) => {
-                self.handle_answer(tools, offer.peer, offer.user, &answer.response.varbinds);
-            }
-            SweepStep::Tried(mut offer, Err(reason)) => {
-                let peer = offer.peer;
-                tracing::warn!(%peer, user = offer.user.user().unwrap_or_default(), %reason, "credentials refused");
-                // What another device with its engine ID says is no word of its own.
-                if matches!(reason, UsmRejection::Denied(_)) && self.known.contains_key(&peer) {
-                    tools.access.record_refusal(peer, &offer.user);
-                }
-                let number = tools.credential_number(&offer.user);
-                let was_right = self.known.get(&peer).is_some_and(|resident| resident.credential == number);
-                if was_right && matches!(reason, UsmRejection::Ignored(_)) {
-                    // It has heard the password as in a read, and devices do not tell the two apart.
-                    tools.access.record_miss(peer, &offer.user, RequestMiss::Ignored, clock::monotonic());
-                }
-                // The reads of a printer that answered until now will tell lost packets from a changed password.
-                let is_answering = self.known.get(&peer).is_some_and(|resident| resident.is_answering);
-                let may_be_loss = was_right && is_answering && matches!(reason, UsmRejection::Ignored(_));
-                offer.fail(reason);
-                if !self.attempts.enqueue_next(&offer) {
-                    let (outcome, why) = if may_be_loss {
-                        (AddressOutcome::Incomplete, String::new())
-                    } else {
-                        offer.outcome()
-                    };
-                    self.outcomes.set(peer.ip(), outcome, &why);
-                    self.has_unreported_login = true;
-                    let refusal =
-                        Refusal { reason: offer.reason(), engine_id: offer.engine_id, in_read: false };
-                    let refusal = self.observation(tools, peer, What::Refusal(refusal));
-                    tools
-                        .reporter
-                        .report(Observation { credential: self.revoked_credential(tools, peer), ..refusal });
-                    self.handle_no_snmp(tools, peer);
-                }
-            }
+            SweepStep::UserTried(attempt, Err(reason)) => self.handle_rejection(context, *attempt, reason),
         }
         true
     }
 
-    /// The number of the credential that a known device accepted before, if it refuses that now. Otherwise 0.
-    fn revoked_credential(&self, tools: &TaskContext, peer: SocketAddr) -> u32 {
-        let before = self.known.get(&peer).map_or(0, |resident| resident.credential);
-        let refused = tools.credential(before).is_some_and(|user| tools.access.is_refused(peer, user));
-        if refused { before } else { 0 }
+    /// Repeats an incomplete read if that may help. Otherwise reports the read and finishes its address.
+    fn handle_read(&mut self, context: &TaskContext, read: SweepRead) {
+        let outcome = &read.outcome;
+        let is_refused =
+            matches!(outcome.usm_rejection, Some(RequestMiss::Refused | RequestMiss::UnknownUser));
+        let is_costly = outcome.interruption.is_some_and(ReadInterruption::is_costly);
+        if !outcome.complete && !is_refused && !is_costly && read.attempts < MAX_READ_ATTEMPTS {
+            return self.start_read(context, read.peer, read.credential, None, read.attempts + 1);
+        }
+
+        let peer = read.peer;
+        let address_outcome = match (outcome.complete, &outcome.reading) {
+            (true, Some(_)) => AddressOutcome::Printer,
+            (true, None) => AddressOutcome::OtherDevice,
+            (false, _) => AddressOutcome::Incomplete,
+        };
+        self.report_read(context, read);
+        self.finish_address(peer, address_outcome);
     }
 
     /// Reports a finished read. An incomplete one reports only the identity, and only where no device was
     /// known.
-    fn report_read(
-        &mut self,
-        tools: &TaskContext,
-        peer: SocketAddr,
-        credential: Arc<Credential>,
-        finished: ReadOutcome,
-        certificate: Bytes,
-    ) {
-        let Some(reading) = finished.reading else { return };
-        let number = tools.credential_number(&credential);
-        if finished.complete {
+    fn report_read(&mut self, context: &TaskContext, read: SweepRead) {
+        let SweepRead { peer, credential, outcome, pin, .. } = read;
+        let Some(reading) = outcome.reading else { return };
+        let number = context.credential_number(&credential);
+
+        if outcome.complete {
             self.mark.devices += 1;
-            tools.access.put(peer, DeviceAccess { credential, plan: finished.plan, proven: true });
-            let observation = self.observation(tools, peer, What::Reading(convert::encode(&reading)));
-            let (web_problem, web_ports) = (tools.web_problem(peer.ip()), tools.web_ports(peer.ip()));
-            let observation =
-                Observation { credential: number, certificate, web_problem, web_ports, ..observation };
-            return tools.reporter.report(observation);
+            context.access.put(peer, DeviceAccess { credential, plan: outcome.plan, proven: true });
+
+            let observation = self.observation(context, peer, What::Reading(convert::encode(&reading)));
+            return context.reporter.report(Observation {
+                credential: number,
+                certificate: pin.newly_pinned(),
+                web_problem: context.web_problem(peer.ip()),
+                web_ports: context.web_ports(peer.ip()),
+                ..observation
+            });
         }
+
         tracing::debug!(%peer, "reads were lost in the middle");
         if self.known.contains_key(&peer) {
             return;
         }
+
         self.mark.devices += 1;
         let what = What::Reading(convert::encode(&device::identity_only(*reading)));
-        let observation = self.observation(tools, peer, what);
-        let observation = Observation { facts_only: true, credential: number, ..observation };
-        tools.reporter.report(observation);
+        let observation = self.observation(context, peer, what);
+        context.reporter.report(Observation { facts_only: true, credential: number, ..observation });
     }
 
-    fn observation(&self, tools: &TaskContext, peer: SocketAddr, what: What) -> Observation {
+    fn observation(&self, context: &TaskContext, peer: SocketAddr, what: What) -> Observation {
         let observation =
-            tools.reporter.observation(self.unit.as_str(), self.epoch, peer, self.row.hops, what);
+            context.reporter.observation(self.unit.as_str(), self.epoch, peer, self.row.hops, what);
         Observation { found_by: self.found_by(peer.ip()).into(), ..observation }
     }
 
-    fn report(&self, tools: &TaskContext, peer: SocketAddr, what: What) {
-        tools.reporter.report(self.observation(tools, peer, what));
+    fn report(&self, context: &TaskContext, peer: SocketAddr, what: What) {
+        context.reporter.report(self.observation(context, peer, what));
     }
 
-    fn report_mark(&mut self, tools: &TaskContext, hosts: &[SocketAddr]) {
+    /// Updates the progress mark, and reports it unless this is a cross-sweep or a hinted probe.
+    fn report_mark(&mut self, context: &TaskContext, hosts: &[SocketAddr]) {
         let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
-        self.set_progress(tools, u32::try_from(done).unwrap_or(u32::MAX));
+        self.set_progress(context, u32::try_from(done).unwrap_or(u32::MAX));
         self.mark.covered = self.coverage.take_mark().into();
         if self.is_cross_sweep || self.hinted.is_some() {
             return;
         }
+
         let result = self.unit.prefix().map(|prefix| self.outcomes.encode(prefix));
         let what = What::Sweep(SweepMark { result, ..self.mark.clone() });
-        tools.reporter.report(tools.reporter.unit_observation(self.unit.as_str(), self.epoch, what));
+        context.reporter.report(context.reporter.unit_observation(self.unit.as_str(), self.epoch, what));
     }
 }
 
@@ -649,20 +667,25 @@ mod tests {
     use quire_proto::store::SegmentRow;
 
     #[test]
-    fn what_was_refused_in_a_zone_is_left_out_of_a_unit_without_one() {
+    fn unit_without_a_zone_leaves_out_segments_refused_in_any_zone() {
         let mut tables = MemoryTables::default();
         tables.change(|tables| {
             for (prefix, decision) in
                 [("fd00::100/120", segments::REFUSED), ("fd00::200/120", segments::ACCEPTED)]
             {
-                let (zone, prefix, decision) = ("hq".to_owned(), prefix.to_owned(), decision.to_owned());
-                let row = SegmentRow { zone, prefix, decision, ..SegmentRow::default() };
+                let row = SegmentRow {
+                    zone: "hq".to_owned(),
+                    prefix: prefix.to_owned(),
+                    decision: decision.to_owned(),
+                    ..SegmentRow::default()
+                };
                 tables.put(Table::Segments, &rows::segment_key(&row.zone, &row.prefix), &row);
             }
         });
         let discovery = Settings::default().discovery;
-        for (unit, others) in [("any:fd00::/64", 1), ("hq:fd00::/64", 2), ("plant:fd00::/64", 0)] {
-            assert_eq!(nested_prefixes(&tables, &discovery, &unit.parse().unwrap()).len(), others, "{unit}");
+
+        for (unit, nested) in [("any:fd00::/64", 1), ("hq:fd00::/64", 2), ("plant:fd00::/64", 0)] {
+            assert_eq!(nested_prefixes(&tables, &discovery, &unit.parse().unwrap()).len(), nested, "{unit}");
         }
     }
 }

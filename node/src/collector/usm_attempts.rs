@@ -39,51 +39,57 @@ const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Time limit for a commit. An attempt whose commit is uncertain is not made.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a user is not tried at a device.
+/// The reason given for a user that is skipped during its backoff.
 const IGNORED_IN_READS: &str = "ignored in several reads";
 
 /// One attempt of an SNMPv3 user at an address.
 pub(super) struct UserAttempt {
     pub(super) peer: SocketAddr,
     pub(super) engine_id: Bytes,
-    place: u32,
-    /// Its number among the users.
-    number: u32,
+    /// The address's offset in its unit, by which the tables record attempts.
+    offset: u32,
+    /// The user's index among the SNMPv3 users.
+    user_index: u32,
     pub(super) user: Arc<Credential>,
-    /// Of the reasons why the users so far were not let in the one that tells most, and whose it is.
-    refused: Option<(UsmRejection, String)>,
+    /// The most informative rejection at this address so far, and the name of the user that it was for.
+    rejection: Option<(UsmRejection, String)>,
 }
 
 impl UserAttempt {
     /// Tries the user, unless the engine has refused it at another address, or the device has refused or
     /// ignored it in reads since the sweep began.
-    pub(super) async fn run(&self, tools: &TaskContext, round: UsmRound) -> Result<SnmpAnswer, UsmRejection> {
-        if tools.access.is_refused(self.peer, &self.user) {
+    pub(super) async fn run(
+        &self,
+        context: &TaskContext,
+        round: UsmRound,
+    ) -> Result<SnmpAnswer, UsmRejection> {
+        if context.access.is_refused(self.peer, &self.user) {
             return Err(UsmRejection::Denied("refused in a read".to_owned()));
         }
-        if tools.access.is_backing_off(self.peer, &self.user, clock::monotonic()) {
+        if context.access.is_backing_off(self.peer, &self.user, clock::monotonic()) {
             return Err(UsmRejection::NoAnswer(IGNORED_IN_READS.to_owned()));
         }
-        let (at, user) = ((self.peer, &self.engine_id), (self.number, &self.user));
-        tools.engines.try_user(&tools.snmp, round, at, user).await
+
+        let agent = (self.peer, &self.engine_id);
+        context.lockout_guard.try_user(&context.snmp, round, agent, (self.user_index, &self.user)).await
     }
 
-    /// The user was not let in.
-    pub(super) fn fail(&mut self, why: UsmRejection) {
+    /// Records why the user was rejected, unless an earlier reason is more informative.
+    pub(super) fn record_rejection(&mut self, why: UsmRejection) {
         let user = self.user.user().unwrap_or_default().to_owned();
-        self.refused = self.refused.take().max(Some((why, user)));
+        self.rejection = self.rejection.take().max(Some((why, user)));
     }
 
-    /// Why nobody was let in so far, for people.
+    /// Why no user was accepted so far, as text for the operator.
     pub(super) fn reason(&self) -> String {
-        self.refused.as_ref().map(|(why, user)| format!("user {user}: {why}")).unwrap_or_default()
+        self.rejection.as_ref().map(|(why, user)| format!("user {user}: {why}")).unwrap_or_default()
     }
 
     /// The sweep's outcome if no further user is tried, and its reason. That names no address, so that equal
     /// reasons form one group.
     pub(super) fn outcome(&self) -> (AddressOutcome, String) {
-        match &self.refused {
-            // Lost packets say nothing of the user.
+        match &self.rejection {
+            // Lost packets say nothing about the user.
             Some((UsmRejection::NoAnswer(why), _)) if why != IGNORED_IN_READS => {
                 (AddressOutcome::Incomplete, String::new())
             }
@@ -111,12 +117,12 @@ pub(super) enum RemainingUsers {
 
 /// Tries the users at a known device that the latest sweep of its unit has not tried there.
 pub(super) async fn try_remaining_users(
-    tools: &TaskContext,
+    context: &TaskContext,
     unit: &str,
     epoch: Epoch,
     peer: SocketAddr,
 ) -> RemainingUsers {
-    let row: UnitRow = match tools.cluster.view().row(Table::Units, unit.as_bytes()) {
+    let row: UnitRow = match context.cluster.view().row(Table::Units, unit.as_bytes()) {
         Ok(Some(row)) => row,
         Ok(None) => return RemainingUsers::Exhausted,
         Err(fault) => {
@@ -124,31 +130,35 @@ pub(super) async fn try_remaining_users(
             return RemainingUsers::Exhausted;
         }
     };
+
     let Some(sweep) = row.sweep.as_ref().filter(|sweep| sweep.finished) else {
         return RemainingUsers::SweepPending;
     };
     if row.asked_at_ms > sweep.started_at_ms {
         return RemainingUsers::SweepPending;
     }
-    // A calendar that was ahead named the trials by another time than the sweep has since it ended.
+
+    // If the clock was ahead, the attempts are recorded under a later time than the finished sweep has.
     let started_at = Millis(sweep.started_at_ms.max(row.tried_at_ms));
-    let mut trials = UsmAttempts::new(tools, &row, started_at);
+    let mut attempts = UsmAttempts::new(context, &row, started_at);
     let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
-    // Under other settings nobody knows who was tried.
-    if sweep.settings_index != tools.settings_index || !trials.has_untried_user(&coverage, peer) {
+    // If the sweep ran under other settings, it is unknown which of the current users it tried.
+    if sweep.settings_index != context.settings_index || !attempts.has_untried_user(&coverage, peer) {
         return RemainingUsers::Exhausted;
     }
-    let Some(engine_id) = discover_engine_id(tools, &trials.users, peer).await else {
+
+    let Some(engine_id) = discover_engine_id(context, &attempts.users, peer).await else {
         return RemainingUsers::Exhausted;
     };
-    trials.enqueue_first(&coverage, peer, engine_id);
-    while trials.has_queued() {
-        for mut offer in trials.commit(tools, epoch).await.unwrap_or_default() {
-            match offer.run(tools, trials.round).await {
-                Ok(_) => return RemainingUsers::Accepted(offer.user),
-                Err(why) => offer.fail(why),
+
+    attempts.enqueue_first(&coverage, peer, engine_id);
+    while attempts.has_queued() {
+        for mut attempt in attempts.commit(context, epoch).await.unwrap_or_default() {
+            match attempt.run(context, attempts.round).await {
+                Ok(_) => return RemainingUsers::Accepted(attempt.user),
+                Err(why) => attempt.record_rejection(why),
             }
-            trials.enqueue_next(&offer);
+            attempts.enqueue_next(&attempt);
         }
     }
     RemainingUsers::Exhausted
@@ -156,21 +166,24 @@ pub(super) async fn try_remaining_users(
 
 /// Whether the engine at `peer` is that of a device that may be elsewhere. Another device there would count a
 /// wrong password. Always true for a device that is not read with an SNMPv3 user.
-pub(super) async fn engine_matches(tools: &TaskContext, device: &DeviceRow, peer: SocketAddr) -> bool {
-    let user = tools.credential(device.credential).filter(|user| matches!(***user, Credential::V3(_)));
+pub(super) async fn engine_matches(context: &TaskContext, device: &DeviceRow, peer: SocketAddr) -> bool {
+    let user = context.credential(device.credential).filter(|user| matches!(***user, Credential::V3(_)));
     let Some(user) = user else { return true };
-    let engine_id = discover_engine_id(tools, std::slice::from_ref(user), peer).await;
+
+    let engine_id = discover_engine_id(context, std::slice::from_ref(user), peer).await;
     engine_id.is_some_and(|id| read::last_facts(device).engine_id.as_deref() == Some(&*id))
 }
 
 /// The SNMPv3 engine at an address, if one answers.
 async fn discover_engine_id(
-    tools: &TaskContext,
+    context: &TaskContext,
     users: &[Arc<Credential>],
     peer: SocketAddr,
 ) -> Option<Bytes> {
-    let (peers, oids) = (Box::new(std::iter::once(peer)), device::probe_oids());
-    let mut events = tools.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids });
+    let peers = Box::new(std::iter::once(peer));
+    let mut events =
+        context.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids: device::probe_oids() });
+
     let mut found = None;
     while let Some(event) = events.recv().await {
         if let SweepEvent::NeedsCredentials { engine_id, .. } = event {
@@ -199,7 +212,8 @@ impl RefusalExchange for ReplicatedRefusals {
     }
 
     fn publish(&self, refusal: EngineRefusal) {
-        let (cluster, refusal) = (self.0.clone(), self.in_own_zone(refusal));
+        let cluster = self.0.clone();
+        let refusal = self.in_own_zone(refusal);
         tokio::spawn(async move {
             if let Err(error) = cluster.propose(Kind::EngineRefusal(refusal), COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "other nodes may try a user that an engine has refused");
@@ -213,29 +227,29 @@ pub(super) struct UsmAttempts {
     users: Vec<Arc<Credential>>,
     row: UnitRow,
     started_at: Millis,
-    /// Of sweeps that were due or asked for together.
+    /// Shared by all sweeps that were due or requested together.
     pub(super) round: UsmRound,
     settings_index: u64,
-    /// Whose place in the unit is whose.
-    places: BTreeMap<u32, SocketAddr>,
-    /// Those that are to be agreed upon next: as many as the unit has addresses at the most.
-    waiting: Vec<UserAttempt>,
+    /// The address that first used each offset.
+    peers_by_offset: BTreeMap<u32, SocketAddr>,
+    /// The attempts of the next commit: at most one for each address of the unit.
+    queued: Vec<UserAttempt>,
     ready_at: tokio::time::Instant,
 }
 
 impl UsmAttempts {
-    /// Of a sweep; `row` says what was tried in it before.
-    pub(super) fn new(tools: &TaskContext, row: &UnitRow, started_at: Millis) -> Self {
-        let v3 = tools.credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
-        let began = explore::round_start(&tools.settings.discovery.schedule, row.asked_at_ms, started_at);
+    /// The attempts of the sweep that began at `started_at`. `row` records which users it has tried already.
+    pub(super) fn new(context: &TaskContext, row: &UnitRow, started_at: Millis) -> Self {
+        let v3 = context.credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
+        let began = explore::round_start(&context.settings.discovery.schedule, row.asked_at_ms, started_at);
         UsmAttempts {
             users: v3.cloned().collect(),
             row: row.clone(),
             started_at,
-            round: UsmRound { settings_index: tools.settings_index, began },
-            settings_index: tools.settings_index,
-            places: BTreeMap::new(),
-            waiting: Vec::new(),
+            round: UsmRound { settings_index: context.settings_index, began },
+            settings_index: context.settings_index,
+            peers_by_offset: BTreeMap::new(),
+            queued: Vec::new(),
             ready_at: tokio::time::Instant::now(),
         }
     }
@@ -246,49 +260,53 @@ impl UsmAttempts {
 
     /// Whether there is a user that was not tried at an address in this sweep.
     fn has_untried_user(&self, coverage: &Coverage, peer: SocketAddr) -> bool {
-        coverage.offset_of(peer.ip()).is_some_and(|place| (self.tried(place) as usize) < self.users.len())
+        coverage
+            .offset_of(peer.ip())
+            .is_some_and(|offset| (self.users_tried(offset) as usize) < self.users.len())
     }
 
-    /// How many users were tried at a place when this began.
-    fn tried(&self, place: u32) -> u32 {
-        coverage::users_tried(&self.row, self.started_at.0, self.settings_index, place)
+    /// How many users had been tried at an offset when `row` was read.
+    fn users_tried(&self, offset: u32) -> u32 {
+        coverage::users_tried(&self.row, self.started_at.0, self.settings_index, offset)
     }
 
     /// Queues the first untried user for the SNMPv3 engine at `peer`. False if this sweep has no user left
     /// for it.
     pub(super) fn enqueue_first(&mut self, coverage: &Coverage, peer: SocketAddr, engine_id: Bytes) -> bool {
-        let Some(place) = coverage.offset_of(peer.ip()) else { return false };
-        // Two addresses of a large prefix may share a place: what is tried at one counts for the other.
-        if *self.places.entry(place).or_insert(peer) != peer {
+        let Some(offset) = coverage.offset_of(peer.ip()) else { return false };
+        // Two addresses of a large prefix may share an offset. An attempt at one then counts for the other.
+        if *self.peers_by_offset.entry(offset).or_insert(peer) != peer {
             return false;
         }
-        self.enqueue(peer, engine_id, place, self.tried(place), None)
+        self.enqueue(peer, engine_id, offset, self.users_tried(offset), None)
     }
 
     /// Queues the next user after a refusal. False if there is none.
-    pub(super) fn enqueue_next(&mut self, refused: &UserAttempt) -> bool {
-        let (engine_id, why) = (refused.engine_id.clone(), refused.refused.clone());
-        self.enqueue(refused.peer, engine_id, refused.place, refused.number + 1, why)
+    pub(super) fn enqueue_next(&mut self, rejected: &UserAttempt) -> bool {
+        let engine_id = rejected.engine_id.clone();
+        let rejection = rejected.rejection.clone();
+        self.enqueue(rejected.peer, engine_id, rejected.offset, rejected.user_index + 1, rejection)
     }
 
     fn enqueue(
         &mut self,
         peer: SocketAddr,
         engine_id: Bytes,
-        place: u32,
-        number: u32,
-        refused: Option<(UsmRejection, String)>,
+        offset: u32,
+        user_index: u32,
+        rejection: Option<(UsmRejection, String)>,
     ) -> bool {
-        let Some(user) = self.users.get(number as usize).cloned() else { return false };
-        if self.waiting.is_empty() {
+        let Some(user) = self.users.get(user_index as usize).cloned() else { return false };
+
+        if self.queued.is_empty() {
             self.ready_at = tokio::time::Instant::now() + BATCH_DELAY;
         }
-        self.waiting.push(UserAttempt { peer, engine_id, place, number, user, refused });
+        self.queued.push(UserAttempt { peer, engine_id, offset, user_index, user, rejection });
         true
     }
 
     pub(super) fn has_queued(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.queued.is_empty()
     }
 
     /// Completes when the queued attempts should be committed.
@@ -296,27 +314,29 @@ impl UsmAttempts {
         tokio::time::sleep_until(self.ready_at)
     }
 
-    /// Commits that those who wait are tried now. `None`: the unit or the settings are others by now, or there is no
-    /// quorum; then nobody may be tried.
+    /// Commits the queued attempts, and returns them. `None` if the grant or the settings have changed, or there is no
+    /// quorum; then no user may be tried.
     pub(super) fn commit(
         &mut self,
-        tools: &TaskContext,
+        context: &TaskContext,
         epoch: Epoch,
     ) -> impl Future<Output = Option<Vec<UserAttempt>>> + Send + use<> {
-        let granted = std::mem::take(&mut self.waiting);
-        let tried = granted.iter().map(|offer| Tried { address: offer.place, users: offer.number + 1 });
+        let attempts = std::mem::take(&mut self.queued);
+        let tried =
+            attempts.iter().map(|attempt| Tried { address: attempt.offset, users: attempt.user_index + 1 });
         let command = Kind::Trial(Trial {
-            node: tools.cluster.me().id.0,
+            node: context.cluster.me().id.0,
             unit: self.row.unit.clone(),
             epoch: epoch.0,
             started_at_ms: self.started_at.0,
             settings_index: self.settings_index,
             tried: tried.collect(),
         });
-        let cluster = tools.cluster.clone();
+
+        let cluster = context.cluster.clone();
         async move {
             match cluster.propose(command, COMMIT_TIMEOUT).await {
-                Ok(_) => Some(granted),
+                Ok(_) => Some(attempts),
                 Err(error) => {
                     tracing::info!(%error, "no user is tried");
                     None
@@ -332,42 +352,48 @@ mod tests {
     use crate::snmp::UsmConfig;
 
     #[test]
-    fn of_several_reasons_the_one_that_tells_most_is_told() {
+    fn attempt_reports_the_most_informative_rejection() {
         let user = |name| Arc::new(Credential::v3(UsmConfig { user: name, ..UsmConfig::default() }).unwrap());
-        let (peer, engine_id) = (SocketAddr::from(([10, 0, 0, 5], 161)), Bytes::new());
-        let mut offer =
-            UserAttempt { peer, engine_id, place: 5, number: 0, user: user("meter"), refused: None };
-        offer.fail(UsmRejection::NoAnswer("no answer".to_owned()));
-        assert_eq!(offer.outcome(), (AddressOutcome::Incomplete, String::new()));
-        offer.fail(UsmRejection::AtOtherAddress(
+        let peer = SocketAddr::from(([10, 0, 0, 5], 161));
+        let engine_id = Bytes::new();
+        let mut attempt =
+            UserAttempt { peer, engine_id, offset: 5, user_index: 0, user: user("meter"), rejection: None };
+
+        attempt.record_rejection(UsmRejection::NoAnswer("no answer".to_owned()));
+        assert_eq!(attempt.outcome(), (AddressOutcome::Incomplete, String::new()));
+
+        attempt.record_rejection(UsmRejection::AtOtherAddress(
             "not tried: fd00::1 refuses the user: unknown user".to_owned(),
         ));
-        assert_eq!(offer.outcome().1, "user meter: unknown user, at another address with this engine ID");
-        offer.fail(UsmRejection::Denied("wrong authentication password".to_owned()));
-        offer.user = user("reed");
-        offer.fail(UsmRejection::UnknownUser("unknown user".to_owned()));
-        assert_eq!(offer.reason(), "user meter: wrong authentication password");
+        assert_eq!(attempt.outcome().1, "user meter: unknown user, at another address with this engine ID");
+
+        attempt.record_rejection(UsmRejection::Denied("wrong authentication password".to_owned()));
+        attempt.user = user("reed");
+        attempt.record_rejection(UsmRejection::UnknownUser("unknown user".to_owned()));
+        assert_eq!(attempt.reason(), "user meter: wrong authentication password");
     }
 
     #[tokio::test]
-    async fn of_two_addresses_that_share_a_place_one_is_tried() {
+    async fn only_one_of_two_addresses_with_the_same_offset_is_queued() {
         let coverage = Coverage::new("fd00::/64".parse().unwrap());
         let [one, other]: [SocketAddr; 2] =
             ["[fd00::1:0:0]:161", "[fd00::100:193]:161"].map(|at| at.parse().unwrap());
         assert_eq!(coverage.offset_of(one.ip()), coverage.offset_of(other.ip()));
+
         let user = Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap();
-        let mut trials = UsmAttempts {
+        let mut attempts = UsmAttempts {
             users: vec![Arc::new(user)],
             row: UnitRow::default(),
             started_at: Millis(1),
             round: UsmRound::default(),
             settings_index: 1,
-            places: BTreeMap::new(),
-            waiting: Vec::new(),
+            peers_by_offset: BTreeMap::new(),
+            queued: Vec::new(),
             ready_at: tokio::time::Instant::now(),
         };
-        assert!(trials.enqueue_first(&coverage, one, Bytes::from_static(b"one")));
-        // Two entries for a place would be refused together, again and again.
-        assert!(!trials.enqueue_first(&coverage, other, Bytes::from_static(b"other")));
+
+        assert!(attempts.enqueue_first(&coverage, one, Bytes::from_static(b"one")));
+        // A commit with two entries for one offset would be rejected as a whole, on every retry.
+        assert!(!attempts.enqueue_first(&coverage, other, Bytes::from_static(b"other")));
     }
 }

@@ -1,4 +1,4 @@
-//! What a read's HTTP requests showed of a device's ports, kept until its reading is reported.
+//! What a read's HTTP requests revealed about a device's ports, cached until its reading is reported.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,8 +12,8 @@ use super::TaskContext;
 use crate::device::web::http::{PortObserver, PortOutcome};
 use crate::tls;
 
-/// Addresses in the log. Only reads that end without a reading leave theirs behind. A full log is emptied, and the
-/// reads under way report their ports with their next visit.
+/// The limit of addresses in the log. Only reads that end without a reading leave their entry behind. A full log is
+/// emptied, and the reads under way then report their ports with their next visit.
 const MAX_ADDRESSES: usize = 4_096;
 
 /// The ports by address.
@@ -37,9 +37,14 @@ impl PortObserver for WebPortLog {
         if all.len() >= MAX_ADDRESSES && !all.contains_key(&ip) {
             all.clear();
         }
-        let (ports, port) = (all.entry(ip).or_default(), u32::from(port));
-        let place = ports.iter().position(|known| known.port == port);
-        let mut known = place.map_or_else(|| WebPort { port, ..WebPort::default() }, |at| ports.remove(at));
+
+        let ports = all.entry(ip).or_default();
+        let port = u32::from(port);
+        let mut known = match ports.iter().position(|known| known.port == port) {
+            Some(index) => ports.remove(index),
+            None => WebPort { port, ..WebPort::default() },
+        };
+
         match outcome {
             PortOutcome::NoPlainPages => {}
             PortOutcome::WithoutTls => known.without_tls = true,
@@ -47,10 +52,11 @@ impl PortObserver for WebPortLog {
             PortOutcome::Tls { old, certificate } => {
                 known.current_tls |= old.is_none();
                 old.unwrap_or_default().clone_into(&mut known.old_tls);
-                let valid_until = certificate.and_then(tls::parse_cert).map(|(it, _)| it.until.0);
+                let valid_until = certificate.and_then(tls::parse_cert).map(|(cert, _)| cert.until.0);
                 known.valid_until_ms = valid_until.or(known.valid_until_ms);
             }
         }
+
         if known.current_tls {
             known.old_tls.clear();
         }
@@ -59,7 +65,7 @@ impl PortObserver for WebPortLog {
 }
 
 impl TaskContext {
-    /// The `web_ports` of a reading at `ip`. Empty while a member may not know the field.
+    /// The `web_ports` of a reading at `ip`. Empty while a member may be too old to know the field.
     pub(super) fn web_ports(&self, ip: IpAddr) -> Vec<WebPort> {
         let ports = self.web.ports.take(ip);
         if ports.is_empty() {

@@ -18,6 +18,7 @@ impl ScanBrowser {
         if !Browser::is_installed() {
             return None;
         }
+
         let dir = std::env::temp_dir().join(format!("quire-discover-{:016x}", getrandom::u64().ok()?));
         quire_platform::files::create_private_dir(&dir).ok()?;
         Some(ScanBrowser { browser: Browser::new(&dir), dir })

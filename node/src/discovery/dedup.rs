@@ -21,7 +21,7 @@ pub(super) struct AddressSighting {
     pub(super) hops: Option<u8>,
     /// Identifies the printer if it reports no better evidence.
     pub(super) endpoint: String,
-    /// It hangs on this machine, whose address stands for its own.
+    /// The printer is attached to this host, and `ip` is the host's address.
     pub(super) is_local: bool,
     /// The printer stopped responding during the read, so the reading is incomplete.
     pub(super) is_partial: bool,
@@ -33,67 +33,86 @@ pub(super) struct AddressSighting {
 /// A press has the reading of its engine, not that of its print controller.
 pub(super) struct DiscoveredDevice {
     id: DeviceId,
-    first: AddressSighting,
+    /// The sighting whose reading and address are listed.
+    primary: AddressSighting,
     addresses: Vec<IpAddr>,
-    /// First and last.
-    seen: (Millis, Millis),
+    first_seen: Millis,
+    last_seen: Millis,
 }
 
-/// The devices, in the order of their addresses. One that also hangs on this machine is left to the network.
-pub(super) fn devices(mut met: Vec<AddressSighting>) -> Vec<DiscoveredDevice> {
-    met.sort_by_key(|one| (one.is_local, one.ip));
-    // A card's address alone does not make one device of two models: some makers gave several cards the same.
-    let mut alike: BTreeMap<(DeviceId, String), Vec<AddressSighting>> = BTreeMap::new();
+/// The devices, in the order of their addresses. A printer that is both attached to this host and on the network is
+/// listed with its network addresses only.
+pub(super) fn devices(mut sightings: Vec<AddressSighting>) -> Vec<DiscoveredDevice> {
+    sightings.sort_by_key(|sighting| (sighting.is_local, sighting.ip));
+
     let mut by_id: BTreeMap<DeviceId, Vec<AddressSighting>> = BTreeMap::new();
-    for one in met {
-        by_id.entry(identity::standalone_id(&one.reading.facts, &one.endpoint)).or_default().push(one);
+    for sighting in sightings {
+        let id = identity::standalone_id(&sighting.reading.facts, &sighting.endpoint);
+        by_id.entry(id).or_default().push(sighting);
     }
-    for (id, met) in by_id {
-        let faces: Vec<Face> = met.iter().map(AddressSighting::face).collect();
-        for (one, face) in met.into_iter().zip(&faces) {
-            alike.entry((id.clone(), machine_model(face, &faces).to_owned())).or_default().push(one);
+
+    // A shared MAC address does not make one device of two models: some makers gave several cards the same one.
+    let mut by_id_and_model: BTreeMap<(DeviceId, String), Vec<AddressSighting>> = BTreeMap::new();
+    for (id, sightings) in by_id {
+        let faces: Vec<Face> = sightings.iter().map(AddressSighting::face).collect();
+        for (sighting, face) in sightings.into_iter().zip(&faces) {
+            let model = machine_model(face, &faces).to_owned();
+            by_id_and_model.entry((id.clone(), model)).or_default().push(sighting);
         }
     }
-    let each = alike.into_iter().flat_map(|((id, _), met)| {
-        split_by_identity(met).into_iter().filter_map(move |met| DiscoveredDevice::new(id.clone(), met))
-    });
-    let mut devices: Vec<DiscoveredDevice> = each.collect();
+
+    let mut devices: Vec<DiscoveredDevice> = Vec::new();
+    for ((id, _), sightings) in by_id_and_model {
+        for group in split_by_identity(sightings) {
+            devices.extend(DiscoveredDevice::new(id.clone(), group));
+        }
+    }
+
     make_ids_unique(&mut devices);
-    devices.sort_by_key(|device| (device.first.ip, device.first.index()));
+    devices.sort_by_key(|device| (device.primary.ip, device.primary.index()));
     devices
 }
 
 /// The model of the machine behind a face. For a print controller, that is the model of its press among the
 /// faces with the same id, if only one model can be that.
-fn machine_model<'f>(face: &'f Face, alike: &'f [Face]) -> &'f str {
+fn machine_model<'f>(face: &'f Face, same_id: &'f [Face]) -> &'f str {
     if face.controller_of.is_none() {
         return &face.model;
     }
-    let mut presses = alike.iter().filter(|other| controller::can_drive(face, other));
+
+    let mut presses = same_id.iter().filter(|other| controller::can_drive(face, other));
     let press = presses.next().filter(|first| presses.all(|other| other.model == first.model));
     &press.unwrap_or(face).model
 }
 
 /// Gives distinct devices with the same id new ids, derived from their addresses.
 fn make_ids_unique(devices: &mut [DiscoveredDevice]) {
-    let mut times: BTreeMap<DeviceId, usize> = BTreeMap::new();
-    devices.iter().for_each(|device| *times.entry(device.id.clone()).or_default() += 1);
-    for device in devices.iter_mut().filter(|device| times.get(&device.id).is_some_and(|times| *times > 1)) {
-        device.id = DeviceId::from_evidence(&format!("{} at {}", device.id, device.first.endpoint));
+    let mut counts: BTreeMap<DeviceId, usize> = BTreeMap::new();
+    for device in devices.iter() {
+        *counts.entry(device.id.clone()).or_default() += 1;
+    }
+
+    for device in devices {
+        if counts.get(&device.id).is_some_and(|count| *count > 1) {
+            device.id = DeviceId::from_evidence(&format!("{} at {}", device.id, device.primary.endpoint));
+        }
     }
 }
 
 /// Splits sightings that share an id but cannot be one device, such as a whole series with one serial number.
 /// The rules are the same as in a cluster.
-fn split_by_identity(met: Vec<AddressSighting>) -> Vec<Vec<AddressSighting>> {
-    let faces: Vec<Face> = met.iter().map(AddressSighting::face).collect();
-    let mut met: Vec<Option<AddressSighting>> = met.into_iter().map(Some).collect();
+fn split_by_identity(sightings: Vec<AddressSighting>) -> Vec<Vec<AddressSighting>> {
+    let faces: Vec<Face> = sightings.iter().map(AddressSighting::face).collect();
+    let mut sightings: Vec<Option<AddressSighting>> = sightings.into_iter().map(Some).collect();
+
     let groups = identity::resolve(&faces, &[]).devices.into_iter();
-    groups.map(|group| group.into_iter().filter_map(|n| met.get_mut(n)?.take()).collect()).collect()
+    groups
+        .map(|group| group.into_iter().filter_map(|index| sightings.get_mut(index)?.take()).collect())
+        .collect()
 }
 
 impl AddressSighting {
-    /// Which of the printers behind one address it is.
+    /// The printer's index among those behind its address; 0 for the first.
     fn index(&self) -> u32 {
         address::parse_endpoint(&self.endpoint).map_or(0, |(_, index)| index)
     }
@@ -102,6 +121,7 @@ impl AddressSighting {
         let DeviceEvidence { serial, vendor, mac, engine, model, address } =
             DeviceEvidence::new(&self.reading.facts, "", &self.endpoint);
         let total = self.reading.counters.total;
+
         Face {
             key: address.clone(),
             address_key: address,
@@ -119,49 +139,61 @@ impl AddressSighting {
 }
 
 impl DiscoveredDevice {
-    /// Of the meetings with it; `None` without any.
-    fn new(id: DeviceId, met: Vec<AddressSighting>) -> Option<DiscoveredDevice> {
-        let times = || met.iter().map(|one| one.at);
-        let seen = (times().min()?, times().max()?);
-        let is_local = met.iter().all(|one| one.is_local);
-        let mut addresses: Vec<IpAddr> =
-            met.iter().filter(|one| one.is_local == is_local).map(|one| one.ip).collect();
+    /// The device that has these sightings. `None` if there are none.
+    fn new(id: DeviceId, sightings: Vec<AddressSighting>) -> Option<DiscoveredDevice> {
+        let first_seen = sightings.iter().map(|sighting| sighting.at).min()?;
+        let last_seen = sightings.iter().map(|sighting| sighting.at).max()?;
+
+        let is_local = sightings.iter().all(|sighting| sighting.is_local);
+        let mut addresses: Vec<IpAddr> = sightings
+            .iter()
+            .filter(|sighting| sighting.is_local == is_local)
+            .map(|sighting| sighting.ip)
+            .collect();
         addresses.dedup();
-        let is_controller = |one: &AddressSighting| controller::is_controller(&one.reading.facts);
-        let has_total = |one: &AddressSighting| one.reading.counters.total.is_some_and(|total| total > 0);
-        let controller_counts = met.iter().any(|one| is_controller(one) && has_total(one));
-        // As in a cluster, the controller stands in for an engine that has no total.
-        let rank = |one: &AddressSighting| {
-            (controller_counts && !one.is_partial && !has_total(one), is_controller(one), one.is_partial)
+
+        let is_controller = |sighting: &AddressSighting| controller::is_controller(&sighting.reading.facts);
+        let has_total =
+            |sighting: &AddressSighting| sighting.reading.counters.total.is_some_and(|total| total > 0);
+        let controller_has_total =
+            sightings.iter().any(|sighting| is_controller(sighting) && has_total(sighting));
+        // The lowest rank wins. As in a cluster, the controller stands in for an engine that has no total.
+        let rank = |sighting: &AddressSighting| {
+            let lacks_total = controller_has_total && !sighting.is_partial && !has_total(sighting);
+            (lacks_total, is_controller(sighting), sighting.is_partial)
         };
-        Some(DiscoveredDevice { id, first: met.into_iter().min_by_key(rank)?, addresses, seen })
+        let primary = sightings.into_iter().min_by_key(rank)?;
+
+        Some(DiscoveredDevice { id, primary, addresses, first_seen, last_seen })
     }
 
-    /// The address where it stopped answering, if it told all at no other.
+    /// The address at which the device stopped answering, unless another address gave a complete reading.
     pub(super) fn silent_at(&self) -> Option<IpAddr> {
-        self.first.is_partial.then_some(self.first.ip)
+        self.primary.is_partial.then_some(self.primary.ip)
     }
 
     /// The device as the JSON of `docs/api.md`; `is_read` says whether its meters were read.
     pub(super) fn json(&self, is_read: bool) -> Value {
-        let (first_seen, last_seen) = (self.seen.0.rfc3339(), self.seen.1.rfc3339());
-        let metered_at = (is_read && !self.first.is_partial).then(|| self.first.at.rfc3339());
-        let place = DeviceListingInfo {
+        let first_seen = self.first_seen.rfc3339();
+        let last_seen = self.last_seen.rfc3339();
+        let metered_at = (is_read && !self.primary.is_partial).then(|| self.primary.at.rfc3339());
+        let info = DeviceListingInfo {
             id: Some(self.id.as_str()),
-            address: Some(self.first.ip),
-            index: self.first.index(),
+            address: Some(self.primary.ip),
+            index: self.primary.index(),
             addresses: &self.addresses,
-            hops: self.first.hops,
+            hops: self.primary.hops,
             first_seen: Some(&first_seen),
             last_seen: Some(&last_seen),
             metered_at: metered_at.as_deref(),
             ..DeviceListingInfo::default()
         };
-        let mut told = device_json(&place, &self.first.reading);
-        if self.first.is_partial {
-            told["incomplete"] = Value::Bool(true);
+
+        let mut json = device_json(&info, &self.primary.reading);
+        if self.primary.is_partial {
+            json["incomplete"] = Value::Bool(true);
         }
-        told
+        json
     }
 }
 
@@ -172,7 +204,7 @@ mod tests {
     use super::*;
     use quire_proto::reading::{Counters, Facts};
 
-    fn met(ip: &str, model: &str, serial: &str, mac: &str, total: u64) -> AddressSighting {
+    fn sighting(ip: &str, model: &str, serial: &str, mac: &str, total: u64) -> AddressSighting {
         let facts = Facts {
             model: Some(model.to_owned()),
             serial: Some(serial.to_owned()),
@@ -181,8 +213,16 @@ mod tests {
         };
         let counters = Counters { total: Some(total), ..Counters::default() };
         let reading = Reading { facts: facts.into(), counters, ..Reading::default() };
-        let (ip, place, at) = (ip.parse().unwrap(), format!("{ip}:161"), Millis(total));
-        AddressSighting { ip, hops: None, endpoint: place, is_local: false, is_partial: false, at, reading }
+
+        AddressSighting {
+            ip: ip.parse().unwrap(),
+            hops: None,
+            endpoint: format!("{ip}:161"),
+            is_local: false,
+            is_partial: false,
+            at: Millis(total),
+            reading,
+        }
     }
 
     const CARD: &str = "00:20:6b:00:01:07";
@@ -192,22 +232,25 @@ mod tests {
         let devices = devices(all);
         let ids: BTreeSet<&str> = devices.iter().map(|device| device.id.as_str()).collect();
         assert_eq!(ids.len(), devices.len(), "each has an id of its own");
+
         let shown = |device: &DiscoveredDevice| device.json(true)["addresses"].to_string().replace('"', "");
         devices.iter().map(shown).collect()
     }
 
     #[test]
     fn a_printer_at_several_addresses_is_one_device_with_all_of_them() {
-        let wire = |ip: &str, at: u64| met(ip, "M605", "CNB1234567", CARD, at);
+        let wire = |ip: &str, at: u64| sighting(ip, "M605", "CNB1234567", CARD, at);
         let all = vec![
             wire("fd00::7", 1_002),
             wire("10.0.0.9", 1_001),
-            met("10.0.0.30", "M605", "CNB1234567", RADIO, 1_003),
-            met("10.0.0.20", "M605", "CNB7654321", "00:20:6b:00:01:09", 1_000),
+            sighting("10.0.0.30", "M605", "CNB1234567", RADIO, 1_003),
+            sighting("10.0.0.20", "M605", "CNB7654321", "00:20:6b:00:01:09", 1_000),
             AddressSighting { is_local: true, ..wire("127.0.0.1", 1_000) },
         ];
-        let told: Vec<Value> = devices(all).iter().map(|device| device.json(true)).collect();
-        let [one, other] = &told[..] else { panic!("{told:?}") };
+
+        let listed: Vec<Value> = devices(all).iter().map(|device| device.json(true)).collect();
+
+        let [one, other] = &listed[..] else { panic!("{listed:?}") };
         assert_eq!(one["addresses"], serde_json::json!(["10.0.0.9", "10.0.0.30", "fd00::7"]));
         assert_eq!(one["address"], "10.0.0.9");
         assert_eq!(one["counters"]["total"], 1_001);
@@ -217,14 +260,18 @@ mod tests {
     }
 
     #[test]
-    fn what_a_device_told_in_full_stands_before_half_of_it() {
-        let half =
-            |ip: &str| AddressSighting { is_partial: true, ..met(ip, "M605", "CNB1234567", CARD, 1_000) };
-        let whole = met("10.0.0.30", "M605", "CNB1234567", CARD, 1_001);
-        let told = |met: Vec<AddressSighting>| devices(met).remove(0).json(true);
-        let both = told(vec![half("10.0.0.9"), whole]);
+    fn complete_reading_is_preferred_to_a_partial_one() {
+        let partial = |ip: &str| AddressSighting {
+            is_partial: true,
+            ..sighting(ip, "M605", "CNB1234567", CARD, 1_000)
+        };
+        let complete = sighting("10.0.0.30", "M605", "CNB1234567", CARD, 1_001);
+        let listed = |all: Vec<AddressSighting>| devices(all).remove(0).json(true);
+
+        let both = listed(vec![partial("10.0.0.9"), complete]);
         assert_eq!((&both["address"], both.get("incomplete")), (&Value::from("10.0.0.30"), None));
-        let alone = told(vec![half("10.0.0.9")]);
+
+        let alone = listed(vec![partial("10.0.0.9")]);
         assert!(alone["incomplete"] == true && alone.get("metered_at").is_none(), "{alone}");
     }
 
@@ -234,11 +281,12 @@ mod tests {
         for (model, total) in [("AccurioPrint C4065 IC-607", 328_967), ("Fiery PRO80 80C-KM", 90_000)] {
             for ((engine, controller), [card, other]) in both.into_iter().zip([[CARD, RADIO], ["", ""]]) {
                 let all = vec![
-                    met(controller, model, "ACC2011047356", other, total),
-                    met(engine, "AccurioPrint C4065", "ACC2011047356", card, 329_280),
+                    sighting(controller, model, "ACC2011047356", other, total),
+                    sighting(engine, "AccurioPrint C4065", "ACC2011047356", card, 329_280),
                 ];
-                let told: Vec<Value> = devices(all).iter().map(|device| device.json(true)).collect();
-                let [press] = &told[..] else { panic!("{told:?}") };
+
+                let listed: Vec<Value> = devices(all).iter().map(|device| device.json(true)).collect();
+                let [press] = &listed[..] else { panic!("{listed:?}") };
                 assert_eq!(press["addresses"], serde_json::json!(["10.0.0.1", "10.0.0.2"]));
                 assert_eq!(press["address"], engine);
                 assert_eq!(press["counters"]["total"], 329_280);
@@ -249,24 +297,31 @@ mod tests {
     #[test]
     fn the_controller_of_another_press_with_the_same_serial_stays_apart() {
         for (model, total) in [("AccurioPress C3080 IC-605", 5_000), ("AccurioPrint C4065 IC-607", 800_000)] {
-            let engine = met("10.0.0.1", "AccurioPrint C4065", "ACC2011047356", CARD, 329_280);
-            let all = vec![engine, met("10.0.0.2", model, "ACC2011047356", RADIO, total)];
+            let engine = sighting("10.0.0.1", "AccurioPrint C4065", "ACC2011047356", CARD, 329_280);
+            let all = vec![engine, sighting("10.0.0.2", model, "ACC2011047356", RADIO, total)];
             assert_eq!(addresses(all), ["[10.0.0.1]", "[10.0.0.2]"], "{model}");
         }
     }
 
     #[test]
-    fn devices_that_only_show_the_same_stay_apart() {
-        let (a, b) = ("10.0.0.1", "10.0.0.2");
-        let factory =
-            vec![met(a, "M605", "CNB1234567", CARD, 10), met(b, "M605", "CNB1234567", RADIO, 90_000)];
+    fn devices_that_share_only_a_serial_mac_or_engine_id_stay_apart() {
+        let a = "10.0.0.1";
+        let b = "10.0.0.2";
+
+        let factory = vec![
+            sighting(a, "M605", "CNB1234567", CARD, 10),
+            sighting(b, "M605", "CNB1234567", RADIO, 90_000),
+        ];
         assert_eq!(addresses(factory), ["[10.0.0.1]", "[10.0.0.2]"], "one serial number for a whole series");
-        let models = vec![met(a, "M605", "N/A", CARD, 10), met(b, "M606", "N/A", CARD, 10)];
+
+        let models = vec![sighting(a, "M605", "N/A", CARD, 10), sighting(b, "M606", "N/A", CARD, 10)];
         assert_eq!(addresses(models), ["[10.0.0.1]", "[10.0.0.2]"], "one card in two models");
-        let silent = vec![met(a, "M605", "N/A", "", 10), met(b, "M605", "N/A", "", 10)];
+
+        let silent = vec![sighting(a, "M605", "N/A", "", 10), sighting(b, "M605", "N/A", "", 10)];
         assert_eq!(addresses(silent), ["[10.0.0.1]", "[10.0.0.2]"], "nothing but the address");
+
         let engine = |ip: &str| {
-            let mut one = met(ip, "M605", "N/A", "", 10);
+            let mut one = sighting(ip, "M605", "N/A", "", 10);
             one.reading.facts.engine_id = Some(b"\x80\0\x1f\x88\x04factory".to_vec());
             one
         };

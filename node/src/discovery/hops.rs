@@ -35,11 +35,11 @@ const MAX_CONCURRENT_ROUTERS: usize = 16;
 pub(crate) struct HopEstimate {
     /// Routers between this machine and the furthest segment.
     pub(crate) hops: u32,
-    /// Own links.
+    /// This host's own links.
     pub(crate) links: Vec<IpNet>,
-    /// Why some of them are not searched.
+    /// For those links that are not searched: the reason.
     pub(crate) links_left_out: BTreeMap<IpNet, String>,
-    /// Gateways that would be asked first.
+    /// Gateways that would be queried first.
     pub(crate) routers: Vec<IpAddr>,
     pub(crate) routers_at_most: usize,
     pub(crate) requests_per_router_at_most: usize,
@@ -59,6 +59,7 @@ impl fmt::Display for HopEstimate {
         };
         let links = join(self.links.iter().map(link).collect());
         let routers = join(self.routers.iter().map(IpAddr::to_string).collect());
+
         write!(
             f,
             "explored first, up to {} hops away: own links {links}; routers asked first: {routers}; \
@@ -70,10 +71,11 @@ impl fmt::Display for HopEstimate {
 
 /// What [`explore`] would do; sends nothing.
 pub(crate) fn plan(options: &DiscoverOptions, hops: u32, own: &RouterView) -> HopEstimate {
-    let exploration = Exploration::new(bounds(options, hops), own);
+    let exploration = Exploration::new(limits(options, hops), own);
     let routers = exploration.waiting().collect();
     let found = HopResult { map: exploration.finish(), routers: BTreeSet::new() };
     let left_out = found.map.segments.iter().filter(|segment| segment.verdict != SegmentVerdict::Accepted);
+
     HopEstimate {
         hops,
         routers,
@@ -95,7 +97,7 @@ fn is_link_local(net: &IpNet) -> bool {
     }
 }
 
-fn bounds(options: &DiscoverOptions, hops: u32) -> ExplorationLimits {
+fn limits(options: &DiscoverOptions, hops: u32) -> ExplorationLimits {
     let given = options.targets.iter().filter_map(|target| match target {
         ScanTarget::Prefix(net, _) => Some(*net),
         ScanTarget::Host(host, _) => Some(IpNet::from(*host)),
@@ -128,7 +130,7 @@ impl HopResult {
             .collect()
     }
 
-    /// Routers between this machine and an address in an accepted segment.
+    /// The number of routers between this host and an address in an accepted segment or a router's neighbour table.
     pub(super) fn hops_to(&self, ip: IpAddr) -> Option<u8> {
         let segment =
             self.accepted().filter(|(net, _)| net.contains(&ip)).max_by_key(|(net, _)| net.prefix_len());
@@ -142,35 +144,38 @@ impl HopResult {
     }
 }
 
-/// Asks routers until the bound is reached or nothing new is named; tells every proposed segment.
-///
-/// # Errors
-/// When a task panicked.
+/// Queries routers until the hop limit is reached or they name nothing new, and emits every proposed segment. Fails
+/// only if a task panics.
 pub(super) async fn explore(
     snmp: &Snmp,
-    engines: &LockoutGuard,
+    lockout_guard: &LockoutGuard,
     options: &DiscoverOptions,
     hops: u32,
-    tell: &mpsc::Sender<DiscoverEvent>,
+    events: &mpsc::Sender<DiscoverEvent>,
 ) -> anyhow::Result<HopResult> {
-    let mut exploration = Exploration::new(bounds(options, hops), &routes::own_view());
+    let mut exploration = Exploration::new(limits(options, hops), &routes::own_view());
     let mut routers = BTreeSet::new();
     let mut reads = JoinSet::new();
+
     loop {
         while reads.len() < MAX_CONCURRENT_ROUTERS
             && let Some(router) = exploration.poll_router()
         {
-            let (snmp, engines, credentials) = (snmp.clone(), engines.clone(), options.credentials.clone());
+            let snmp = snmp.clone();
+            let lockout_guard = lockout_guard.clone();
+            let credentials = options.credentials.clone();
             let peer = SocketAddr::new(router, options.port);
             reads.spawn(async move {
-                let (engines, leave) =
-                    ((&engines, UsmRound::default()), std::future::ready(UsmPermission::Granted));
-                (router, device::read_router(&snmp, peer, &credentials, engines, leave).await)
+                let guard = (&lockout_guard, UsmRound::default());
+                // Without a cluster, no other node can have tried the users.
+                let permission = std::future::ready(UsmPermission::Granted);
+                (router, device::read_router(&snmp, peer, &credentials, guard, permission).await)
             });
         }
-        let Some(done) = reads.join_next().await else { break };
-        let (router, answer) = done.context("ask a router")?;
-        match answer {
+
+        let Some(joined) = reads.join_next().await else { break };
+        let (router, outcome) = joined.context("ask a router")?;
+        match outcome {
             RouterOutcome::View(view) => {
                 if view.forwarding == Some(true) {
                     routers.extend(view.addresses.iter().chain([&router]));
@@ -179,18 +184,19 @@ pub(super) async fn explore(
             }
             RouterOutcome::Refused(user, reason) => {
                 routers.insert(router);
-                remark(tell, format!("{router}: user {user}: {reason}")).await;
+                remark(events, format!("{router}: user {user}: {reason}")).await;
                 exploration.handle_view(router, None);
             }
             RouterOutcome::Silent | RouterOutcome::NotTried(_) => {
-                remark(tell, format!("router {router} does not report its routing tables")).await;
+                remark(events, format!("router {router} does not report its routing tables")).await;
                 exploration.handle_view(router, None);
             }
         }
     }
+
     let mut map = exploration.finish();
     measure_distances(snmp, &mut map, options, hops).await?;
-    emit_segments(&map, tell).await;
+    emit_segments(&map, events).await;
     Ok(HopResult { map, routers })
 }
 
@@ -204,63 +210,74 @@ async fn measure_distances(
 ) -> anyhow::Result<()> {
     /// Limit on such segments; each takes up to half a minute if no host responds.
     const MAX_MEASURED_SEGMENTS: usize = 16;
+
     // A measurement sends at most 20 packets a second.
-    let at_once = if options.rate == 0 {
+    let max_concurrent = if options.rate == 0 {
         MAX_MEASURED_SEGMENTS
     } else {
         (options.rate as usize / 20).clamp(1, MAX_MEASURED_SEGMENTS)
     };
-    let room = Arc::new(Semaphore::new(at_once));
-    let bounds = bounds(options, hops);
-    let known = SegmentEvidence { own_link: false, distance_known: true };
+    let permits = Arc::new(Semaphore::new(max_concurrent));
+
+    let limits = limits(options, hops);
+    let with_distance = SegmentEvidence { own_link: false, distance_known: true };
     let would_be_swept =
-        |prefix| routers::classify_segment(prefix, known, &bounds) == SegmentVerdict::Accepted;
-    // A thread that measures would outlive a pass that was stopped, and the process would wait for it.
+        |prefix| routers::classify_segment(prefix, with_distance, &limits) == SegmentVerdict::Accepted;
+
+    // Without this guard, a measuring thread would outlive a stopped scan, and the process would wait for it.
     let stop = CancellationToken::new();
-    let _ends = stop.clone().drop_guard();
+    let _stop_guard = stop.clone().drop_guard();
+
     let mut measuring = JoinSet::new();
-    for (n, segment) in map.segments.iter().enumerate() {
+    for (index, segment) in map.segments.iter().enumerate() {
         let IpNet::V4(net) = segment.prefix else { continue };
-        let silent = segment.verdict == SegmentVerdict::DistanceUnknown && would_be_swept(segment.prefix);
-        if silent && measuring.len() < MAX_MEASURED_SEGMENTS {
-            let addresses = distance::candidates(net, &options.exclude);
-            let (room, snmp, stop) = (Arc::clone(&room), snmp.clone(), stop.clone());
-            let measured = move || {
-                distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet())
-            };
-            measuring.spawn(async move {
-                // Never closed.
-                let _turn = room.acquire().await;
-                (n, tokio::task::spawn_blocking(measured).await)
-            });
+        let needs_distance =
+            segment.verdict == SegmentVerdict::DistanceUnknown && would_be_swept(segment.prefix);
+        if !needs_distance || measuring.len() >= MAX_MEASURED_SEGMENTS {
+            continue;
         }
+
+        let addresses = distance::candidates(net, &options.exclude);
+        let permits = Arc::clone(&permits);
+        let snmp = snmp.clone();
+        let stop = stop.clone();
+        let measure =
+            move || distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet());
+        measuring.spawn(async move {
+            // This cannot fail, because the semaphore is never closed.
+            let _permit = permits.acquire().await;
+            (index, tokio::task::spawn_blocking(measure).await)
+        });
     }
-    while let Some(done) = measuring.join_next().await {
-        let (n, measured) = done.context("measure a distance")?;
+
+    while let Some(joined) = measuring.join_next().await {
+        let (index, measured) = joined.context("measure a distance")?;
         let measured = measured.context("measure a distance")?.unwrap_or_default();
         if let Some(measured) = measured.filter(|measured| *measured <= hops) {
-            let segment = &mut map.segments[n];
-            (segment.hops, segment.verdict) = (measured, SegmentVerdict::Accepted);
+            let segment = &mut map.segments[index];
+            segment.hops = measured;
+            segment.verdict = SegmentVerdict::Accepted;
         }
     }
     Ok(())
 }
 
-async fn emit_segments(map: &NetworkMap, tell: &mpsc::Sender<DiscoverEvent>) {
+async fn emit_segments(map: &NetworkMap, events: &mpsc::Sender<DiscoverEvent>) {
     for segment in &map.segments {
         let more = if segment.verdict == SegmentVerdict::DistanceUnknown { " or more" } else { "" };
         let chain: Vec<String> = segment.chain.iter().map(IpAddr::to_string).collect();
-        let way = if chain.is_empty() { "own link".to_owned() } else { format!("via {}", chain.join(", ")) };
+        let path = if chain.is_empty() { "own link".to_owned() } else { format!("via {}", chain.join(", ")) };
         let text =
-            format!("segment {}: {} hops{more}, {way}: {}", segment.prefix, segment.hops, segment.verdict);
-        // Nobody listens any more: the pass ends soon.
-        drop(tell.send(DiscoverEvent::Segment(text)).await);
+            format!("segment {}: {} hops{more}, {path}: {}", segment.prefix, segment.hops, segment.verdict);
+        // If the caller is gone, the scan ends soon.
+        drop(events.send(DiscoverEvent::Segment(text)).await);
     }
+
     if map.left_out > 0 {
-        remark(tell, format!("{} routers or networks over the limit were left out", map.left_out)).await;
+        remark(events, format!("{} routers or networks over the limit were left out", map.left_out)).await;
     }
 }
 
-async fn remark(tell: &mpsc::Sender<DiscoverEvent>, text: String) {
-    drop(tell.send(DiscoverEvent::Remark(text)).await);
+async fn remark(events: &mpsc::Sender<DiscoverEvent>, text: String) {
+    drop(events.send(DiscoverEvent::Remark(text)).await);
 }

@@ -1,6 +1,6 @@
 //! The read of one responder in a scan: SNMP and profiles, then web pages, then further printers behind it.
 //!
-//! Each step that is cut short is tried once more. No later step gives meters in its place.
+//! A step that is cut short is retried once. No later step supplies the meters that it would have given.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ pub(super) struct ScannedPrinter {
     pub(super) is_complete: bool,
 }
 
-/// A responder, and what it takes to read it.
+/// A responder, and everything that its read needs.
 pub(super) struct ResponderRead {
     pub(super) snmp: Snmp,
     pub(super) peer: SocketAddr,
     pub(super) credential: Arc<Credential>,
     pub(super) scripts: ProfileRegistry,
-    pub(super) asking: Arc<WebReadOptions>,
+    pub(super) web_options: Arc<WebReadOptions>,
     /// Permits for visits to web pages.
     pub(super) visits: Arc<Semaphore>,
 }
@@ -36,71 +36,98 @@ impl ResponderRead {
     /// The printers at the address: none, one, or a print server's.
     pub(super) async fn run(self, probe: &[VarBind]) -> (Vec<ScannedPrinter>, WebFindings) {
         let mut findings = WebFindings::default();
-        let (mut history, mut omits_alerts) = (InterruptionHistory::default(), false);
-        let mut finished =
-            self.read_first(self.scripts.first_read_plan(probe), &mut history, &mut findings).await;
-        // A third attempt is made only to leave out the alerts.
-        for is_third in [false, true] {
-            if finished.complete || finished.usm_rejection.is_some() || is_third && !history.omits_alerts() {
-                break;
-            }
-            omits_alerts = history.omits_alerts();
-            let again = self.read_first(ReadPlan::from_probe(probe), &mut history, &mut findings).await;
-            if again.usm_rejection.is_some() {
-                break;
-            }
-            finished = if again.complete { again } else { finished };
-        }
-        let Some(reading) = finished.reading else { return (Vec::new(), findings) };
-        let mut reading = *reading;
-        // An incomplete read may still get its serial number from the pages.
-        if device::has_gaps(&reading) {
-            // The semaphore is never closed; were it, the device would be read all the same.
-            let _turn = self.visits.acquire().await;
-            let (whole, of_visit) =
-                web::fill_gaps(reading, self.peer.ip(), &self.asking.after(&findings)).await;
-            findings.add(&of_visit);
-            reading = whole;
-        }
-        if !finished.complete {
+        let (outcome, omits_alerts) = self.read_with_retries(probe, &mut findings).await;
+        let Some(reading) = outcome.reading else { return (Vec::new(), findings) };
+
+        // Even an incomplete read may get its serial number from the pages.
+        let mut reading = self.fill_gaps(*reading, &mut findings).await;
+        if !outcome.complete {
             let reading = device::identity_only(reading);
             return (vec![ScannedPrinter { index: 0, reading, is_complete: false }], findings);
         }
+
         script::omit_unread_counters(&mut reading, &findings.unread_counters, |_| false);
-        let is_complete = !findings.is_cut_short && !omits_alerts && finished.interruption.is_none();
+        let is_complete = !findings.is_cut_short && !omits_alerts && outcome.interruption.is_none();
         let mut printers = vec![ScannedPrinter { index: 0, reading, is_complete }];
-        for index in finished.plan.additional_indices() {
+
+        for index in outcome.plan.additional_indices() {
             printers.extend(self.read_additional(*index).await);
         }
         (printers, findings)
     }
 
+    /// Reads the first printer, and retries if that is cut short. Returns the complete outcome, or else the first
+    /// one, and whether the last attempt left out the alerts.
+    async fn read_with_retries(&self, probe: &[VarBind], findings: &mut WebFindings) -> (ReadOutcome, bool) {
+        let mut history = InterruptionHistory::default();
+        let mut omits_alerts = false;
+        let mut outcome = self.read_first(self.scripts.first_read_plan(probe), &mut history, findings).await;
+
+        for attempt in [2, 3] {
+            // A third attempt is made only to leave out the alerts.
+            let may_help = attempt == 2 || history.omits_alerts();
+            if outcome.complete || outcome.usm_rejection.is_some() || !may_help {
+                break;
+            }
+
+            omits_alerts = history.omits_alerts();
+            let retry = self.read_first(ReadPlan::from_probe(probe), &mut history, findings).await;
+            if retry.usm_rejection.is_some() {
+                break;
+            }
+            if retry.complete {
+                outcome = retry;
+            }
+        }
+        (outcome, omits_alerts)
+    }
+
+    /// One attempt to read the first printer at the address, with its profiles.
     async fn read_first(
         &self,
         plan: ReadPlan,
         history: &mut InterruptionHistory,
         findings: &mut WebFindings,
     ) -> ReadOutcome {
-        let plan = history.adjust(plan);
         let ResponderRead { snmp, peer, credential, scripts, .. } = self;
-        let mut finished =
+        let plan = history.adjust(plan);
+        let mut outcome =
             device::read(snmp, *peer, credential, Some(plan), RetryPolicy::Normal, scripts.profiles()).await;
-        let mut asking = self.asking.after(findings);
-        asking.skips_stalled_profiles = history.skips_stalled_profiles();
-        findings.add(&script::apply_profiles(scripts, snmp, *peer, credential, &asking, &mut finished).await);
-        history.record(&finished);
-        finished
+
+        let mut options = self.web_options.after(findings);
+        options.skips_stalled_profiles = history.skips_stalled_profiles();
+        findings.add(&script::apply_profiles(scripts, snmp, *peer, credential, &options, &mut outcome).await);
+
+        history.record(&outcome);
+        outcome
     }
 
+    /// Completes a reading that has gaps from the device's pages and IPP.
+    async fn fill_gaps(&self, reading: Reading, findings: &mut WebFindings) -> Reading {
+        if !device::has_gaps(&reading) {
+            return reading;
+        }
+
+        // The semaphore is never closed. If it were, the device would be read all the same.
+        let _permit = self.visits.acquire().await;
+        let options = self.web_options.after(findings);
+        let (reading, visit_findings) = web::fill_gaps(reading, self.peer.ip(), &options).await;
+        findings.add(&visit_findings);
+        reading
+    }
+
+    /// Reads a further printer behind the responder. If that fails, the printer is listed with an empty reading.
     async fn read_additional(&self, index: u32) -> Option<ScannedPrinter> {
         let read = || {
-            let (at, profiles) = ((self.peer, index), self.scripts.profiles());
-            device::read_additional(&self.snmp, at, &self.credential, RetryPolicy::Normal, profiles)
+            let endpoint = (self.peer, index);
+            let profiles = self.scripts.profiles();
+            device::read_additional(&self.snmp, endpoint, &self.credential, RetryPolicy::Normal, profiles)
         };
         let result = match read().await {
             Err(RequestMiss::Silent) => read().await,
             result => result,
         };
+
         let is_complete = result.is_ok();
         let unread = || Reading { via: vec![device::protocol_of(&self.credential)], ..Reading::default() };
         let reading = result.unwrap_or_else(|_| Some(unread()))?;

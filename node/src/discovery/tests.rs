@@ -7,13 +7,15 @@ use crate::device::responder::MemoryResponder;
 use crate::snmp::SnmpRequest;
 use crate::snmp::sim::serve;
 
-/// Answers as an HP that says nothing to the first so many questions for its vendor's objects.
-async fn answer(socket: UdpSocket, serial: &str, mut silences: usize) {
+/// Answers as an HP that ignores the first `silences` requests for its vendor's objects.
+async fn answer_as_hp(socket: UdpSocket, serial: &str, mut silences: usize) {
     let printer = MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"
     ));
-    let (probe, mut datagram) = (SnmpRequest::Get(device::probe_oids()), [0; 2048]);
+    let probe = SnmpRequest::Get(device::probe_oids());
+
+    let mut datagram = [0; 2048];
     loop {
         let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
         let answer = |request: &SnmpRequest| {
@@ -29,7 +31,7 @@ async fn answer(socket: UdpSocket, serial: &str, mut silences: usize) {
     }
 }
 
-/// One pass over these targets, as fast as it goes.
+/// The options for a scan of these targets, without a rate limit or retries.
 fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
     DiscoverOptions {
         targets,
@@ -52,7 +54,7 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
 }
 
 #[test]
-fn own_links_are_counted_before_anything_is_sent() {
+fn estimate_with_hops_counts_this_hosts_own_links() {
     let nets = |nets: &[&str]| nets.iter().map(|net| net.parse().unwrap()).collect::<BTreeSet<IpNet>>();
     let own = || RouterView {
         attached: nets(&["10.1.0.0/24", "10.60.0.0/24", "8.8.8.0/24"]),
@@ -62,30 +64,37 @@ fn own_links_are_counted_before_anything_is_sent() {
     let named = vec!["10.9.0.7".parse().unwrap()];
     let exclude = vec!["10.60.0.0/16".parse().unwrap()];
     let options = DiscoverOptions { hops: Some(2), exclude, ..options(named) };
-    let said = explain_from(&options, own);
-    assert_eq!((said.addresses, said.packets_at_least), (255, 255));
-    let plan = said.explore.unwrap();
+
+    let estimate = explain_from(&options, own);
+    assert_eq!((estimate.addresses, estimate.packets_at_least), (255, 255));
+
+    let plan = estimate.explore.unwrap();
     assert_eq!(plan.routers, ["10.1.0.1".parse::<IpAddr>().unwrap()]);
-    let said = plan.to_string();
-    assert!(said.contains("10.1.0.0/24, 10.60.0.0/24 (not swept: excluded)"), "{said}");
-    assert!(said.contains("8.8.8.0/24 (not swept: not a private prefix"), "{said}");
+    let text = plan.to_string();
+    assert!(text.contains("10.1.0.0/24, 10.60.0.0/24 (not swept: excluded)"), "{text}");
+    assert!(text.contains("8.8.8.0/24 (not swept: not a private prefix"), "{text}");
+
     assert_eq!(explain_from(&DiscoverOptions { hops: None, ..options }, own).addresses, 1);
 }
 
 #[tokio::test]
-async fn a_printer_that_falls_silent_is_read_once_more_and_half_a_reading_is_marked() {
-    let (mut targets, mut answering) = (Vec::new(), JoinSet::new());
+async fn interrupted_read_is_retried_once_and_then_marked_incomplete() {
+    let mut targets = Vec::new();
+    let mut answering = JoinSet::new();
     for (serial, silences) in [("CNB1001", 1), ("CNB1002", usize::MAX)] {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let at = socket.local_addr().unwrap();
         targets.push(ScanTarget::Host(at.ip(), Some(at.port())));
-        answering.spawn(answer(socket, serial, silences));
+        answering.spawn(answer_as_hp(socket, serial, silences));
     }
-    let (tell, mut findings) = mpsc::channel(1_000);
-    run(options(targets), tell, CancellationToken::new()).await.unwrap();
-    let (mut devices, mut remarks) = (BTreeMap::new(), Vec::new());
-    while let Some(finding) = findings.recv().await {
-        match finding {
+
+    let (sender, mut events) = mpsc::channel(1_000);
+    run(options(targets), sender, CancellationToken::new()).await.unwrap();
+
+    let mut devices = BTreeMap::new();
+    let mut remarks = Vec::new();
+    while let Some(event) = events.recv().await {
+        match event {
             DiscoverEvent::Device(device) => {
                 devices.insert(device["serial"].as_str().unwrap().to_owned(), device);
             }
@@ -93,69 +102,81 @@ async fn a_printer_that_falls_silent_is_read_once_more_and_half_a_reading_is_mar
             DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) => {}
         }
     }
-    let [whole, half] = ["CNB1001", "CNB1002"].map(|serial| &devices[serial]);
-    assert_eq!((&whole["counters"]["total"], whole.get("incomplete")), (&Value::from(900), None));
-    assert_eq!((half.get("counters"), &half["incomplete"]), (None, &Value::from(true)));
+
+    let [complete, partial] = ["CNB1001", "CNB1002"].map(|serial| &devices[serial]);
+    assert_eq!((&complete["counters"]["total"], complete.get("incomplete")), (&Value::from(900), None));
+    assert_eq!((partial.get("counters"), &partial["incomplete"]), (None, &Value::from(true)));
     assert_eq!(remarks, ["127.0.0.1: stopped answering; its values are incomplete"]);
 }
 
 #[tokio::test]
 async fn each_printer_behind_a_print_server_is_listed() {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (at, server, mut datagram) =
-        (socket.local_addr().unwrap(), MemoryResponder::print_server(77), [0; 2048]);
+    let at = socket.local_addr().unwrap();
+    let server = MemoryResponder::print_server(77);
     let answering = async {
+        let mut datagram = [0; 2048];
         loop {
             let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
             let answer = serve(&datagram[..length], |request| Some(server.answer(request)));
             socket.send_to(&answer.unwrap(), from).await.unwrap();
         }
     };
-    let (tell, mut findings) = mpsc::channel(1_000);
+
+    let (sender, mut events) = mpsc::channel(1_000);
     let options = options(vec![ScanTarget::Host(at.ip(), Some(at.port()))]);
     // Every request is answered, so only a hang reaches the timeout.
     let options = DiscoverOptions { timeout: Duration::from_secs(20), ..options };
     tokio::select! {
-        summary = run(options, tell, CancellationToken::new()) => assert_eq!(summary.unwrap().devices, 2),
+        summary = run(options, sender, CancellationToken::new()) => assert_eq!(summary.unwrap().devices, 2),
         () = answering => {}
     }
-    let mut told = Vec::new();
-    while let Some(finding) = findings.recv().await {
-        if let DiscoverEvent::Device(device) = finding {
-            told.push(
+
+    let mut listed = Vec::new();
+    while let Some(event) = events.recv().await {
+        if let DiscoverEvent::Device(device) = event {
+            listed.push(
                 [&device["serial"], &device["counters"]["total"], &device["device_index"]].map(Value::clone),
             );
         }
     }
-    let wanted = [("CNB1001", 900, Value::Null), ("CNB1002", 77, Value::from(2))];
-    assert_eq!(told, wanted.map(|(serial, total, index)| [Value::from(serial), Value::from(total), index]));
+
+    let expected = [("CNB1001", 900, Value::Null), ("CNB1002", 77, Value::from(2))];
+    assert_eq!(
+        listed,
+        expected.map(|(serial, total, index)| [Value::from(serial), Value::from(total), index])
+    );
 }
 
 #[tokio::test]
-async fn what_this_machine_cannot_send_does_not_count_as_sent() {
-    let (tell, _findings) = mpsc::channel(1_000);
+async fn packets_that_the_kernel_refuses_do_not_count_as_sent() {
+    let (sender, _events) = mpsc::channel(1_000);
     // The kernel sends nothing to port 0.
     let nowhere = ScanTarget::Host([127, 0, 0, 1].into(), Some(0));
-    let summary = run(options(vec![nowhere]), tell, CancellationToken::new()).await.unwrap();
+
+    let summary = run(options(vec![nowhere]), sender, CancellationToken::new()).await.unwrap();
+
     assert_eq!((summary.addresses, summary.packets_sent, summary.bytes_sent), (1, 0, 0));
     assert!(summary.packets_unsent > 0);
 }
 
 #[test]
-fn an_address_with_devices_on_several_ports_has_no_pages_of_its_own() {
-    let shared = |targets: &[&str]| {
+fn address_scanned_on_several_ports_is_a_multi_port_host() {
+    let multi_port = |targets: &[&str]| {
         let targets: Vec<ScanTarget> = targets.iter().map(|target| target.parse().unwrap()).collect();
-        let shared = MultiPortHosts::of(&targets, 161);
-        move |ip: &str| shared.contains(ip.parse().unwrap())
+        let multi_port = MultiPortHosts::of(&targets, 161);
+        move |ip: &str| multi_port.contains(ip.parse().unwrap())
     };
-    let one = shared(&["10.0.0.0/24", "10.0.0.5", "10.0.0.5:161"]);
+
+    let one = multi_port(&["10.0.0.0/24", "10.0.0.5", "10.0.0.5:161"]);
     assert!(!one("10.0.0.5"));
-    let two = shared(&["10.0.0.0/24", "10.0.0.5:1161"]);
+
+    let two = multi_port(&["10.0.0.0/24", "10.0.0.5:1161"]);
     assert!(two("10.0.0.5") && !two("10.0.0.6"));
 }
 
 #[tokio::test]
-async fn a_printer_that_falls_silent_in_its_script_is_listed_without_meters() {
+async fn printer_that_falls_silent_in_its_script_is_listed_without_meters() {
     const BLOCK: &str = "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0";
     let printer = MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.43.5.1.1.17.1|4|E1234567\n\
@@ -163,8 +184,9 @@ async fn a_printer_that_falls_silent_in_its_script_is_listed_without_meters() {
          1.3.6.1.4.1.2435.1.0|2|1\n{BLOCK}|4x|000104000003daff\n"
     ));
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (at, mut datagram) = (socket.local_addr().unwrap(), [0; 2048]);
+    let at = socket.local_addr().unwrap();
     let answering = async {
+        let mut datagram = [0; 2048];
         loop {
             let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
             let answer = |request: &SnmpRequest| match request {
@@ -177,13 +199,15 @@ async fn a_printer_that_falls_silent_in_its_script_is_listed_without_meters() {
             socket.send_to(&answer, from).await.unwrap();
         }
     };
-    let (tell, mut findings) = mpsc::channel(1_000);
+
+    let (sender, mut events) = mpsc::channel(1_000);
     let options = options(vec![ScanTarget::Host(at.ip(), Some(at.port()))]);
     tokio::select! {
-        summary = run(options, tell, CancellationToken::new()) => assert_eq!(summary.unwrap().devices, 1),
+        summary = run(options, sender, CancellationToken::new()) => assert_eq!(summary.unwrap().devices, 1),
         () = answering => {}
     }
-    let device = std::iter::from_fn(|| findings.try_recv().ok()).find_map(|finding| match finding {
+
+    let device = std::iter::from_fn(|| events.try_recv().ok()).find_map(|event| match event {
         DiscoverEvent::Device(device) => Some(device),
         _ => None,
     });

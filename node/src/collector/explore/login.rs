@@ -13,11 +13,11 @@ use crate::cluster::{Cluster, ProposeError};
 use crate::device::{self, LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use crate::snmp::{Credential, Snmp};
 
-/// One router, and what may be offered to it.
+/// One router, and the credentials that may be offered to it.
 pub(in crate::collector) struct RouterLogin {
     pub(in crate::collector) cluster: Cluster,
     pub(in crate::collector) snmp: Snmp,
-    pub(in crate::collector) engines: LockoutGuard,
+    pub(in crate::collector) lockout_guard: LockoutGuard,
     pub(in crate::collector) peer: SocketAddr,
     pub(in crate::collector) credentials: Vec<Arc<Credential>>,
     pub(in crate::collector) round: UsmRound,
@@ -26,18 +26,22 @@ pub(in crate::collector) struct RouterLogin {
 impl RouterLogin {
     /// The SNMPv3 user that the router has accepted under these settings, from any node.
     pub(in crate::collector) fn accepted_user(&self, row: &RouterRow) -> Option<Arc<Credential>> {
-        let position = (row.accepted as usize)
-            .checked_sub(1)
-            .filter(|_| row.tried_under == self.round.settings_index)?;
-        self.credentials.get(position).cloned()
+        if row.tried_under != self.round.settings_index {
+            return None;
+        }
+
+        // `accepted` counts from 1, and is 0 if no user was accepted.
+        let index = (row.accepted as usize).checked_sub(1)?;
+        self.credentials.get(index).cloned()
     }
 
-    /// Reads the router's tables, with a credential that it is known to accept or else the one that is found.
+    /// Reads the router's tables. Without an `accepted` credential, it searches for one first.
     pub(super) async fn read_router(&self, accepted: Option<Arc<Credential>>) -> RouterOutcome {
         let found = match accepted {
             Some(credential) => Ok(credential),
             None => self.find_credential().await,
         };
+
         match found {
             Ok(credential) => device::read_router_with(&self.snmp, self.peer, &credential).await,
             Err(outcome) => *outcome,
@@ -46,7 +50,7 @@ impl RouterLogin {
 
     /// Finds the credential, and commits it if it is an SNMPv3 user.
     pub(in crate::collector) async fn find_credential(&self) -> Result<Arc<Credential>, Box<RouterOutcome>> {
-        let guard = (&self.engines, self.round);
+        let guard = (&self.lockout_guard, self.round);
         let permission = self.request_attempt();
         let found =
             device::find_router_credential(&self.snmp, self.peer, &self.credentials, guard, permission)
@@ -55,7 +59,9 @@ impl RouterLogin {
         let may_commit =
             rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_12);
         let position = (1..).zip(&self.credentials).find(|(_, offered)| Arc::ptr_eq(offered, &found));
-        if let Some((position, _)) = position.filter(|_| may_commit && found.user().is_some())
+        if may_commit
+            && found.user().is_some()
+            && let Some((position, _)) = position
             && let Err(error) = self.commit_trial(position).await
         {
             tracing::debug!(router = %self.peer.ip(), %error, "other nodes do not learn the router's user");
@@ -63,7 +69,8 @@ impl RouterLogin {
         Ok(found)
     }
 
-    /// Proposes that this node tries the SNMPv3 users at the router in this round. Only the node that commits it may.
+    /// Proposes that this node tries the SNMPv3 users at the router in this round. Only the node whose proposal is
+    /// accepted may try them.
     async fn request_attempt(&self) -> UsmPermission {
         let router = self.peer.ip();
         match self.commit_trial(0).await {
@@ -79,6 +86,7 @@ impl RouterLogin {
         }
     }
 
+    /// Commits an attempt if `accepted` is 0, and otherwise the position, from 1, of the user that was accepted.
     async fn commit_trial(&self, accepted: u32) -> Result<Outcome, ProposeError> {
         let trial = RouterTrial {
             node: self.cluster.me().id.0,

@@ -17,18 +17,20 @@ pub(super) struct DeviceCheck<'c> {
     pub(super) pacer: Arc<dyn RequestPacer>,
     pub(super) peer: SocketAddr,
     pub(super) ports: &'c [u16],
-    /// Those that may be offered at this address. Only the communities are tried.
+    /// The credentials that may be offered at this address. Only the communities are tried.
     pub(super) credentials: Vec<Arc<Credential>>,
-    /// Asked before each port and each community.
+    /// Called before each port and each community. False cancels the check.
     pub(super) may_continue: &'c (dyn Fn() -> bool + Sync),
 }
 
 impl DeviceCheck<'_> {
-    /// `None` if the check was broken off.
+    /// `None` if the check was cancelled.
     pub(super) async fn run(self) -> Option<(ExposureCheck, Vec<WebPort>)> {
         let log = Arc::new(WebPortLog::default());
         for port in self.ports {
-            (self.may_continue)().then_some(())?;
+            if !(self.may_continue)() {
+                return None;
+            }
             check_port(SocketAddr::new(self.peer.ip(), *port), Arc::clone(&self.pacer), log.clone()).await;
         }
         let web_ports = log.take(self.peer.ip());
@@ -49,10 +51,12 @@ impl DeviceCheck<'_> {
         Some((ExposureCheck { at_ms: 0, ports, conclusive, answers_public, answers_community }, web_ports))
     }
 
-    /// Tries communities until one is answered. `None` if the check was broken off.
+    /// Tries communities until one is answered. `None` if the check was cancelled.
     async fn answers_any(&self, communities: &[Arc<Credential>]) -> Option<bool> {
         for community in communities {
-            (self.may_continue)().then_some(())?;
+            if !(self.may_continue)() {
+                return None;
+            }
 
             let request = SnmpRequest::Get(probe_oids());
             match self.snmp.request(self.peer, community, request, RetryPolicy::Normal).await {

@@ -57,7 +57,7 @@ pub(crate) struct ExposureChecker {
 /// A printer whose check is due.
 struct DueDevice {
     id: String,
-    /// As in its row.
+    /// The address as the device's row has it.
     address: String,
     peer: SocketAddr,
 }
@@ -65,13 +65,17 @@ struct DueDevice {
 impl Collector {
     /// The checker, which shares this collector's part of the packet rate for TCP.
     pub(crate) fn exposure_checker(&self) -> ExposureChecker {
-        let snmp = self.tools.snmp.clone();
-        ExposureChecker { cluster: self.cluster.clone(), snmp, web_probe: Arc::clone(&self.tools.web_probe) }
+        let snmp = self.context.snmp.clone();
+        ExposureChecker {
+            cluster: self.cluster.clone(),
+            snmp,
+            web_probe: Arc::clone(&self.context.web_probe),
+        }
     }
 }
 
 impl ExposureChecker {
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut credentials = CredentialCache::default();
         let rounds = async {
@@ -128,8 +132,8 @@ impl ExposureChecker {
         credentials: ScopedCredentials,
     ) -> Option<CheckedDevice> {
         let is_current = || self.settings().is_some_and(|current| Arc::ptr_eq(&current, settings));
-        let allowed =
-            credentials.partition([device.peer]).into_iter().find(|(peers, _)| !peers.is_empty())?.1;
+        let (_, allowed) =
+            credentials.partition([device.peer]).into_iter().find(|(peers, _)| !peers.is_empty())?;
 
         let check = device::DeviceCheck {
             snmp: &self.snmp,
@@ -176,9 +180,9 @@ fn due_devices(cluster: &Cluster, settings: &Settings) -> Result<Vec<DueDevice>,
 
     let mut due = Vec::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
-        let peer = address::socket(&device.address).filter(may_contact);
-        if let Some(peer) =
-            peer.filter(|peer| is_due(&device, settings, now) && is_own(&device, *peer).unwrap_or(false))
+        if let Some(peer) = address::socket(&device.address).filter(may_contact)
+            && is_due(&device, settings, now)
+            && is_own(&device, peer).unwrap_or(false)
         {
             due.push(DueDevice { id: device.id, address: device.address, peer });
         }
@@ -209,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_is_due_after_a_week_or_on_request() {
+    fn exposure_check_is_due_after_a_week_or_on_request() {
         let check = ExposureCheck {
             at_ms: DAY_MS,
             ports: vec![80, 443, 8080],

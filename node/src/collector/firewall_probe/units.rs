@@ -1,7 +1,7 @@
 //! The task that probes units whose devices have all stopped answering their owner.
 //!
-//! `quire_coordinator::planner::unit_probes` decides what is probed and reported. A probe is that of a sweep, so it
-//! tries no SNMPv3 user.
+//! `quire_coordinator::planner::unit_probes` decides what is probed and reported. The probe is the same as a sweep's,
+//! so it tries no SNMPv3 user.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,8 +22,11 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Runs rounds of probes until it is dropped.
 pub(in crate::collector) async fn probe_silent_units(cluster: Cluster, snmp: Snmp) -> anyhow::Result<()> {
-    let (mut prober, mut credentials) = (UnitProber::default(), CredentialCache::default());
-    let (me, mut last_round) = (cluster.me().id, clock::monotonic_millis());
+    let mut prober = UnitProber::default();
+    let mut credentials = CredentialCache::default();
+    let me = cluster.me().id;
+    let mut last_round = clock::monotonic_millis();
+
     loop {
         tokio::time::sleep(TICK).await;
         let Ok(Some(settings)) = cluster.settings() else { continue };
@@ -33,8 +36,10 @@ pub(in crate::collector) async fn probe_silent_units(cluster: Cluster, snmp: Snm
             continue;
         }
         last_round = now;
+
         let round = {
-            let (tables, today) = (cluster.view(), clock::now());
+            let tables = cluster.view();
+            let today = clock::now();
             let uses_snmp = |device: &_| !was_read_without_snmp(device);
             prober.next_round(
                 &ProbeContext { tables: &tables, settings: &settings, me, today, uses_snmp },
@@ -42,10 +47,12 @@ pub(in crate::collector) async fn probe_silent_units(cluster: Cluster, snmp: Snm
             )?
         };
         let targets = round.targets();
-        let answered = match targets.is_empty() {
-            true => BTreeSet::new(),
-            false => super::ask(&snmp, credentials.get(&cluster, &settings)?, targets).await.answered,
+        let answered = if targets.is_empty() {
+            BTreeSet::new()
+        } else {
+            super::probe_peers(&snmp, credentials.get(&cluster, &settings)?, targets).await.answered
         };
+
         let Some(report) = round.finish(me, &answered) else { continue };
         for change in report.changes.iter().filter(|change| change.state() == State::Blocked) {
             tracing::warn!(

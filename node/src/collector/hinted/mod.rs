@@ -1,4 +1,4 @@
-//! The collector's work between sweeps: it acts on hints, searches for lost printers, and asks for the status.
+//! The collector's work between sweeps: it acts on hints, searches for lost printers, and polls printers' status.
 //!
 //! A known printer is read through the scheduler. Any other address gets the probe of a sweep (`sweep::hinted`), with all its
 //! limits. Nothing here starts outside the working hours.
@@ -26,20 +26,20 @@ use crate::clock;
 use crate::cluster::{DbView, count_hint};
 pub(crate) use routers::NeighbourWatcher;
 
-/// The state of that work.
+/// The tasks and the state of the work between sweeps.
 #[derive(Default)]
 pub(super) struct HintedWork {
     pub(super) tasks: JoinSet<HintedResult>,
     /// Stops the probes under way, when the settings or the units change.
     stop: CancellationToken,
     lost: LostPrinters,
-    range_passes: usize,
-    name_lookups: usize,
+    running_range_passes: usize,
+    running_name_lookups: usize,
     status: StatusRota,
-    status_requests: usize,
+    running_status_requests: usize,
 }
 
-/// The result of one of its tasks.
+/// The result of one of [`HintedWork`]'s tasks.
 pub(super) enum HintedResult {
     Probed(Vec<(Hint, HintOutcome)>),
     RangePass,
@@ -48,16 +48,16 @@ pub(super) enum HintedResult {
 }
 
 impl HintedWork {
-    /// Stops the probes under way. Their hints wait again.
+    /// Stops the probes under way. Their hints return to the queue.
     pub(super) fn interrupt(&mut self) {
         std::mem::take(&mut self.stop).cancel();
     }
 }
 
 impl Collector {
-    /// Starts what is due.
+    /// Starts the probes, range passes and status requests that are due.
     pub(super) fn start_hinted(&mut self) -> Result<(), TableError> {
-        if !self.may_start() || !self.tools.settings.metering.hours.contains(clock::now()) {
+        if !self.may_start() || !self.context.settings.metering.hours.contains(clock::now()) {
             return Ok(());
         }
 
@@ -71,10 +71,10 @@ impl Collector {
             HintedResult::Probed(outcomes) => {
                 outcomes.into_iter().for_each(|(hint, outcome)| self.finish_hint(hint, outcome));
             }
-            HintedResult::RangePass => self.hinted.range_passes -= 1,
-            HintedResult::NameLookup => self.hinted.name_lookups -= 1,
+            HintedResult::RangePass => self.hinted.running_range_passes -= 1,
+            HintedResult::NameLookup => self.hinted.running_name_lookups -= 1,
             HintedResult::Status { device, answer, had_condition } => {
-                self.hinted.status_requests -= 1;
+                self.hinted.running_status_requests -= 1;
                 if self.hinted.status.handle_answer(&device, answer, had_condition) {
                     self.scheduler.read_soon(&device, clock::now());
                 }
@@ -85,7 +85,8 @@ impl Collector {
     fn act_on_hints(&mut self) -> Result<(), TableError> {
         let due: Vec<Hint> = {
             let mut queue = self.cluster.hints().queue();
-            std::iter::from_fn(|| queue.poll(self.tools.snmp.interval(), clock::monotonic_millis())).collect()
+            std::iter::from_fn(|| queue.poll(self.context.snmp.interval(), clock::monotonic_millis()))
+                .collect()
         };
         if due.is_empty() {
             return Ok(());
@@ -95,12 +96,12 @@ impl Collector {
         let mut probes: BTreeMap<UnitId, Vec<Hint>> = BTreeMap::new();
         for hint in due {
             let Some(unit) = self.unit_index.unit_at(hint.ip).cloned() else {
-                // The unit may be on its way to this node, so this is retried like silence.
+                // The unit may be moving to this node, so the hint is retried as if the address were silent.
                 self.finish_hint(hint, HintOutcome::Silent);
                 continue;
             };
 
-            if is_excluded(hint.ip, &self.tools.settings.discovery.exclude) {
+            if is_excluded(hint.ip, &self.context.settings.discovery.exclude) {
                 self.finish_hint(hint, HintOutcome::NoPrinter);
             } else if self.read_known_printers(&tables, &unit, hint)? {
                 self.finish_hint(hint, HintOutcome::Printer);
@@ -114,7 +115,7 @@ impl Collector {
         probes.into_iter().try_for_each(|(unit, hints)| self.start_probe(&tables, &unit, hints))
     }
 
-    /// A probe may try SNMPv3 users, which needs a commit and must not meet the attempts of a sweep.
+    /// A probe may try SNMPv3 users. That needs a quorum, and must not coincide with the attempts of a sweep.
     fn may_probe(&self, unit: &UnitId) -> bool {
         self.cluster.watch_status().borrow().quorum
             && !self.sweeps.contains_key(unit)
@@ -128,16 +129,18 @@ impl Collector {
         unit: &UnitId,
         hint: Hint,
     ) -> Result<bool, TableError> {
+        let devices =
+            follow::candidate_devices(tables, &self.cluster.me().zone, unit.zone(), hint.ip.into())?;
+
         let mut is_answering = false;
-        for device in follow::candidate_devices(tables, &self.cluster.me().zone, unit.zone(), hint.ip.into())?
-        {
+        for device in devices {
             let id = DeviceId::from(device.id.clone());
             if !self.scheduler.has_device(&id) || hint.source == FoundBy::OtherCredential {
                 continue;
             }
 
             is_answering |= device.misses == 0;
-            if !is_old_news(&device, hint) {
+            if !confirms_known_address(&device, hint) {
                 self.scheduler.read_soon(&id, clock::now());
             }
         }
@@ -159,7 +162,7 @@ impl Collector {
         Ok(())
     }
 
-    /// A probe in one of this node's units. It gives `None` if it was stopped.
+    /// Prepares a probe in one of this node's units. The future returns `None` if the probe was stopped.
     fn hinted_probe(
         &self,
         tables: &DbView,
@@ -168,14 +171,14 @@ impl Collector {
     ) -> Result<impl Future<Output = Option<BTreeMap<IpAddr, HintOutcome>>> + use<>, TableError> {
         // The tables may have attempts with SNMPv3 users that the last sync has not seen.
         let row: UnitRow = rows::unit(tables, unit)?.unwrap_or_default();
-        let sweep = UnitSweep::of_hints(&self.tools, row, probe)?;
-        let tools = self.tools.clone();
+        let sweep = UnitSweep::for_hints(&self.context, row, probe)?;
+        let context = self.context.clone();
         let stop = self.hinted.stop.clone();
         let unit = unit.clone();
 
         Ok(async move {
-            let ended = stop.run_until_cancelled(catch_panic(unit, sweep.run_hinted(&tools))).await;
-            ended.map(Option::unwrap_or_default)
+            let result = stop.run_until_cancelled(catch_panic(unit, sweep.run_hinted(&context))).await;
+            result.map(Option::unwrap_or_default)
         })
     }
 
@@ -190,7 +193,7 @@ impl Collector {
 }
 
 /// Whether a router only confirms that an answering printer is where it was.
-fn is_old_news(device: &DeviceRow, hint: Hint) -> bool {
+fn confirms_known_address(device: &DeviceRow, hint: Hint) -> bool {
     hint.source == FoundBy::Router
         && device.misses == 0
         && read::last_facts(device).mac.is_none_or(|mac| Some(mac) == hint.mac)

@@ -3,8 +3,8 @@
 //! With the source `routers`, each router is read every five minutes, and each new pair of address and MAC becomes a hint. Without
 //! it, only the routers that `hops` found are read, and only while a MAC address is sought.
 //!
-//! Invariant: SNMPv3 users are tried at a router once per round in the whole cluster, as in `explore`. The one that it accepted is
-//! committed, so that any node can go on with it.
+//! Invariant: SNMPv3 users are tried at a router once per round in the whole cluster, as in `explore`. The user that
+//! the router accepted is committed, so that any node can use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -30,9 +30,9 @@ use crate::snmp::{Credential, Snmp};
 use crate::{clock, routes};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often the routers of this node are chosen anew while the settings and the members stay.
+/// How often this node's routers are selected again while the settings and the members do not change.
 const CHOICE_INTERVAL: Duration = Duration::from_secs(30);
-/// The time between two reads of a router for sought MAC addresses alone.
+/// The time between two reads of a router that only serve the search for lost printers' MAC addresses.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const MAX_CONCURRENT_ROUTERS: usize = 8;
 
@@ -41,40 +41,55 @@ type NeighbourTable = Vec<(IpAddr, Mac)>;
 #[derive(Default)]
 struct RouterState {
     read_at: Option<Instant>,
-    /// The credential that it answered last.
+    /// The credential that the router last answered.
     credential: Option<Arc<Credential>>,
-    /// The round in which it refused an SNMPv3 user that it had accepted.
+    /// The round in which the router refused an SNMPv3 user that it had accepted before.
     refused_in: Option<Millis>,
     problem: Option<String>,
+}
+
+/// The result of reading one router.
+struct NeighbourRead {
+    router: IpAddr,
+    state: RouterState,
+    /// Empty if the read failed.
+    table: NeighbourTable,
+}
+
+/// The inputs and the time of a choice of routers.
+struct LastChoice {
+    settings: Arc<Settings>,
+    /// The nodes of the zone that could read routers.
+    eligible_nodes: BTreeSet<NodeId>,
+    at: Instant,
 }
 
 /// The reader of one node's neighbour tables.
 pub(crate) struct NeighbourWatcher {
     cluster: Cluster,
     snmp: Snmp,
-    engines: LockoutGuard,
+    lockout_guard: LockoutGuard,
     credentials: CredentialCache,
     routers: BTreeMap<IpAddr, RouterState>,
     seen: SeenPairs,
-    /// The settings of the last choice of routers, the nodes that could read then, and its time.
-    chosen: Option<(Arc<Settings>, BTreeSet<NodeId>, Instant)>,
+    last_choice: Option<LastChoice>,
 }
 
 impl NeighbourWatcher {
-    pub(in crate::collector) fn new(cluster: Cluster, snmp: Snmp, engines: LockoutGuard) -> Self {
+    pub(in crate::collector) fn new(cluster: Cluster, snmp: Snmp, lockout_guard: LockoutGuard) -> Self {
         let credentials = CredentialCache::default();
         NeighbourWatcher {
             cluster,
             snmp,
-            engines,
+            lockout_guard,
             credentials,
             routers: BTreeMap::new(),
             seen: SeenPairs::default(),
-            chosen: None,
+            last_choice: None,
         }
     }
 
-    /// Works until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         let cluster = self.cluster.clone();
         let own_table = async {
@@ -94,24 +109,26 @@ impl NeighbourWatcher {
 
         tokio::select! {
             () = stop.cancelled() => Ok(()),
-            ended = own_table => ended,
-            ended = routers => ended,
+            result = own_table => result,
+            result = routers => result,
         }
     }
 
     async fn poll(&mut self) -> anyhow::Result<()> {
         let Ok(Some(settings)) = self.cluster.settings() else { return Ok(()) };
-        let is_on = settings.discovery.hints.has(FoundBy::Router);
+        let is_router_source_on = settings.discovery.hints.has(FoundBy::Router);
         self.choose_routers(&settings)?;
-        self.report_problems(is_on);
+        self.report_problems(is_router_source_on);
 
-        let is_wanted = is_on || self.cluster.hints().sought().has_any(clock::monotonic_millis());
+        let is_wanted =
+            is_router_source_on || self.cluster.hints().sought().has_any(clock::monotonic_millis());
         let has_quorum = self.cluster.watch_status().borrow().quorum;
         if !is_wanted || !has_quorum || !settings.metering.hours.contains(clock::now()) {
             return Ok(());
         }
 
-        let interval = if is_on { Duration::from_millis(ROUTER_INTERVAL_MS) } else { SEARCH_INTERVAL };
+        let interval =
+            if is_router_source_on { Duration::from_millis(ROUTER_INTERVAL_MS) } else { SEARCH_INTERVAL };
         let due =
             self.routers.iter().filter(|(_, state)| state.read_at.is_none_or(|at| at.elapsed() >= interval));
         let due: Vec<IpAddr> = due.map(|(router, _)| *router).collect();
@@ -124,10 +141,10 @@ impl NeighbourWatcher {
             reads.push(self.prepare_read(&settings, router)?);
         }
         let mut results = futures::stream::iter(reads).buffer_unordered(MAX_CONCURRENT_ROUTERS);
-        while let Some((router, state, table)) = results.next().await {
+        while let Some(NeighbourRead { router, state, table }) = results.next().await {
             self.routers.insert(router, state);
             find_sought(&self.cluster, &table);
-            if is_on {
+            if is_router_source_on {
                 self.learn_new_pairs(&table);
             }
         }
@@ -135,10 +152,10 @@ impl NeighbourWatcher {
     }
 
     fn choose_routers(&mut self, settings: &Arc<Settings>) -> anyhow::Result<()> {
-        let is_on = settings.discovery.hints.has(FoundBy::Router);
-        if !is_on && settings.discovery.hops.is_none() {
+        let is_router_source_on = settings.discovery.hints.has(FoundBy::Router);
+        if !is_router_source_on && settings.discovery.hops.is_none() {
             self.routers.clear();
-            self.chosen = None;
+            self.last_choice = None;
             return Ok(());
         }
 
@@ -146,46 +163,52 @@ impl NeighbourWatcher {
         let meta = rows::meta(&tables)?;
         let me = self.cluster.me();
         let members = rows::members(&tables)?;
-        let nodes =
-            members.iter().map(|it| NodeView::of(it, rows::node_liveness(&meta, it.id).is_some(), Millis(0)));
-        let able: BTreeSet<NodeId> =
-            nodes.filter(|it| it.zone == me.zone && it.is_eligible()).map(|it| it.id).collect();
+        let eligible_nodes: BTreeSet<NodeId> = members
+            .iter()
+            .map(|member| NodeView::of(member, rows::node_liveness(&meta, member.id).is_some(), Millis(0)))
+            .filter(|node| node.zone == me.zone && node.is_eligible())
+            .map(|node| node.id)
+            .collect();
 
-        let before = self.chosen.as_ref().filter(|(before, ..)| Arc::ptr_eq(before, settings));
-        if before.is_some_and(|(_, nodes, at)| *nodes == able && at.elapsed() < CHOICE_INTERVAL) {
+        let last = self.last_choice.as_ref().filter(|last| Arc::ptr_eq(&last.settings, settings));
+        let is_current =
+            |last: &LastChoice| last.eligible_nodes == eligible_nodes && last.at.elapsed() < CHOICE_INTERVAL;
+        if last.is_some_and(is_current) {
             return Ok(());
         }
-        if before.is_none() {
-            // Other credentials may work, and other networks are searched.
+        if last.is_none() {
+            // New settings may bring credentials that work, and other networks to search.
             self.routers.values_mut().for_each(|state| state.read_at = None);
             self.seen = SeenPairs::default();
         }
 
         let mut known = rows::routers(&tables)?;
         known.retain(|row| row.zone == me.zone);
-        let gateways = routes::own_view().next_hops().into_iter().filter(|_| able.contains(&me.id)).collect();
+        let is_eligible = eligible_nodes.contains(&me.id);
+        let gateways = routes::own_view().next_hops().into_iter().filter(|_| is_eligible).collect();
         let choice = RouterChoice {
             me: me.id,
-            able: &able,
+            able: &eligible_nodes,
             rows: &known,
             gateways: &gateways,
             discovery: &settings.discovery,
         };
-        let own = if is_on { choice.all() } else { choice.explored() };
+        let chosen = if is_router_source_on { choice.all() } else { choice.explored() };
 
         let mut states = std::mem::take(&mut self.routers);
         self.routers =
-            own.into_iter().map(|router| (router, states.remove(&router).unwrap_or_default())).collect();
-        self.chosen = Some((Arc::clone(settings), able, clock::monotonic()));
+            chosen.into_iter().map(|router| (router, states.remove(&router).unwrap_or_default())).collect();
+        self.last_choice =
+            Some(LastChoice { settings: Arc::clone(settings), eligible_nodes, at: clock::monotonic() });
         Ok(())
     }
 
-    /// The read of one router. It gives the router's new state, and its table if it answered.
+    /// Takes a router's state out of `routers`, and returns the future that reads the router and gives the state back.
     fn prepare_read(
         &mut self,
         settings: &Arc<Settings>,
         router: IpAddr,
-    ) -> anyhow::Result<impl Future<Output = (IpAddr, RouterState, NeighbourTable)> + use<>> {
+    ) -> anyhow::Result<impl Future<Output = NeighbourRead> + use<>> {
         let tables = self.cluster.view();
         let meta = rows::meta(&tables)?;
         let peer = SocketAddr::new(router, settings.discovery.port);
@@ -197,16 +220,16 @@ impl NeighbourWatcher {
         let login = RouterLogin {
             cluster: self.cluster.clone(),
             snmp: self.snmp.clone(),
-            engines: self.engines.clone(),
+            lockout_guard: self.lockout_guard.clone(),
             peer,
             credentials: self.credentials.get(&self.cluster, settings)?.for_router(peer),
             round: UsmRound { settings_index: rows::query_settings_index(&meta), began },
         };
 
         let mut state = self.routers.remove(&router).unwrap_or_default();
-        state
-            .credential
-            .take_if(|known| !login.credentials.iter().any(|offered| Arc::ptr_eq(offered, known)));
+        let is_offered =
+            |cached: &Arc<Credential>| login.credentials.iter().any(|offered| Arc::ptr_eq(offered, cached));
+        state.credential = state.credential.take().filter(is_offered);
         if state.credential.is_none() && state.refused_in != Some(began) {
             let row: Option<RouterRow> = rows::router(&tables, &self.cluster.me().zone, router)?;
             state.credential = row.and_then(|row| login.accepted_user(&row));
@@ -216,7 +239,7 @@ impl NeighbourWatcher {
             state.read_at = Some(clock::monotonic());
             let table = read_table(&login, &mut state).await;
             state.problem = table.as_ref().err().cloned();
-            (router, state, table.unwrap_or_default())
+            NeighbourRead { router, state, table: table.unwrap_or_default() }
         })
     }
 
@@ -231,13 +254,16 @@ impl NeighbourWatcher {
         }
     }
 
-    fn report_problems(&self, is_on: bool) {
+    fn report_problems(&self, is_router_source_on: bool) {
         let mut failed =
             self.routers.iter().filter_map(|(router, state)| Some((router, state.problem.as_ref()?)));
-        let problem = failed.next().filter(|_| is_on).map(|(router, why)| match failed.count() {
-            0 => format!("routers: {router} {why}"),
-            more => format!("routers: {router} {why}, and {more} more are not read"),
-        });
+        let problem = match failed.next() {
+            Some((router, why)) if is_router_source_on => Some(match failed.count() {
+                0 => format!("routers: {router} {why}"),
+                more => format!("routers: {router} {why}, and {more} more are not read"),
+            }),
+            _ => None,
+        };
 
         if self.cluster.health().set_hint_problem("routers", problem.clone())
             && let Some(problem) = problem
@@ -247,7 +273,8 @@ impl NeighbourWatcher {
     }
 }
 
-/// Reads a router's table, after finding its credential if that is not known. The error completes "the router ...".
+/// Reads a router's table, after finding its credential if that is not known. The error text completes the sentence
+/// "the router ...".
 async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<NeighbourTable, String> {
     let credential = match state.credential.take() {
         Some(credential) => credential,
@@ -271,7 +298,7 @@ async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<Neig
     }
 }
 
-/// Makes hints of the addresses that a table has for lost printers.
+/// Looks up the MAC addresses of lost printers in a table, and turns their addresses into hints.
 fn find_sought(cluster: &Cluster, table: &[(IpAddr, Mac)]) {
     let found = cluster.hints().sought().find_in(table);
     for ip in found {

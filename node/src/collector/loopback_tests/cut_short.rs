@@ -4,34 +4,39 @@ use super::*;
 
 /// The device falls silent at its script's request, and answers again when the next read begins.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_is_cut_short_in_its_script_is_made_again() {
+async fn read_cut_short_in_its_script_is_repeated() {
     let printer = MemoryResponder::parse(&format!(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.2435.2.3.9.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\
          1.3.6.1.4.1.2435.1.0|2|1\n{BLOCK}|4x|000104000003daff\n"
     ));
+
     let mut net = SilentNetwork::new([127, 77, 150]);
     let settings = settings("127.77.150.0/28", net.port, "[http]\nports = []");
-    let mut world = Fixture::new("127.77.150.0/28", &settings).await;
-    known_device(&world, &format!("127.77.150.1:{}", net.port), "", None).await;
-    let reporter = world.commit();
-    world.until("known and swept", finished).await;
-    let before = world.device();
-    world.collect(reporter).await;
-    let (mut outages, mut is_silent) = (0, false);
+    let mut fixture = Fixture::new("127.77.150.0/28", &settings).await;
+    spool_known_device(&fixture, &format!("127.77.150.1:{}", net.port), "", None).await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", is_swept).await;
+    let before = fixture.device();
+    fixture.start_collector(reporter).await;
+
+    let mut outages = 0;
+    let mut is_silent = false;
     let mut answer = |request: &SnmpRequest| {
         match request {
             SnmpRequest::Get(oids) if outages == 0 && oids.contains(&BLOCK.parse().unwrap()) => {
-                (outages, is_silent) = (1, true);
+                outages = 1;
+                is_silent = true;
             }
             SnmpRequest::Get(_) => {}
             SnmpRequest::GetNext(_) | SnmpRequest::GetBulk { .. } => is_silent = false,
         }
         (!is_silent).then(|| printer.answer(request))
     };
-    let mut changes = world.cluster.changes();
+
+    let mut changes = fixture.cluster.changes();
     let metered = async {
-        while world.device().metered_at_ms == before.metered_at_ms {
+        while fixture.device().metered_at_ms == before.metered_at_ms {
             changes.changed().await;
             let _ = changes.take();
         }
@@ -43,40 +48,45 @@ async fn a_read_that_is_cut_short_in_its_script_is_made_again() {
             () = answer_at(socket, |datagram| serve(datagram, &mut answer)) => (),
         }
     };
-    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", world.device());
-    let device = world.device();
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", fixture.device());
+
+    let device = fixture.device();
     let total = convert::decode(&device.reading).unwrap().counters.total;
     assert_eq!((total, outages, device.misses), (Some(986), 1, 0));
-    world.end().await;
+    fixture.shutdown().await;
 }
 
 /// The profile would take the total from a web server that is always busy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_profile_that_keeps_stalling_costs_only_its_counters() {
+async fn profile_that_keeps_stalling_loses_only_its_counters() {
     let printer = MemoryResponder::parse(
         "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|A1\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|1279\n\
          1.3.6.1.2.1.43.11.1.1.5.1.1|2|3\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black Cartridge\n\
          1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|61\n",
     );
+
     let source = "//! name: mine\n//! version: 1\n//! match: object-id E.99999\n\
         try { meter(`total`, count(http_get(`/total`).body), `/total`); } catch {}";
     let listener = tokio::net::TcpListener::bind("127.77.151.1:0").await.unwrap();
     let http = format!("[http]\nports = [{}]", listener.local_addr().unwrap().port());
     let busy = axum::Router::new().fallback(async || axum::http::StatusCode::SERVICE_UNAVAILABLE);
     tokio::spawn(async move { axum::serve(listener, busy).await });
+
     let mut net = SilentNetwork::new([127, 77, 151]);
-    let mut world = Fixture::new("127.77.151.0/28", &settings("127.77.151.0/28", net.port, &http)).await;
-    known_device(&world, &format!("127.77.151.1:{}", net.port), "", None).await;
-    let reporter = world.commit();
-    world.until("known and swept", finished).await;
-    let before = world.device();
-    let collector = world.collector(reporter).await;
-    collector.tools.scripts.set_overrides(vec![script::Profile::parse(source).unwrap()]);
-    world.tasks.spawn(collector.run(world.stop.clone()));
-    let mut changes = world.cluster.changes();
+    let mut fixture = Fixture::new("127.77.151.0/28", &settings("127.77.151.0/28", net.port, &http)).await;
+    spool_known_device(&fixture, &format!("127.77.151.1:{}", net.port), "", None).await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", is_swept).await;
+    let before = fixture.device();
+
+    let collector = fixture.new_collector(reporter).await;
+    collector.context.scripts.set_overrides(vec![script::Profile::parse(source).unwrap()]);
+    fixture.tasks.spawn(collector.run(fixture.stop.clone()));
+
+    let mut changes = fixture.cluster.changes();
     let metered = async {
-        while world.device().metered_at_ms == before.metered_at_ms {
+        while fixture.device().metered_at_ms == before.metered_at_ms {
             changes.changed().await;
             let _ = changes.take();
         }
@@ -88,9 +98,10 @@ async fn a_profile_that_keeps_stalling_costs_only_its_counters() {
             () = answer_at(socket, |datagram| serve(datagram, |request| Some(printer.answer(request)))) => (),
         }
     };
-    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", world.device());
-    let reading = convert::decode(&world.device().reading).unwrap();
+    assert!(tokio::time::timeout(HANG_TIMEOUT, read).await.is_ok(), "{:?}", fixture.device());
+
+    let reading = convert::decode(&fixture.device().reading).unwrap();
     assert_eq!((reading.counters.total, reading.supplies[0].level), (None, Some(61)));
-    assert!(world.device().meters.is_empty());
-    world.end().await;
+    assert!(fixture.device().meters.is_empty());
+    fixture.shutdown().await;
 }

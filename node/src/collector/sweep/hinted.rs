@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use quire_coordinator::hints::HintOutcome;
 use quire_coordinator::schedule::coverage::Coverage;
@@ -14,8 +15,9 @@ use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
 
 use super::UnitSweep;
 use crate::collector::TaskContext;
+use crate::snmp::Credential;
 
-/// What is probed.
+/// The addresses that a probe between two sweeps covers.
 pub(in crate::collector) enum HintedProbe {
     /// These addresses, with all credentials and retries.
     Addresses(BTreeMap<IpAddr, FoundBy>),
@@ -24,8 +26,9 @@ pub(in crate::collector) enum HintedProbe {
 }
 
 impl UnitSweep {
-    pub(in crate::collector) fn of_hints(
-        tools: &TaskContext,
+    /// A probe in the unit of `row`, as part of the unit's latest sweep.
+    pub(in crate::collector) fn for_hints(
+        context: &TaskContext,
         row: UnitRow,
         probe: HintedProbe,
     ) -> Result<Self, TableError> {
@@ -34,11 +37,11 @@ impl UnitSweep {
         let epoch = Epoch(row.epoch);
         let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
 
-        let mut sweep = Self::prepare(tools, row, epoch, started_at, coverage)?;
+        let mut sweep = Self::prepare(context, row, epoch, started_at, coverage)?;
         sweep.mark.passes = None;
         sweep.hinted = Some(probe);
-        for resident in sweep.known.values_mut() {
-            resident.fresh &= resident.is_answering;
+        for occupant in sweep.known.values_mut() {
+            occupant.is_fresh &= occupant.is_answering;
         }
         Ok(sweep)
     }
@@ -46,26 +49,22 @@ impl UnitSweep {
     /// Probes and reads, and returns the outcome of each address that was contacted.
     pub(in crate::collector) async fn run_hinted(
         mut self,
-        tools: &TaskContext,
+        context: &TaskContext,
     ) -> BTreeMap<IpAddr, HintOutcome> {
-        let (mut peers, _) = self.hosts(tools);
+        let (mut peers, _) = self.hosts(context);
         peers.retain(|peer| self.is_hinted(*peer));
 
         for is_allowed in [true, false] {
-            let scoped = tools.restricted_unless(is_allowed);
-            let some: Vec<SocketAddr> =
-                peers.iter().copied().filter(|peer| tools.scope.allows(*peer) == is_allowed).collect();
-            let offers = match &self.hinted {
-                Some(HintedProbe::Range(numbers)) => numbers
-                    .iter()
-                    .filter_map(|number| Some(vec![scoped.credential(*number)?.clone()]))
-                    .collect(),
-                _ => vec![scoped.credentials.to_vec()],
-            };
+            let scoped = context.restricted_unless(is_allowed);
+            let group: Vec<SocketAddr> =
+                peers.iter().copied().filter(|peer| context.scope.allows(*peer) == is_allowed).collect();
+            if group.is_empty() {
+                continue;
+            }
 
-            for credentials in offers.into_iter().filter(|_| !some.is_empty()) {
-                let open = some.iter().copied().filter(|peer| !self.finished.contains(peer)).collect();
-                self.probe(&scoped, (open, credentials), &[]).await;
+            for credentials in self.credential_sets(&scoped) {
+                let open = group.iter().copied().filter(|peer| !self.finished.contains(peer)).collect();
+                self.probe(&scoped, open, credentials, &[]).await;
             }
         }
 
@@ -77,30 +76,45 @@ impl UnitSweep {
         peers.iter().map(|peer| (peer.ip(), outcome(peer.ip()))).collect()
     }
 
+    /// The credentials of each probe to make. A range gets one probe for each credential.
+    fn credential_sets(&self, context: &TaskContext) -> Vec<Vec<Arc<Credential>>> {
+        match &self.hinted {
+            Some(HintedProbe::Range(numbers)) => numbers
+                .iter()
+                .filter_map(|number| context.credential(*number))
+                .map(|credential| vec![credential.clone()])
+                .collect(),
+            _ => vec![context.credentials.to_vec()],
+        }
+    }
+
     fn is_hinted(&self, peer: SocketAddr) -> bool {
         match &self.hinted {
             Some(HintedProbe::Addresses(sources)) => sources.contains_key(&peer.ip()),
             Some(HintedProbe::Range(_)) => {
-                !self.known.get(&peer).is_some_and(|resident| resident.is_answering)
+                !self.known.get(&peer).is_some_and(|occupant| occupant.is_answering)
             }
             None => false,
         }
     }
 
-    /// Whether a hinted probe has met a printer that is read with an SNMPv3 user. Its reads try the users, so one more attempt
-    /// would only bring a lockout nearer.
-    pub(super) fn is_left_to_reads(&self, tools: &TaskContext, peer: SocketAddr, engine_id: &[u8]) -> bool {
-        let Some(resident) = self.known.get(&peer).filter(|_| self.hinted.is_some()) else { return false };
-        let has_user = tools.credential(resident.credential).is_some_and(|it| it.user().is_some());
-        has_user && resident.facts.engine_id.as_deref().is_none_or(|known| known == engine_id)
+    /// Whether a hinted probe has found a known printer that is read with an SNMPv3 user. Its reads try the users, so
+    /// one more attempt would only bring a lockout nearer.
+    pub(super) fn is_left_to_reads(&self, context: &TaskContext, peer: SocketAddr, engine_id: &[u8]) -> bool {
+        if self.hinted.is_none() {
+            return false;
+        }
+        let Some(occupant) = self.known.get(&peer) else { return false };
+
+        let has_user =
+            context.credential(occupant.credential).is_some_and(|credential| credential.user().is_some());
+        has_user && occupant.facts.engine_id.as_deref().is_none_or(|known| known == engine_id)
     }
 
     /// The hinted addresses inside the unit.
     pub(super) fn hinted_addresses(&self) -> Vec<IpAddr> {
-        let Some((HintedProbe::Addresses(sources), prefix)) = self.hinted.as_ref().zip(self.unit.prefix())
-        else {
-            return Vec::new();
-        };
+        let Some(HintedProbe::Addresses(sources)) = &self.hinted else { return Vec::new() };
+        let Some(prefix) = self.unit.prefix() else { return Vec::new() };
         sources.keys().copied().filter(|ip| prefix.contains(ip)).collect()
     }
 

@@ -8,22 +8,22 @@ use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::id::UnitId;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::shared::Shared;
-use quire_proto::store::{DeviceRow, Meter};
+use quire_proto::store::Meter;
 
 use crate::collector::web::CertPin;
-use crate::collector::{follow, read, without_snmp};
+use crate::collector::{PreviousRead, follow, read, without_snmp};
 
-/// What is known of the device at an address.
-#[derive(Clone, Debug)]
+/// What is known of the device at an address. The default stands for an address without a known device.
+#[derive(Clone, Debug, Default)]
 pub(super) struct KnownOccupant {
-    /// It was read lately, in this unit: a row that names another one gets right by being read.
-    pub(super) fresh: bool,
+    /// The device was read recently, and in this unit. A row that names another unit needs a read to correct it.
+    pub(super) is_fresh: bool,
     pub(super) metered_at_ms: u64,
-    /// The number of the credential that it let in last.
+    /// The number of the credential that the device accepted last.
     pub(super) credential: u32,
     pub(super) pin: CertPin,
     pub(super) meters: Vec<Meter>,
-    /// What it said of itself last.
+    /// The facts of its last reading.
     pub(super) facts: Shared<Facts>,
     /// Its last reading came by SNMP.
     pub(super) has_snmp: bool,
@@ -32,53 +32,54 @@ pub(super) struct KnownOccupant {
 }
 
 impl KnownOccupant {
-    /// A device that was read within its period needs no second read because a sweep met it, unless it is met by a
-    /// credential that does not read it yet: its next read goes by its last one.
+    /// Whether a sweep that found the device with this credential can skip its read. With another credential than the
+    /// stored one it cannot: scheduled reads would go on using the stored one.
     pub(super) fn needs_no_read(&self, credential: u32) -> bool {
-        self.fresh && self.credential == credential
+        self.is_fresh && self.credential == credential
     }
 
-    /// Whether a reading by IPP or HTTP may take the place of this device's. If it was read by SNMP after
+    /// Whether a reading by IPP or HTTP may replace this device's. If the device was read by SNMP after
     /// `recent_ms`, that needs the same serial number: a lost SNMP answer must not make a second device of it.
-    pub(super) fn yields_to(&self, reading: &Reading, recent_ms: u64) -> bool {
-        let is_same = self.facts.serial.is_some() && self.facts.serial == reading.facts.serial;
-        !self.has_snmp || self.metered_at_ms <= recent_ms || is_same
+    pub(super) fn may_be_replaced_by(&self, reading: &Reading, recent_ms: u64) -> bool {
+        let has_same_serial = self.facts.serial.is_some() && self.facts.serial == reading.facts.serial;
+        !self.has_snmp || self.metered_at_ms <= recent_ms || has_same_serial
+    }
+
+    pub(super) fn previous_read(&self) -> PreviousRead<'_> {
+        PreviousRead { facts: &self.facts, meters: &self.meters, at_ms: self.metered_at_ms }
     }
 }
 
-/// The known devices of a unit, by address, for a node in zone `here`. Those read after `fresh` count as
+/// The known devices of a unit, by address, for a node in `node_zone`. Those read after `fresh_since_ms` count as
 /// fresh.
 pub(super) fn known_occupants(
     tables: &impl TableRead,
-    here: &str,
+    node_zone: &str,
     unit: &UnitId,
-    fresh: u64,
+    fresh_since_ms: u64,
 ) -> Result<BTreeMap<SocketAddr, KnownOccupant>, TableError> {
     let mut known = BTreeMap::new();
     let Some(prefix) = unit.prefix() else { return Ok(known) };
-    for device in follow::candidate_devices(tables, here, unit.zone(), prefix)? {
-        // Of several printers at an address a sweep meets the first: that of the others is no plain one.
-        let Ok(at) = device.address.parse() else { continue };
-        if unit_index::is_in_zone(tables, &device, here, unit.zone())? {
-            let fresh = device.metered_at_ms > fresh && device.unit == unit.as_str();
-            let (pin, facts) = (CertPin::from_stored(&device.certificate), read::last_facts(&device));
-            let has_snmp = !without_snmp::was_read_without_snmp(&device);
-            let is_answering = device.misses == 0 && device.expired_at_ms == 0 && device.metered_at_ms > 0;
-            let DeviceRow { metered_at_ms, credential, meters, .. } = device;
-            known.insert(
-                at,
-                KnownOccupant {
-                    fresh,
-                    metered_at_ms,
-                    credential,
-                    pin,
-                    meters,
-                    facts,
-                    has_snmp,
-                    is_answering,
-                },
-            );
+
+    for device in follow::candidate_devices(tables, node_zone, unit.zone(), prefix)? {
+        // A sweep finds only the first printer of an agent. The addresses of the others have an index, and do not
+        // parse.
+        let Ok(peer) = device.address.parse() else { continue };
+        if !unit_index::is_in_zone(tables, &device, node_zone, unit.zone())? {
+            continue;
         }
+
+        let occupant = KnownOccupant {
+            is_fresh: device.metered_at_ms > fresh_since_ms && device.unit == unit.as_str(),
+            metered_at_ms: device.metered_at_ms,
+            credential: device.credential,
+            pin: CertPin::from_stored(&device.certificate),
+            facts: read::last_facts(&device),
+            has_snmp: !without_snmp::was_read_without_snmp(&device),
+            is_answering: device.misses == 0 && device.expired_at_ms == 0 && device.metered_at_ms > 0,
+            meters: device.meters,
+        };
+        known.insert(peer, occupant);
     }
     Ok(known)
 }
@@ -87,14 +88,14 @@ pub(super) fn known_occupants(
 mod tests {
     use quire_coordinator::store::rows;
     use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
-    use quire_proto::store::Member;
+    use quire_proto::store::{DeviceRow, Member};
 
     use super::*;
 
     #[test]
-    fn a_device_met_by_a_credential_that_does_not_read_it_yet_is_read() {
-        let by = |credential: u32| KnownOccupant {
-            fresh: true,
+    fn sweep_skips_the_read_only_of_a_fresh_device_with_the_same_credential() {
+        let with_credential = |credential: u32| KnownOccupant {
+            is_fresh: true,
             metered_at_ms: 0,
             credential,
             pin: CertPin::default(),
@@ -103,42 +104,47 @@ mod tests {
             has_snmp: true,
             is_answering: true,
         };
-        assert!(by(7).needs_no_read(7));
-        assert!(!by(7).needs_no_read(8), "the same user with another password");
-        assert!(!KnownOccupant { fresh: false, ..by(7) }.needs_no_read(7));
+
+        assert!(with_credential(7).needs_no_read(7));
+        assert!(!with_credential(7).needs_no_read(8), "the same user with another password");
+        assert!(!KnownOccupant { is_fresh: false, ..with_credential(7) }.needs_no_read(7));
     }
 
     #[test]
-    fn a_device_that_lately_answered_snmp_yields_only_to_its_own_serial_number() {
-        let with = |serial: Option<&str>| Reading {
+    fn web_reading_replaces_a_recent_snmp_device_only_with_the_same_serial_number() {
+        let reading_with = |serial: Option<&str>| Reading {
             facts: Facts { serial: serial.map(str::to_owned), ..Facts::default() }.into(),
             ..Reading::default()
         };
         let known = KnownOccupant {
-            fresh: false,
+            is_fresh: false,
             metered_at_ms: 100,
             credential: 1,
             pin: CertPin::default(),
             meters: Vec::new(),
-            facts: with(Some("S1")).facts,
+            facts: reading_with(Some("S1")).facts,
             has_snmp: true,
             is_answering: true,
         };
-        let yields = [Some("S1"), Some("S2"), None].map(|serial| known.yields_to(&with(serial), 99));
-        assert_eq!(yields, [true, false, false]);
-        assert!(known.yields_to(&with(None), 100), "SNMP has been silent for long");
-        assert!(KnownOccupant { has_snmp: false, ..known }.yields_to(&with(None), 99));
+
+        let replaceable =
+            [Some("S1"), Some("S2"), None].map(|serial| known.may_be_replaced_by(&reading_with(serial), 99));
+        assert_eq!(replaceable, [true, false, false]);
+        assert!(known.may_be_replaced_by(&reading_with(None), 100), "SNMP has been silent for long");
+        assert!(KnownOccupant { has_snmp: false, ..known }.may_be_replaced_by(&reading_with(None), 99));
     }
 
-    /// A printer of a segment that was given a zone since; at an address of two zones it is the one of this site.
+    /// The segment was given a zone after its printers were read. Where two zones have a device at one address, that
+    /// of this zone counts.
     #[test]
-    fn who_lives_here_is_known_after_a_change_of_zone() {
+    fn devices_read_before_their_segment_got_a_zone_are_still_known() {
         let mut tables = MemoryTables::default();
         let mut overlay = Overlay::new(&tables);
         for (id, zone) in [(1, "hq"), (2, "branch")] {
             let member = Member { id, zone: zone.into(), ..Member::default() };
             overlay.put(Table::Members, &rows::number_key(id), &member);
         }
+
         for (id, zone, node, host, credential) in [
             ("moved", "any", 1, 5, 1),
             ("elsewhere", "any", 2, 6, 2),
@@ -147,14 +153,17 @@ mod tests {
         ] {
             let address = format!("10.0.0.{host}:161");
             overlay.put_bytes(Table::Places, &rows::address_index_key(zone, &address, id), id.into());
-            let (id, zone) = (id.to_owned(), zone.to_owned());
+            let id = id.to_owned();
+            let zone = zone.to_owned();
             let device = DeviceRow { id, zone, credential, node, address, ..DeviceRow::default() };
             overlay.put(Table::Devices, device.id.as_bytes(), &device);
         }
         let writes: Vec<_> = overlay.into_writes().collect();
         tables.commit(writes.into_iter());
+
         let known = known_occupants(&tables, "hq", &"hq:10.0.0.0/24".parse().unwrap(), 0).unwrap();
-        let by: Vec<_> = known.values().map(|resident| resident.credential).collect();
-        assert_eq!(by, [1, 4], "moved and new");
+
+        let credentials: Vec<_> = known.values().map(|occupant| occupant.credential).collect();
+        assert_eq!(credentials, [1, 4], "moved and new");
     }
 }

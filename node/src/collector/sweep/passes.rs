@@ -1,7 +1,7 @@
-//! Which pass a run of a unit's sweep makes, and what its mark says of the passes.
+//! The two passes of a unit's sweep: which one a run makes, and how the progress mark records them.
 //!
-//! Each pass is a task of its own, and the mark is all that the second one knows of the first. It can therefore
-//! run on another node. Before cluster version 9 a mark cannot say that, so a sweep is a single pass.
+//! Each pass is a task of its own, and the mark is all that the second one knows of the first. It can therefore run on
+//! another node. Before cluster version 9 a mark cannot record passes, so a sweep is a single pass.
 
 use std::time::Duration;
 
@@ -19,17 +19,19 @@ use crate::snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
 /// The state from which a unit's next pass starts; `None` for a single pass.
 pub(super) fn initial_mark(
-    tools: &TaskContext,
+    context: &TaskContext,
     row: &UnitRow,
     started_at: Millis,
 ) -> Result<Option<PassMark>, TableError> {
-    // Only addresses from neighbour tables are asked there, and the mark has no bits for them.
+    // In an IPv6 unit that is too large to sweep, only addresses from neighbour tables are probed, and the mark has no
+    // bits for them.
     let is_neighbours_only = row.prefix.parse().is_ok_and(network::is_neighbours_only);
-    if is_neighbours_only || rows::meta(&tools.cluster.view())?.cluster_version < VERSION_9 {
+    if is_neighbours_only || rows::meta(&context.cluster.view())?.cluster_version < VERSION_9 {
         return Ok(None);
     }
+
     let latest = row.sweep.clone().unwrap_or_default();
-    Ok(Some(coverage::pass_to_run(&latest, started_at.0, tools.settings_index)))
+    Ok(Some(coverage::pass_to_run(&latest, started_at.0, context.settings_index)))
 }
 
 impl UnitSweep {
@@ -37,12 +39,13 @@ impl UnitSweep {
         self.mark.passes.is_some_and(|passes| passes.first_done)
     }
 
-    /// Notes the start of a pass in the mark. `has_life`: hosts are known to be in the unit.
-    pub(super) fn begin_pass(&mut self, has_life: bool) {
+    /// Records the start of a pass in the mark.
+    pub(super) fn begin_pass(&mut self, has_live_hosts: bool) {
         let Some(passes) = &mut self.mark.passes else { return };
+
         passes.second_begun = passes.first_done;
-        passes.populated |= has_life;
-        passes.alternate &= passes.first_done || !has_life;
+        passes.populated |= has_live_hosts;
+        passes.alternate &= passes.first_done || !has_live_hosts;
     }
 
     /// What the engine is to send in this run.
@@ -51,6 +54,7 @@ impl UnitSweep {
             return SweepPasses { pass: SweepPass::First, ..SweepPasses::default() };
         }
         let Some(passes) = self.mark.passes else { return SweepPasses::default() };
+
         let pass = match passes.first_done {
             _ if self.is_cross_sweep => SweepPass::Both,
             false => SweepPass::First,
@@ -59,33 +63,40 @@ impl UnitSweep {
         SweepPasses { pass, live: Vec::new(), thorough: passes.populated, alternate: passes.alternate }
     }
 
-    /// Notes the end of a run in the mark. True if addresses are left for a second pass.
+    /// Records the end of a run in the mark. True if addresses are left for a second pass.
     pub(super) fn end_pass(&mut self, runs: &[SweepCounts]) -> bool {
         let Some(passes) = &mut self.mark.passes else { return false };
         let has_open = runs.iter().any(|counts| counts.open > 0);
         let is_populated = runs.iter().any(|counts| counts.populated_networks > 0);
+
         passes.populated |= is_populated || self.mark.responders > 0;
         passes.first_done = true;
         has_open && (passes.populated || runs.iter().all(|counts| counts.unrouted_networks == 0))
     }
 
     /// Sets the mark's `done` and expected sending time, from the number of finished addresses.
-    pub(super) fn set_progress(&mut self, tools: &TaskContext, finished: u32) {
+    pub(super) fn set_progress(&mut self, context: &TaskContext, finished: u32) {
         let total = self.mark.total;
         self.mark.done = if self.mark.finished { total } else { finished };
         let Some(passes) = &mut self.mark.passes else { return };
-        let (credentials, options) = (&tools.credentials, SnmpOptions::default());
-        let packets = match passes.populated {
-            true => Sweep::packets_when_silent(credentials, &options),
-            false => Sweep::packets_in_silent_network(credentials, &options, passes.alternate),
+
+        let credentials = &context.credentials;
+        let options = SnmpOptions::default();
+        let packets_per_address = if passes.populated {
+            Sweep::packets_when_silent(credentials, &options)
+        } else {
+            Sweep::packets_in_silent_network(credentials, &options, passes.alternate)
         };
         if passes.first_done {
-            self.mark.done += (total - self.mark.done) / packets.max(1);
+            // Each open address has had one of its packets.
+            self.mark.done += (total - self.mark.done) / packets_per_address.max(1);
         }
+
         // At a high rate, the limit is the number of units that may wait for answers at a time.
         let waiting =
             Sweep::duration_when_silent(credentials, &options).div_f64(MAX_CONCURRENT_SWEEPS as f64);
-        let work: Duration = waiting.max(tools.snmp.interval().saturating_mul(total.saturating_mul(packets)));
+        let sending = context.snmp.interval().saturating_mul(total.saturating_mul(packets_per_address));
+        let work: Duration = waiting.max(sending);
         passes.work_ms = u32::try_from(work.as_millis()).unwrap_or(u32::MAX);
     }
 }
